@@ -32,7 +32,7 @@ class SourceAccess(Struct):
 
 
 async def access_of(source: SourceCluster) -> SourceAccess:
-    """Raises RivvenError if the source refuses either list, so that no file lacks one unnoticed."""
+    """Returns the source's ACLs and quotas. Raises RivvenError if the source refuses to list either."""
     found = SourceAccess()
     every = DescribeAclsRequest(
         resource_type_filter=ResourceType.ANY,
@@ -93,7 +93,7 @@ async def _add_acls(found: SourceAccess, resource: DescribeAclsResponse.Describe
 def _checked(
     resource: DescribeAclsResponse.DescribeAclsResource, acl: DescribeAclsResponse.AclDescription
 ) -> Operation:
-    """Raises InvalidRequest unless `rivven apply` would make the same ACL."""
+    """Returns the ACL's operation. Raises InvalidRequest unless `rivven apply` can create the same ACL."""
     try:
         kind, pattern = ResourceType(resource.resource_type), PatternType(resource.pattern_type)
         operation, permission = Operation(acl.operation), Permission(acl.permission_type)

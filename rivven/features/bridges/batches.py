@@ -1,6 +1,6 @@
-"""What a mirror does to a source's batches before it stores them, and how it knows one again. Pure.
+"""Validates and rewrites a source's record batches for a mirror, and compares batches. No I/O.
 
-A copy differs from its original in the leader epoch, and in the producer id with its checksum (ADR 0029).
+A mirrored batch differs from its original in leader epoch, producer id and CRC (ADR 0029).
 """
 
 from __future__ import annotations
@@ -40,12 +40,13 @@ from rivven.records.record_checks import INT64_MAX, LOOK_CLOSER, RecordRules, la
 from rivven.records.validation import check_inline
 
 GAP_MAX = 2**31 - 1
-"""The offsets that one batch can span, and by which a log can leap."""
+"""The most offsets that one batch can span, and so the largest gap that one append can skip."""
 MARKER_BYTES_MAX = 256
 
 KeyEvent = tuple[int, int, bytes | None, bool]
-"""A record's offset, the producer of its transaction or -1, its key's digest, and whether it has a value.
-A marker has no key, and ends with whether it commits."""
+"""(offset, transactional producer id or -1, key digest, whether the record has a value). For a transaction
+marker the digest is None, and the last field is True for a commit.
+"""
 
 _LENGTH_AT, _LENGTH_END, _MAGIC_AT = 8, 12, 16
 _KNOWN = CODEC_MASK | LOG_APPEND_TIME | TRANSACTIONAL | CONTROL | DELETE_HORIZON
@@ -53,12 +54,12 @@ _ANY_RECORD = RecordRules()
 
 
 class CannotMirror(Exception):
-    """Going on would skip or falsify records. The message says why, and quotes no record."""
+    """Further mirroring would skip or falsify records. The message says why, and quotes no record."""
 
     def __init__(self, reason: str, resume_at: int = 0) -> None:
         super().__init__(reason)
         self.resume_at = resume_at
-        """Where the copy could go on with a gap, if that is beyond its end."""
+        """The offset at which mirroring could resume after a gap, if that is beyond the log end."""
         self.skips_marker = False
 
 
@@ -67,7 +68,7 @@ def corrupt(offset: int, why: str) -> CannotMirror:
 
 
 def whole_batches(records: memoryview, offset: int) -> Iterator[tuple[memoryview, BatchHeader]]:
-    """The batches of an answer for `offset`, without one that is cut at its end. Raises CannotMirror."""
+    """Yields the batches of a Fetch response for `offset`, except a partial last one. Raises CannotMirror."""
     position = 0
     while position + _MAGIC_AT < len(records):
         if (magic := records[position + _MAGIC_AT]) < MAGIC:
@@ -89,11 +90,13 @@ def whole_batches(records: memoryview, offset: int) -> Iterator[tuple[memoryview
 
 
 def end_of_unreadable(records: memoryview, offset: int, source_end: int) -> tuple[int, bool]:
-    """The offset after the first batch of an answer, or after its records of an old format, and whether that
-    batch is a marker. A header may be damaged too, so the offset counts only within the source's log."""
+    """Returns the offset after the first batch (or old-format message set) in `records`, and whether that
+    batch is a transaction marker. The header may be corrupt too, so an offset beyond `source_end` is ignored.
+    """
     end, position, is_marker = offset + 1, 0, False
     while position + _MAGIC_AT < len(records) and records[position + _MAGIC_AT] < MAGIC:
-        end = int.from_bytes(records[position : position + _LENGTH_AT]) + 1  # Also of a compressed set.
+        # A compressed set carries its last offset.
+        end = int.from_bytes(records[position : position + _LENGTH_AT]) + 1
         position += _LENGTH_END + int.from_bytes(records[position + _LENGTH_AT : position + _LENGTH_END])
     if not position and len(records) >= HEADER_BYTES:
         with suppress(CorruptBatch):
@@ -103,18 +106,18 @@ def end_of_unreadable(records: memoryview, offset: int, source_end: int) -> tupl
 
 
 def mirrored_id(producer_id: int) -> int:
-    """Each bridge adds the same step, so ids that differ stay different, and none becomes a local one."""
+    """Adds a fixed step to a producer id, so mirrored ids stay distinct and never equal a local id."""
     return producer_id if producer_id < 0 else producer_id + LOCAL_PRODUCER_IDS
 
 
 def adopt(batch: memoryview, header: BatchHeader, leader_epoch: int) -> BatchHeader:
-    """Make a batch the mirror's own in place, and return its new header. Raises CannotMirror."""
+    """Rewrites a batch's leader epoch and producer id in place; returns its header. Raises CannotMirror."""
     attributes, producer_id = header.attributes, mirrored_id(header.producer_id)
     if attributes & ~_KNOWN or header.codec > ZSTD:
         raise corrupt(header.base_offset, f"its attributes {attributes:#x} are unknown")
     if producer_id > INT64_MAX:
         raise CannotMirror(f"the producer id at offset {header.base_offset} is too large for another bridge")
-    if len(batch) == HEADER_BYTES:  # Compaction has left nothing that begins or ends a transaction.
+    if len(batch) == HEADER_BYTES:  # An emptied batch neither begins nor ends a transaction.
         attributes &= LOG_APPEND_TIME
     elif attributes & TRANSACTIONAL and producer_id < 0:
         raise corrupt(header.base_offset, "it is transactional, and has no producer id")
@@ -123,13 +126,13 @@ def adopt(batch: memoryview, header: BatchHeader, leader_epoch: int) -> BatchHea
     adopted = header._replace(leader_epoch=leader_epoch, attributes=attributes, producer_id=producer_id)
     HEADER.pack_into(batch, 0, *adopted)
     if producer_id != header.producer_id or attributes != header.attributes:
-        patch_max_timestamp(batch, header.max_timestamp)  # It computes the CRC anew.
+        patch_max_timestamp(batch, header.max_timestamp)  # Also recomputes the CRC.
         return parse_header(batch)
     return adopted
 
 
 def passes_at_once(batch: memoryview, header: BatchHeader, room: memoryview) -> bool:
-    """Whether its records are sound, as far as the loop can tell. Raises CannotMirror."""
+    """Whether a quick check on the event loop proves the batch's records valid. Raises CannotMirror."""
     try:
         if header.is_control:
             read_marker(batch, 0, header)
@@ -144,7 +147,7 @@ def passes_at_once(batch: memoryview, header: BatchHeader, room: memoryview) -> 
 
 
 def passes_compiled(batch: memoryview, header: BatchHeader) -> bool:
-    """The same for a thread. It runs no Python loop over records, and so cannot judge a compacted batch."""
+    """Whether the compiled scanner proves the records valid. Runs on a thread; not for compacted batches."""
     try:
         return largest_timestamp(inflated(batch, 0, header), 0, header, _ANY_RECORD) != LOOK_CLOSER
     except RivvenError:
@@ -152,7 +155,7 @@ def passes_compiled(batch: memoryview, header: BatchHeader) -> bool:
 
 
 def first_unreadable(batches: Sequence[BytesLike]) -> tuple[int, str] | None:
-    """The offset of the first batch whose records do not parse, and the reason. A job for a worker."""
+    """Returns the offset of the first batch whose records do not parse, and why. Runs in a worker."""
     for batch in batches:
         header = parse_header(batch)
         try:
@@ -164,12 +167,12 @@ def first_unreadable(batches: Sequence[BytesLike]) -> tuple[int, str] | None:
 
 
 def key_events(buffers: Sequence[BytesLike], first: int) -> list[KeyEvent]:
-    """Those of these batches from the offset `first` on. A job for a worker."""
+    """Returns the `KeyEvent` of each keyed record and marker from offset `first` on. Runs in a worker."""
     return [event for event in _key_events(buffers) if event[0] >= first]
 
 
 def keys_among(buffers: Sequence[BytesLike], keys: Sequence[bytes]) -> list[bytes]:
-    """Those of these digests that a record of the batches has. A job for a worker."""
+    """Returns the key digests among `keys` that occur in the batches. Runs in a worker."""
     wanted = set(keys)
     return list({key for _, _, key, _ in _key_events(buffers) if key is not None and key in wanted})
 
@@ -178,7 +181,7 @@ def _key_events(buffers: Sequence[BytesLike]) -> Iterator[KeyEvent]:
     for buffer in buffers:
         for at, header in iterate_batches(buffer):
             producer_id = header.producer_id if header.is_transactional else -1
-            with suppress(RivvenError):  # The copy refuses such a batch when it gets there.
+            with suppress(RivvenError):  # The mirror refuses a corrupt batch when it reaches it.
                 if header.is_control and header.record_count:
                     yield header.base_offset, producer_id, None, read_marker(buffer, at, header).commit
                 elif header.record_count:
@@ -189,14 +192,14 @@ def _key_events(buffers: Sequence[BytesLike]) -> Iterator[KeyEvent]:
 
 
 def is_whole(header: BatchHeader) -> bool:
-    """Whether compaction has removed none of its records."""
+    """Whether the batch still has all its records, so that compaction has removed none."""
     return header.record_count == header.last_offset_delta + 1
 
 
 def are_same(own: BatchHeader, adopted: BatchHeader) -> bool:
-    """Whether two batches are copies of one. Compaction on either side changes only some of the fields."""
+    """Whether two headers describe the same batch, ignoring the fields that compaction can change."""
     if any(not each.record_count and each.producer_id < 0 for each in (own, adopted)):
-        return own.last_offset == adopted.last_offset  # A replica ends a gap with such a batch.
+        return own.last_offset == adopted.last_offset  # A replica fills a gap with an empty batch.
     if (own.base_offset, own.last_offset, own[9:12]) != (
         adopted.base_offset,
         adopted.last_offset,
@@ -208,7 +211,7 @@ def are_same(own: BatchHeader, adopted: BatchHeader) -> bool:
 
 
 def empty_batch(start: int, end: int, leader_epoch: int) -> bytearray:
-    """A batch without records that takes up these offsets, like one that compaction has emptied."""
+    """Builds a batch without records that spans the offsets from `start` to below `end`."""
     times = NO_TIMESTAMP, NO_TIMESTAMP
     return seal_batch(
         BatchHeader(start, 0, leader_epoch, MAGIC, 0, 0, end - start - 1, *times, -1, -1, -1, 0), b""

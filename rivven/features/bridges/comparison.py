@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from rivven.cluster.partition import Partition
 
 COMPARED_OFFSETS = 4096
-"""The keys of so many of the mirror's newest offsets are compared."""
+"""The number of a mirror's newest offsets whose record keys are compared with the source's."""
 _READ_BYTES = 1 << 20
 
 
 async def batch_at(partition: Partition, offset: int) -> bytes:
-    """The first stored batch that reaches `offset`, or no bytes. Raises RivvenError."""
+    """Returns the first stored batch that ends at or after `offset`, or b"". Raises RivvenError."""
     log = partition.log
     if offset < log.log_start_offset:
         return b""
@@ -37,9 +37,9 @@ def other_records(offset: int) -> CannotMirror:
 
 
 class KeyComparison:
-    """Compares the offsets from `floor` to below `end`, in as many fetches as that takes.
+    """Compares the record keys of mirror and source from offset `floor` to below `end`, over several fetches.
 
-    `offset` is the one to fetch next. `take` raises CannotMirror, and RivvenError to begin again.
+    `offset` is the next fetch offset. `take` raises CannotMirror on divergence, and RivvenError for a retry.
     """
 
     def __init__(self, partition: Partition, workers: WorkerPool, floor: int, end: int) -> None:
@@ -49,16 +49,17 @@ class KeyComparison:
         self._newest: BatchHeader | None = None
         """The source's last batch below `end` that has records."""
         self.unmatched: dict[bytes, int] = {}
-        """The keys of records that only one side has, with their offsets. The source needs later ones."""
+        """Offsets by key of the records that only one side has. The source must have a later record of each.
+        """
 
     async def take(self, records: memoryview) -> bool:
-        """Use the answer for `offset`. Returns whether the logs are now known to agree."""
+        """Consumes the records fetched at `offset`. Returns whether the logs are now known to agree."""
         found: list[tuple[memoryview, BatchHeader]] = []
         try:
             async for each in pausing(batches.whole_batches(records, self.offset), 256):
                 found.append(each)
         except CannotMirror:
-            if not found:  # Otherwise the next answer begins with this batch.
+            if not found:  # Otherwise the next fetch begins with the bad batch.
                 raise
         if not found:
             return False
@@ -106,13 +107,13 @@ class KeyComparison:
         own_keys, their_keys = ({at: key for at, _, key, _ in side} for side in (own, self._theirs))
         if differing := [at for at, key in their_keys.items() if own_keys.get(at, key) != key]:
             raise other_records(min(differing))
-        # The mirror may have copied from a replica that had compacted more than this one.
+        # The mirror may have copied from a source replica that had compacted more than the current leader.
         self.unmatched = _live_keys(self._theirs, set(own_keys.values()))
         self.unmatched |= _live_keys(own, set(their_keys.values()))
 
 
 def _live_keys(events: list[KeyEvent], without: set[bytes | None]) -> dict[bytes, int]:
-    """The keys whose last committed record has a value, with its offset. Compaction keeps those records."""
+    """Returns offsets by key of the records that compaction keeps: the last committed, unless a tombstone."""
     held: dict[int, list[KeyEvent]] = {}
     committed: list[KeyEvent] = []
     for event in events:

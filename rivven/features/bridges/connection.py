@@ -1,7 +1,7 @@
-"""One connection to a node of a source, with one request at a time.
+"""A Kafka connection to one broker of a bridge's source, with one request in flight.
 
-The source is foreign: every answer has a time limit and bounds on its bytes and elements, and is parsed in
-slices. Little more is read from the socket than what has been asked for.
+The source is untrusted: each response has a timeout and limits on its bytes and elements, and is parsed in
+time slices. The socket is read only a little ahead of the expected bytes.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ from rivven.protocol.source import PIECE_ELEMENTS
 
 CONNECT_SECONDS = 10.0
 ANSWER_SECONDS = 30.0
-"""A large answer gets a second more for each `SLOWEST_BYTES_PER_SECOND`."""
+"""The response timeout. A large response gets a second more for each `SLOWEST_BYTES_PER_SECOND`."""
 SLOWEST_BYTES_PER_SECOND = 64 << 10
 SOURCE_ANSWER_BYTES_MAX = 16 << 20
-"""The largest answer without records. The metadata of 100,000 partitions has 5 MB."""
+"""The size limit of any response but a Fetch response. The metadata of 100,000 partitions takes 5 MB."""
 SOURCE_ELEMENTS_MAX = 1_000_000
-"""The entries of all lists in one answer. One byte of them can become a hundred bytes of objects."""
+"""The limit on array elements in one response. One byte on the wire can decode to a hundred in memory."""
 _AHEAD_BYTES = 16 << 10
 
 FailureCause = Literal["address", "trust", "login", "protocol"]
 Reserve = Callable[[int], Awaitable[None]]
-"""Waits until an answer of this size may be read. Raises SourceFailed if it never may."""
+"""A callback that waits for memory for a response of this size. Raises SourceFailed if it can never fit."""
 
 
 class SourceFailed(RivvenError):
-    """The source cannot be asked. The message says why, and holds no secret."""
+    """A connection or request to the source has failed. The message says why, and holds no secret."""
 
     def __init__(self, kind: FailureCause, message: str) -> None:
         super().__init__(message, ErrorCode.BROKER_NOT_AVAILABLE)
@@ -46,7 +46,7 @@ class SourceFailed(RivvenError):
 
 
 def error_name(code: int) -> str:
-    """The name of a source's error code, which may be newer than this program."""
+    """Returns the name of a Kafka error code, or "error N" for a code that this version does not know."""
     try:
         return ErrorCode(code).name
     except ValueError:
@@ -54,9 +54,9 @@ def error_name(code: int) -> str:
 
 
 class _Receiver(asyncio.BufferedProtocol):
-    """Reads a large answer straight into its buffer, and otherwise a little ahead.
+    """Reads a large response straight into its buffer, and otherwise reads a little ahead.
 
-    TLS drops what is unread when the peer closes, as a source does right after it has refused a login.
+    Without read-ahead, TLS would drop the unread response when a source closes right after refusing a login.
     """
 
     transport: asyncio.Transport
@@ -118,12 +118,12 @@ class _Receiver(asyncio.BufferedProtocol):
 
 
 class SourceConnection:
-    """Any failure closes it, and so does a cancelled request."""
+    """A connection to one source broker. Any failure or cancelled request closes the connection."""
 
     def __init__(self, address: Address, client_id: str, receiver: _Receiver) -> None:
         self.address = address
         self.ends_at = float("inf")
-        """When its login has to be renewed, by the monotonic clock."""
+        """The monotonic time at which the connection's SASL session must be renewed."""
         self._client_id = client_id
         self._receiver = receiver
         self._versions: dict[int, tuple[int, int]] = {ApiVersionsRequest.__api_key__: (0, 3)}
@@ -131,7 +131,7 @@ class SourceConnection:
 
     @classmethod
     async def open(cls, address: Address, client_id: str, context: ssl.SSLContext | None) -> SourceConnection:
-        """Connect and learn the node's versions. Raises SourceFailed."""
+        """Connects to a source broker and asks for its API versions. Raises SourceFailed."""
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
@@ -141,7 +141,7 @@ class SourceConnection:
             raise SourceFailed("trust", why) from None
         except ssl.SSLError as error:
             raise SourceFailed("trust", f"TLS with {address} failed: {error.reason}") from None
-        except (OSError, ValueError, OverflowError) as error:  # The last two: no possible host or port.
+        except (OSError, ValueError, OverflowError) as error:  # The last two mean an invalid host or port.
             why = getattr(error, "strerror", None) or str(error) or "it does not answer"
             raise SourceFailed("address", f"cannot connect to {address}: {why}") from None
         connection = cls(address, client_id, receiver)
@@ -162,7 +162,7 @@ class SourceConnection:
         self._receiver.close()
 
     def version_of(self, request: type[Request], newest: int | None = None) -> int:
-        """The highest version that both sides speak. Raises SourceFailed."""
+        """Returns the request's highest version that both sides support. Raises SourceFailed."""
         key = request.__api_key__
         lowest, highest = self._versions.get(key, (0, -1))
         version = min(highest, APIS[key].max, highest if newest is None else newest)
@@ -171,7 +171,7 @@ class SourceConnection:
         return version
 
     async def send(self, request: Request, newest: int | None = None, reserve: Reserve | None = None) -> Any:
-        """The answer. Its record batches are views that may be changed. Raises SourceFailed."""
+        """Sends a request and returns the response, whose batches are writable views. Raises SourceFailed."""
         key, version = request.__api_key__, self.version_of(type(request), newest)
         self._correlation_id = (self._correlation_id + 1) % 2**31
         header = codec.RequestHeader(key, version, self._correlation_id, self._client_id)

@@ -1,7 +1,7 @@
-"""Follows the source of one bridge, and takes it through a promotion. Only the controller runs this.
+"""The controller's task for one bridge: syncs topics and group offsets, and carries out a promotion.
 
-A follower serves one value of the `Bridge`. Any change of that ends it, and another begins with the new one.
-It keeps nothing that the next controller would miss.
+A `BridgeFollower` serves one immutable `Bridge` value, and is replaced whenever the bridge changes. It holds
+no state that the next controller needs.
 """
 
 from __future__ import annotations
@@ -55,19 +55,19 @@ from rivven.text import visible
 _log = logging.getLogger("rivven.bridges")
 
 ROUND_SECONDS: Final = 5.0
-"""Topics, settings and group offsets follow the source this often."""
+"""The interval at which topics, their settings and group offsets are synced from the source."""
 
 _FIRST_RECORDS_SECONDS: Final = 1.0
 _STEP_SECONDS: Final = 0.5
 _PATIENCE_SECONDS: Final = 5.0
-"""How long a promotion waits for a source that fails."""
+"""How long a promotion waits for a failing source before it gives up."""
 
 _PASSING: Final = (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER, ErrorCode.BROKER_NOT_AVAILABLE)
 
 
 @dataclass(frozen=True)
 class BridgeParts:
-    """What the followers and the routes work with. The calls raise RivvenError."""
+    """The dependencies of `BridgeFollower` and of the bridge routes. The callables raise RivvenError."""
 
     metadata: MetadataService
     clock: Clock
@@ -77,12 +77,12 @@ class BridgeParts:
     audit: CopyAudit
     source_of: Callable[[Bridge], Awaitable[SourceCluster]]
     agree: Callable[[SourceCluster, Bridge, Mapping[str, str]], Awaitable[Mapping[str, str]]]
-    """Checks consent and regions, and copies the rules and schemas of mirrors. Gives those that wait."""
+    """Checks consent and regions, and syncs data rules and schemas. Returns why each blocked mirror waits."""
 
 
 @dataclass
 class _Round:
-    """One look at the source, and at the leaders here."""
+    """The result of one sync round: the source's end offsets and groups, and the mirrors' progress."""
 
     partitions: list[Position]
     ends: dict[Position, int]
@@ -93,14 +93,14 @@ class _Round:
 
 class BridgeFollower:
     def __init__(self, bridge: Bridge, parts: BridgeParts, told: set[str]) -> None:
-        """`told` has the problems that the log knows of. It outlives the follower."""
+        """`told` holds the problems already logged, and is shared with the bridge's next follower."""
         self.bridge, self._parts, self._metadata, self._told = bridge, parts, parts.metadata, told
         before = parts.nodes.findings.get(bridge.name, BridgeFindings())
         self._found = parts.nodes.findings[bridge.name] = replace(before, waiting="")
         self._source: SourceCluster | None = None
         self._missing: set[str] = set()
         self._held_up: dict[str, str] = {}
-        """The partitions that their leaders cannot copy for the time being, with the reasons."""
+        """The reason, by partition, why its leader temporarily cannot mirror it."""
         self._compared: set[Position] = set()
 
     async def run(self) -> None:
@@ -116,12 +116,12 @@ class BridgeFollower:
         while True:
             due, mirrors = self._parts.clock.monotonic() + ROUND_SECONDS, len(self._metadata.image.mirrors)
             await self._round()
-            # The offsets in new mirrors had to wait for their first records.
+            # Group offsets in a new mirror can be stored only after its first records, so sync again soon.
             left = 0 if len(self._metadata.image.mirrors) > mirrors else due - self._parts.clock.monotonic()
             await asyncio.sleep(max(_FIRST_RECORDS_SECONDS, left))
 
     async def _round(self) -> _Round | None:
-        """A paused bridge only measures its lag. None says that the source has failed."""
+        """Runs one sync round; a paused bridge only measures its lag. Returns None if the source failed."""
         bridge, found, seen = self.bridge, self._found, None
         try:
             source = self._source = self._source or await self._parts.source_of(bridge)
@@ -166,7 +166,7 @@ class BridgeFollower:
         await survey.read_settings()
         for name, mirror in self._mirrors().items():
             if not mirror.source_id.int and (theirs := survey.topics.get(name)) and theirs.topic_id.int:
-                with suppress(RivvenError):  # Without the id, a topic made anew counts as truncated.
+                with suppress(RivvenError):  # Without the id, a recreated topic counts as truncated.
                     await metadata.submit(AdoptSourceId(mirror.topic_id, theirs.topic_id))
         plan = plan_topics(
             bridge, survey.topics, metadata.image, metadata.topic_defaults, metadata.new_topic_id
@@ -211,7 +211,7 @@ class BridgeFollower:
         return {position: report.end for position, (_, report) in reports.items()}
 
     async def _store_offsets(self, seen: _Round, *, renew: bool) -> None:
-        """A truncated source gives its offsets to other records, so its groups would skip those here."""
+        """Stores group offsets, except where the source may be truncated: groups would skip records."""
         offsets, stopped, ends = seen.groups.offsets, self._stopped() | self._stopped(ended=True), {}
         for (name, index), end in seen.copied.items():
             stop = stopped.get(f"{name}-{index}", "")
@@ -228,7 +228,7 @@ class BridgeFollower:
         }
 
     def _stopped(self, *, ended: bool = False) -> dict[str, str]:
-        """The reasons of the stops that the operator has accepted as final, or of the others."""
+        """Returns stop reasons by topic or partition: with `ended` those accepted as final, else the rest."""
         return {
             name if index == WHOLE_TOPIC else f"{name}-{index}": reason
             for name, mirror in self._mirrors().items()
@@ -241,7 +241,7 @@ class BridgeFollower:
         return {f"group {name}": text for name, text in groups if text not in (HAS_MEMBERS, NO_COORDINATOR)}
 
     def _publish(self, seen: _Round | None) -> None:
-        """Set the metrics, and give each new problem one line in the log and one in the audit trail."""
+        """Updates the bridge's metrics, and logs and audits each new problem once."""
         bridge, found, image = self.bridge, self._found, self._metadata.image
         stopped = sum(
             bool(mirror.stop_of(index)) and not mirror.has_ended(index)
@@ -249,7 +249,7 @@ class BridgeFollower:
             if (mirror := image.mirrors[topic.topic_id]).stopped
             for index in range(topic.partitions)
         )
-        held_up = {} if seen is None else self._held_up  # A source that fails is one problem, not many.
+        held_up = {} if seen is None else self._held_up  # A failing source counts as one problem.
         skipped = {**found.topics, **self._refused_groups()}
         lag = (
             None
@@ -291,7 +291,7 @@ class BridgeFollower:
                 obstacles = {name: text for name, text in found.topics.items() if text != NAME_TAKEN}
                 obstacles |= {at: text for at, text in self._held_up.items() if text.startswith(RULE_WAIT)}
                 obstacles |= self._stopped() | self._refused_groups()
-                # Equal ends prove nothing where the source was truncated and has grown again.
+                # Equal end offsets prove nothing if the source was truncated and has grown again.
                 copied = {each: end for each, end in seen.copied.items() if each in self._compared}
                 copied |= self._within_gaps(seen, copied)
                 step = promotion_step(first, seen.ends, asked_at - first_at, copied, obstacles)
@@ -306,7 +306,7 @@ class BridgeFollower:
             await asyncio.sleep(_STEP_SECONDS)
 
     def _within_gaps(self, seen: _Round, copied: Mapping[Position, int]) -> dict[Position, int]:
-        """The ends of a truncated source that has nothing beyond the gap which the operator has accepted."""
+        """Returns the end offsets of truncated source partitions that end within an accepted gap."""
         mirrors = self._mirrors()
         return {
             (name, index): end
@@ -350,7 +350,7 @@ class BridgeFollower:
             await asyncio.sleep(_STEP_SECONDS / 5)
 
     async def _losses(self, reports: Mapping[str, MirrorReport]) -> str:
-        """Names all that the source may have and the closed mirrors lack."""
+        """Returns the promotion's note on what the mirrors may lack: aborted transactions, gaps, stops."""
         places: dict[int, list[str]] = {}
         for place, report in reports.items():
             for producer_id in report.aborted:
@@ -374,7 +374,7 @@ class BridgeFollower:
         )
 
     async def _transactional_ids(self, producer_ids: list[int]) -> dict[int, str]:
-        """Those that the source tells in time. It needs Kafka 3.0, and the login Describe on them."""
+        """Looks up transactional ids by producer id, best effort. Needs Kafka 3.0 and Describe on the ids."""
         found: dict[int, str] = {}
         with suppress(RivvenError, TimeoutError):
             async with asyncio.timeout(_PATIENCE_SECONDS / 2):
@@ -388,7 +388,7 @@ class BridgeFollower:
         return found
 
     async def _move(self, state: BridgeState, note: str) -> None:
-        """Its success ends this follower, so what has to follow it is shielded. A failure is tried again."""
+        """Changes the bridge's state; callers retry. Shielded, because success cancels this follower."""
         bridge = self.bridge
 
         async def move() -> None:

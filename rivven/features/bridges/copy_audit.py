@@ -1,4 +1,4 @@
-"""What the target of a bridge puts into its audit trail: changes, and each minute the bytes and offsets."""
+"""Audit events at a bridge's target: state changes, and each minute the mirrored bytes and offsets."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ AUDIT_SECONDS: Final = 60.0
 
 
 class CopyAudit:
-    """Each node audits the partitions that it has copied."""
+    """Writes the audit events of bridges. Each node audits the partitions that it has mirrored."""
 
     def __init__(self, trail: AuditTrail, metrics: BridgeMetrics) -> None:
         self._trail, self._metrics = trail, metrics
         self._copied: dict[tuple[UUID, str, int], tuple[Bridge, int, int, int]] = {}
 
     def copied(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
-        """The offsets from `first` to below `end` were appended to a mirror."""
+        """Records that the offsets from `first` to below `end` were appended to a mirror."""
         key = bridge.bridge_id, topic, index
         _, earlier, _, before = self._copied.get(key, (bridge, first, end, 0))
         self._copied[key] = bridge, min(first, earlier), end, before + size
         self._metrics.copied(bridge.name, size)
 
     def changed(self, bridge: Bridge, action: str, result: str = SUCCESS, reason: str = "") -> None:
-        """All actions but `problem` are gaps or steps of a promotion, which the operator has asked for."""
+        """Audits a change of a bridge. Every action but `problem` goes back to an operator's request."""
         facts: dict[str, Fact] = {"operator": True} if bridge.realm and action != "problem" else {}
         self._write(bridge, "bridge_change", action, facts, result, reason)
 
@@ -42,7 +42,7 @@ class CopyAudit:
         self.changed(bridge, "gap", SUCCESS, text)
 
     def lifted(self, bridge: Bridge, reason: str) -> None:
-        """The source has lifted a mask that a mirror had inherited."""
+        """Logs and audits that the source has removed a mask that a mirror had inherited."""
         _log.warning("bridge %s: %s", bridge.name, visible(reason))
         self._write(bridge, "bridge_change", "lift", {}, SUCCESS, reason)
 

@@ -1,4 +1,4 @@
-"""Seals the properties of a source under the secret `bridge-sealing`, for the metadata."""
+"""Encrypts a source's connection properties with the secret `bridge-sealing`, for storage in the metadata."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _NONCE_BYTES = 12
 def sealed_properties(
     properties: Mapping[str, str], bridge_id: UUID, keys: Iterable[bytes], entropy: Entropy
 ) -> dict[str, bytes]:
-    """What `Bridge.sealed` holds. It opens only for the bridge with this id."""
+    """Returns `Bridge.sealed`: one ciphertext for each key, by key digest, bound to `bridge_id`."""
     plain, sealed = json.dumps(dict(properties)).encode(), {}
     for secret in keys:
         nonce = entropy(_NONCE_BYTES)
@@ -31,7 +31,7 @@ def sealed_properties(
 
 
 def opened_properties(bridge: Bridge, secret: bytes) -> dict[str, str]:
-    """Raises RivvenError."""
+    """Decrypts a bridge's connection properties. Raises RivvenError if `secret` does not open them."""
     sealed = bridge.sealed.get(secret_digest(secret), b"")
     with suppress(InvalidTag, ValueError):
         plain = AESGCM(secret).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], bridge.bridge_id.bytes)
@@ -41,7 +41,7 @@ def opened_properties(bridge: Bridge, secret: bytes) -> dict[str, str]:
 
 
 async def seal_again(metadata: MetadataService, old: bytes, new: bytes, entropy: Entropy) -> None:
-    """Before a rotation. The credentials then open under both secrets, so a crash loses none."""
+    """Encrypts all bridges' credentials under both secrets before a rotation, so a crash loses none."""
     for name in list(metadata.image.of(Bridges).by_name):
         bridge = metadata.image.of(Bridges).by_name.get(name)
         if bridge is not None and bridge.state != "closing" and secret_digest(old) in bridge.sealed:

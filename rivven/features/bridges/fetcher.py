@@ -1,6 +1,6 @@
-"""Fetches the partitions of one bridge that this node leads, with one connection for each source node.
+"""Fetches the partitions of one bridge that this node leads, with one connection for each source broker.
 
-While an answer goes to the disk and to the followers, the next one is already asked for.
+Fetches are pipelined: the next request is sent while the last response is flushed and replicated.
 """
 
 from __future__ import annotations
@@ -25,24 +25,24 @@ from rivven.text import visible
 
 FETCH_BYTES = 8 << 20
 PARTITION_BYTES = 1 << 20
-"""What a fetch asks of each partition at least. Few partitions share `FETCH_BYTES`."""
+"""The least `partition_max_bytes` of a fetch. A few partitions get more, by sharing `FETCH_BYTES`."""
 BRIDGE_ANSWERS_BYTES_MAX = 128 << 20
-"""The answers of one bridge that a node holds. Kafka takes no batch above 100 MiB unless it is told to."""
+"""A node's memory limit for one bridge's Fetch responses. By default Kafka accepts no batch above 100 MiB."""
 WAIT_MS = 500
 THROTTLE_SECONDS_MAX = 30.0
 IDLE_SECONDS = 0.05
-"""The least time between two fetches that bring nothing."""
+"""The minimum interval between two fetches that return no records."""
 SECONDS_PER_PARTITION = 0.0002
-"""Each fetch names all partitions. This spaces small answers, so that a trickle leaves the loop free."""
+"""The pause per partition after a small response. Each fetch lists all partitions, which costs loop time."""
 COMMIT_SECONDS = 1.0
-"""A partition whose followers take longer is left out of the fetches, and holds up no other."""
+"""How long to wait for replication. A slower partition is left out of fetches, so that it blocks no other."""
 LAST_VERSION_BY_NAME = 12
 
 _Asked = dict[tuple[str | UUID, int], tuple[PartitionCopy, CopyPosition]]
 
 
 class _Lease:
-    """The memory of one answer, out of what its bridge may hold."""
+    """The memory reserved for one Fetch response, out of the bridge's `BRIDGE_ANSWERS_BYTES_MAX`."""
 
     def __init__(self, fetching: BridgeFetching) -> None:
         self._fetching = fetching
@@ -64,7 +64,7 @@ class _Lease:
 
 
 class BridgeFetching:
-    """Belongs to the event loop. `stop` gets a partition that must not be copied any further."""
+    """Runs one bridge's fetch loops on the event loop. Calls `stop` for a partition that must not go on."""
 
     def __init__(
         self,
@@ -84,19 +84,19 @@ class BridgeFetching:
         self._closed = False
         self._known: set[PartitionCopy] = set()
         self._unplaced: dict[PartitionCopy, None] = {}
-        """The source has to be asked who leads these."""
+        """The partitions whose leader at the source must be looked up."""
         self._led: dict[int, dict[PartitionCopy, int]] = {}
-        """By source node, its partitions with their leader epochs. Those served longest ago come first."""
+        """By source broker: its partitions and their leader epochs, least recently served first."""
         self._placing = False
 
     def add(self, copy: PartitionCopy) -> None:
-        """Fetch a partition for as long as it is wanted."""
+        """Starts fetching a partition, for as long as `copy.wanted` is true."""
         if copy not in self._known:
             self._known.add(copy)
             self._place_again(copy)
 
     def close(self) -> None:
-        """Its tasks end by themselves, so that none is cancelled in the middle of an append."""
+        """Stops fetching. The tasks are not cancelled but exit by themselves, so no append is interrupted."""
         self._closed = True
         if self._source is not None:
             self._source.close()
@@ -188,7 +188,7 @@ class BridgeFetching:
                     self._place_again(copy)
 
     async def _fetch_all(self, node: int, connection: SourceConnection) -> None:
-        """Ends when the node leads nothing any more, or when the login has to be renewed."""
+        """Fetches from a source broker until it leads no wanted partition or the login must be renewed."""
         assert self._source is not None
         led, clock = self._led[node], self._context.clock
         settling: asyncio.Task[None] | None = None
@@ -230,7 +230,7 @@ class BridgeFetching:
         asked: _Asked = {}
         for copy, mirror, position in ready:
             (name, index), source_id = copy.place, mirror.source_id if mirror else NULL_UUID
-            if not topics or topics[-1].topic != name:  # A topic may come again, which keeps the order.
+            if not topics or topics[-1].topic != name:  # A topic may repeat, to keep the partitions' order.
                 topics.append(FetchRequest.FetchTopic(topic=name, topic_id=source_id))
             topics[-1].partitions.append(
                 FetchRequest.FetchPartition(
@@ -249,7 +249,7 @@ class BridgeFetching:
         return request, asked, None if by_id else LAST_VERSION_BY_NAME
 
     async def _take(self, node: int, asked: _Asked, answer: FetchResponse) -> list[PartitionCopy]:
-        """Returns the copies that have come further."""
+        """Stores the records of a Fetch response. Returns the partitions that made progress."""
         if answer.error_code:
             raise SourceFailed("protocol", f"the source answers {error_name(answer.error_code)}")
         led, moved, astray = self._led[node], [], []
@@ -293,7 +293,7 @@ class BridgeFetching:
         return False
 
     async def _ask_for_bounds(self, node: int, copies: list[PartitionCopy]) -> None:
-        """A new leader's end may be too low in a fetch, but never in these answers (KIP-207)."""
+        """Checks the source's log bounds by ListOffsets, which unlike Fetch is never too low (KIP-207)."""
         assert self._source is not None
         led = self._led[node]
         epochs, positions = {copy.place: led[copy] for copy in copies}, [copy.position() for copy in copies]
@@ -310,7 +310,7 @@ class BridgeFetching:
         for copy, position in zip(copies, positions, strict=True):
             mirror, place = copy.mirror, copy.place
             if mirror is None or place[0] not in ids or not mirror.copies(ids[place[0]]):
-                del led[copy]  # The bounds are those of another topic.
+                del led[copy]  # The offsets belong to a deleted or recreated topic.
                 self._place_again(copy)
             elif place in earliest and place in latest:
                 try:
@@ -320,10 +320,10 @@ class BridgeFetching:
 
 
 async def _settle(copies: list[PartitionCopy], lease: _Lease) -> None:
-    """Wait until the disk has what was appended, and for a while until the followers have it too."""
+    """Flushes the appended batches, frees their memory, and waits up to `COMMIT_SECONDS` for replication."""
 
     async def flush(copy: PartitionCopy) -> None:
-        with suppress(RivvenError):  # The copy finds its log shorter, or offline.
+        with suppress(RivvenError):  # The mirror notices later that its log is shorter or offline.
             await copy.partition.log.writer.flush()
 
     try:

@@ -18,13 +18,13 @@ NONCE_BYTES = 24
 async def log_in(
     connection: SourceConnection, settings: SourceSettings, entropy: Callable[[int], bytes]
 ) -> int:
-    """Returns for how many milliseconds the login holds, or 0 if it does not end. Raises SourceFailed."""
+    """Logs in with SASL. Returns the session lifetime in ms, or 0 if unlimited. Raises SourceFailed."""
     mechanism = settings.mechanism
     token = await _token(settings) if mechanism == "OAUTHBEARER" else ""
     offer = await connection.send(SaslHandshakeRequest(mechanism=mechanism))
     if offer.error_code:
         raise SourceFailed("login", f"{connection.address} does not offer {mechanism} on this listener")
-    # The source's own words are left out, because they may repeat the secret.
+    # The source's error message is left out, because it may repeat the secret.
     refused = SourceFailed("login", f"{connection.address} refuses the login with {mechanism}")
 
     async def step(message: bytes) -> SaslAuthenticateResponse:

@@ -1,4 +1,4 @@
-"""Keeps the mirrors that this node leads doing what the metadata says: copying, resting or closing."""
+"""Reconciles the mirror partitions that this node leads with the metadata: fetching, paused or closing."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from rivven.features.bridges.source import SourceCluster
 from rivven.log.workers import WorkerPool
 
 REVIEW_SECONDS = 0.25
-"""New partitions, leaders and log starts are noticed within this time, for each thousand partitions."""
+"""The review interval per thousand partitions. A review notices new partitions, leaders and log starts."""
 CHECKPOINTS_AT_ONCE = 8
-"""The checkpoints that one review adds to the metadata. Those that have waited longest come first."""
+"""The most checkpoints that one review submits to the metadata. The longest-waiting partitions go first."""
 
 
 class MirrorReport(Struct, frozen=True):
-    """A mirror's partition as its leader sees it. `source_end` is -1 until the source has answered."""
+    """A mirror partition's state, as its leader reports it. `source_end` is -1 until the source answers."""
 
     topic_id: UUID
     index: int
@@ -46,12 +46,13 @@ class MirrorReport(Struct, frozen=True):
     compared: bool
     """Whether the source is known to have the records that the mirror ends with."""
     aborted: list[int] = []
-    """The producers, by their ids at the source, whose transactions a promotion has aborted."""
+    """The source's producer ids whose open transactions a promotion has aborted."""
 
 
 class Mirroring:
-    """Belongs to the event loop. `source_of` makes a new source each time, and `passed_gap` gets the text
-    of each accepted gap. See `CopyContext` for the rest."""
+    """Manages this node's mirror partitions, on the event loop. `source_of` creates a new source client on
+    each call, and `passed_gap` reports each accepted gap. See `CopyContext` for the other callbacks.
+    """
 
     def __init__(
         self,
@@ -78,7 +79,7 @@ class Mirroring:
         self._tasks.spawn(self._run(), "keep mirrors")
 
     def reports(self) -> list[MirrorReport]:
-        """Of the partitions that this node leads."""
+        """Returns a report for each mirror partition that this node leads."""
         return [
             MirrorReport(
                 partition.topic_id,
@@ -137,7 +138,7 @@ class Mirroring:
                 self._once(copy, "checkpoint", partial(self._save, copy.partition, checkpoint))
 
     async def _save(self, partition: Partition, checkpoint: MirrorCheckpoint) -> None:
-        """The next leader has only what is committed."""
+        """Submits a checkpoint once its offsets are committed, since the next leader may lack all others."""
         await partition.wait_committed(checkpoint.end - 1)
         await self._context.metadata.submit(checkpoint)
 
@@ -164,7 +165,7 @@ class Mirroring:
         self._look_at(copy)
 
     async def _record_stop(self, copy: PartitionCopy) -> None:
-        """A gap is in the metadata before the copy passes it, so that a promotion names it after a crash."""
+        """Submits a stop or an accepted gap. A gap is stored before it is skipped, so no crash hides it."""
         partition, bridge, gap = copy.partition, copy.bridge, copy.gap_due
         await self._context.metadata.submit(
             gap or StopMirror(partition.topic_id, partition.index, copy.stopped)
@@ -174,7 +175,7 @@ class Mirroring:
             self._passed_gap(bridge, f"{copy.place[0]}-{partition.index}: {gap.text}")
 
     def _once(self, copy: PartitionCopy, what: str, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
-        """Do slow work beside the review, unless it is under way. The next review repeats what has failed."""
+        """Runs `work` in the background unless it is already running. The next review retries a failure."""
 
         async def run() -> None:
             try:

@@ -1,4 +1,4 @@
-"""What the nodes of this cluster do for the one that follows a source: they report, and store offsets."""
+"""The controller's calls to other nodes for a bridge: collect mirror reports, and store group offsets."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _Offsets = list[tuple[UUID, int, int, str]]
 
 
 class BridgeFindings(Struct):
-    """What the follower of a bridge has last found."""
+    """The problems and progress that the controller found in a bridge's latest sync round."""
 
     problem: str = ""
     waiting: str = ""
@@ -48,7 +48,7 @@ class BridgeFindings(Struct):
 
 
 class BridgeQuestion(Struct, frozen=True):
-    """With `offsets`, by group, it asks to store them. Without, it asks for a `BridgeAnswer`."""
+    """A request between nodes: store `offsets` (by group), or, if that is None, return a `BridgeAnswer`."""
 
     bridge: str
     offsets: dict[str, _Offsets] | None = None
@@ -61,7 +61,7 @@ class BridgeAnswer(Struct, frozen=True):
 
 
 class BridgeNodes:
-    """`reports` gives this node's. `findings` has those of the bridges that this node follows."""
+    """Sends and serves bridge calls. `reports` gives this node's reports; the controller sets `findings`."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class BridgeNodes:
         self.findings: dict[str, BridgeFindings] = {}
 
     async def gather(self, bridge: Bridge) -> tuple[dict[Position, tuple[int, MirrorReport]], BridgeFindings]:
-        """Each partition's leader with its report. Only the leader that the metadata names counts."""
+        """Collects each partition's leader and report, ignoring stale leaders, and the bridge's findings."""
         own = self._metadata.node_id
         nodes = [own, *(node for node in self._metadata.image.nodes.alive if node != own)]
         answers = await asyncio.gather(
@@ -100,7 +100,7 @@ class BridgeNodes:
         *,
         renew: bool,
     ) -> dict[str, str]:
-        """Store the source's offsets, at most the `ends` here. Returns why some groups did not take them."""
+        """Commits the source's group offsets here, capped at `ends`. Returns failures by group."""
         image, by_node = self._metadata.image, defaultdict[int, dict[str, _Offsets]](dict)
         topics, rows = mirrored_topics(bridge, image), image.topics[GROUP_TOPIC].rows
         for group, own in offsets.items():
@@ -132,7 +132,7 @@ class BridgeNodes:
             return None
 
     async def answer(self, _peer: Peer, request: memoryview) -> Buffers:
-        """The handler of the call BRIDGES."""
+        """Handles a peer's `Call.BRIDGES` request."""
         return [await self._answer(decoded(request, BridgeQuestion))]
 
     async def _answer(self, question: BridgeQuestion) -> bytes:
@@ -146,19 +146,19 @@ class BridgeNodes:
         return msgpack.encode({group: problem for group, problem in problems if problem})
 
     def _stored(self, bridge: Bridge, group: str) -> str:
-        """With tenants, a group of the root that looks like one of theirs has to be escaped."""
+        """Returns the stored group id. With tenants, a root id that looks like a tenant's is escaped."""
         return Translation(bridge.prefix).stored(group) if self._metadata.image.realms.last_number else group
 
     async def _store(self, question: BridgeQuestion, group: str, offsets: _Offsets) -> str:
-        """The comparison and the decision take one turn, so that no commit of a client comes between."""
+        """Commits one group's offsets, with no await after the comparison, so no client commit intervenes."""
         image, copier = self._metadata.image, copier_of(question.bridge)
         try:
             group = self._stored(image.of(Bridges).bridge(question.bridge), group)
-            self._groups.committed_offsets(group)  # It raises unless this node coordinates the group.
+            self._groups.committed_offsets(group)  # Raises unless this node coordinates the group.
             here = next(filter(None, (each.offsets_of(group) for each in self._groups.deciding())), {})
             due = []
             for topic_id, index, offset, text in offsets:
-                # After a promotion, a late copy must not reach a topic that has a history of its own.
+                # After a promotion, a late offset must not be committed for a topic that is now independent.
                 if (mirror := image.mirrors.get(topic_id)) and mirror.bridge == question.bridge:
                     topic = image.topics_by_id[topic_id].name
                     if is_copied(offset, text, here.get(topic, {}).get(index), copier, renew=question.renew):

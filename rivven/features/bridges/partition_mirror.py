@@ -1,7 +1,7 @@
-"""Copies one partition from the source while this node leads it, and ends the copy for a promotion.
+"""Mirrors one partition from the source while this node leads it, and closes the mirror for a promotion.
 
-A copy goes on at the end of its log. Whenever something may have happened unseen, such as a restart or a new
-leader on either side, the newest records are fetched again and compared first (ADR 0029).
+Mirroring resumes at the log end offset. After a restart, a leader change on either side or another
+interruption, the newest records are first fetched again and compared, to detect divergence (ADR 0029).
 """
 
 from __future__ import annotations
@@ -47,41 +47,42 @@ from rivven.records.record_checks import compiled
 from rivven.records.validation import INLINE_INFLATED_MAX
 
 LEAP_MAX = 2**42
-"""The offsets that a mirror passes over at most. Each 2**31 of them cost an empty segment for a while."""
+"""The largest offset gap that a mirror skips. Each 2**31 offsets cost an empty segment for a while."""
 LEAPS_PER_ANSWER = 16
 TRAILING_MS = 60_000
-"""A copy that nothing interrupts may trail its source this long, however short delete.retention.ms is."""
+"""The lag that an uninterrupted mirror may always have, however short delete.retention.ms is."""
 RETRY_SECONDS, RETRY_SECONDS_MAX = 0.1, 5.0
 QUIET_FAILURES = 3
-"""A partition has a problem only after this many failures in a row. A change of leaders takes fewer."""
+"""Consecutive failures before a partition reports a problem. A leader change causes fewer."""
 CHECKPOINT_MS = 4_000
-"""The least time between two checkpoints of a compacted partition. They are a tenth of its
-delete.retention.ms apart."""
+"""The minimum interval between checkpoints of a compacted partition. The usual interval is a tenth of
+delete.retention.ms.
+"""
 ABORTS_NAMED = 100
-"""The transactions of one partition that a promotion reports."""
+"""The most aborted transactions per partition that a promotion reports."""
 
 _PASSED_OVER = ("truncated", "unreadable")
-"""The source still has records in such a gap, and the mirror must not store them."""
+"""The causes of gaps in which the source still has records, which the mirror must not store."""
 
 
 @dataclass(frozen=True, slots=True)
 class CopyContext:
-    """What the copies of a node share."""
+    """The dependencies that all `PartitionCopy` objects of a node share."""
 
     metadata: MetadataService
     replicas: Replicas
     workers: WorkerPool
     clock: Clock
     full: Callable[[str], str | None]
-    """Why a topic may store no more, if a quota says so."""
+    """Returns the reason if a storage quota blocks writes to the topic, or None."""
     copied: Callable[[Bridge, str, int, int, int, int], None]
-    """Gets the topic, partition, first offset, next offset and bytes of each append."""
+    """Called after each append with the bridge, topic, partition, first offset, next offset and bytes."""
     rule_check: RuleCheck
     room: memoryview = field(default_factory=lambda: memoryview(bytearray(INLINE_INFLATED_MAX)))
 
 
 class CopyPosition(NamedTuple):
-    """What a fetch asks of a partition. The answer counts only if the copy still has this position."""
+    """A partition's fetch position. A response is used only if the position has not changed meanwhile."""
 
     offset: int
     last_epoch: int
@@ -94,12 +95,12 @@ class _RuleWait(NamedTuple):
     problem: str
     rules: Rules
     version: int
-    """That of the metadata. Only a change there, such as a new schema, can let the batch pass."""
+    """The metadata version. Only a metadata change, such as a new schema, can let the batch pass."""
     until: float
 
 
 class PartitionCopy:
-    """Belongs to the event loop. Its methods that store raise CannotMirror, and RivvenError to try again."""
+    """Mirrors one partition, on the event loop. Storing raises CannotMirror, or RivvenError for a retry."""
 
     def __init__(self, context: CopyContext, partition: Partition) -> None:
         self._context = context
@@ -108,30 +109,30 @@ class PartitionCopy:
         self.source_start = self.source_end = -1
         self.copied_bytes = 0
         self.stopped = ""
-        """Why it has stopped, until the metadata says so."""
+        """The reason why mirroring has stopped, kept here until the stop is in the metadata."""
         self.gap_due: MirrorGap | None = None
-        """The accepted gap that it has stopped at. It goes on once the metadata has that."""
+        """An accepted gap to submit to the metadata. Mirroring resumes once the gap is stored there."""
         self.aborted: list[int] = []
-        """The producers, by their ids at the source, whose transactions a promotion has aborted."""
+        """The source's producer ids whose open transactions a promotion has aborted."""
         self.awaits_source = False
         """Whether the source has yet to grow to the end of an accepted gap."""
         self.paused_ms = 0
-        """How long its bridge was paused before this fetch."""
+        """How long the bridge was paused before the current fetch."""
         self.retry_at = 0.0
         self._failures, self._failure = 0, ""
         self._lock = asyncio.Lock()
         self._reached = -1, -1
-        """The leader epoch and the log end to which the following three apply."""
+        """The leader epoch and log end offset for which `compared`, `_last_epoch` and `_last_crc` hold."""
         self.compared, self._last_epoch, self._last_crc = False, -1, -1
         self._keys: KeyComparison | None = None
         self._purged_end = 0
-        """Kafka Streams has processed and deleted all below this offset."""
+        """Kafka Streams has processed and deleted all records below this offset at the source."""
         self._committed_by = 0
-        """The replicas must have this offset before more is fetched."""
+        """The high watermark must reach this offset before the next fetch."""
         self._level_ms = 0
-        """All that the source had at this time is copied."""
+        """The latest time at which the mirror is known to have been caught up with the source."""
         self._goal = 0, 0
-        """The source's end at a later time, and that time."""
+        """(source end offset, time): reaching that offset advances `_level_ms` to that time."""
         self._interrupted = True
         self._closed_in = -1
         self._wait: _RuleWait | None = None
@@ -150,7 +151,7 @@ class PartitionCopy:
 
     @property
     def wanted(self) -> bool:
-        """Whether this node is to fetch it now."""
+        """Whether this node should fetch the partition now."""
         mirror, bridge, partition = self.mirror, self.bridge, self.partition
         if mirror is None or bridge is None or not (bridge.fetches and partition.leads and partition.online):
             return False
@@ -158,7 +159,7 @@ class PartitionCopy:
 
     @property
     def problem(self) -> str:
-        """What holds the copy up for the time being."""
+        """The temporary problem that blocks mirroring: a full disk, a quota or repeated failures; or ""."""
         if not self._context.replicas.directory.accepting:
             return "the disk here is full"
         failure = self._failure if self._failures >= QUIET_FAILURES and not self.awaits_source else ""
@@ -166,7 +167,7 @@ class PartitionCopy:
 
     @property
     def rule_wait(self) -> str:
-        """Names the rule on write that keeps the next batch out, if there is one."""
+        """Describes the on-write data rule that blocks the next batch, or is empty."""
         wait = self._wait
         return wait.problem if wait is not None and wait.rules == self._rules() else ""
 
@@ -176,7 +177,7 @@ class PartitionCopy:
     # -- asking ----------------------------------------------------------------------------------------------
 
     def ready(self, now: float) -> bool:
-        """Whether there is room for more, on the disk and at the other replicas."""
+        """Whether to fetch now: no backoff, full disk, quota, data rule or lagging replica prevents it."""
         context, partition = self._context, self.partition
         if now < self.retry_at or not context.replicas.directory.accepting:
             return False
@@ -187,7 +188,7 @@ class PartitionCopy:
         return committed and context.full(partition.topic_name) is None
 
     def doubt(self) -> None:
-        """The source may have changed unseen, so the last batch has to be compared."""
+        """Forces a comparison of the last batch, because the source's log may have changed unnoticed."""
         self.compared, self._interrupted, self._keys = False, True, None
 
     def failed(self, why: str) -> None:
@@ -198,7 +199,7 @@ class PartitionCopy:
 
     @property
     def _start(self) -> int:
-        """Where the source began when the mirror was made."""
+        """The source's log start offset when the mirror was created."""
         return 0 if (mirror := self.mirror) is None else mirror.start_of(self.partition.index)
 
     @property
@@ -209,18 +210,18 @@ class PartitionCopy:
 
     @property
     def _begin(self) -> int:
-        """Nothing below this offset is fetched or compared."""
+        """The lowest offset that is fetched or compared."""
         return max(self._start, self._purged_end, gap.end if (gap := self._gap) else 0)
 
     @property
     def _gap_ahead(self) -> MirrorGap | None:
-        """The newest gap, while no record after it is stored."""
+        """The newest accepted gap, or None once a record after that gap is stored."""
         gap = self._gap
         return gap if gap and self.partition.log_end_offset <= gap.end else None
 
     @property
     def _checkpoint(self) -> MirrorCheckpoint | None:
-        """It does not count for a log that has lost records since, as by a restore."""
+        """The stored checkpoint, or None if the log now ends before it, as after a restore."""
         found = None if (mirror := self.mirror) is None else mirror.checkpoints.get(self.partition.index)
         return found if found and found.end <= self.partition.log_end_offset else None
 
@@ -249,9 +250,9 @@ class PartitionCopy:
     # -- answers ---------------------------------------------------------------------------------------------
 
     def judge(self, asked: CopyPosition, earliest: int, latest: int, processed: int = -1) -> None:
-        """Take the bounds of a source that does not have the offset, or whose end is below it.
+        """Handles a fetch offset outside the source's log, given the source's earliest and latest offsets.
 
-        `processed` is the offset that Kafka Streams has committed, if the topic is one that it purges.
+        `processed` is the offset that Kafka Streams has committed, if the topic is a repartition topic.
         """
         if not self._still_at(asked):
             return
@@ -273,7 +274,7 @@ class PartitionCopy:
             self.compared, self.retry_at = True, 0.0
 
     def stop(self, error: CannotMirror) -> None:
-        """Stop for good, or until the metadata has the gap if the operator has accepted it."""
+        """Stops mirroring. If the operator has accepted this kind of gap, prepares `gap_due` to resume."""
         mirror, partition, last = self.mirror, self.partition, self._gap_ahead
         self.stopped, self.gap_due = str(error), None
         kind, end = gap_kind(self.stopped), partition.log_end_offset
@@ -282,10 +283,10 @@ class PartitionCopy:
         first, unleapt = max(end, self._begin), last is not None and end < last.end
         aborts = kind in ("truncated", "deleted") or error.skips_marker
         to = max(first, error.resume_at)
-        if aborts and kind in _PASSED_OVER:  # Each abort takes an offset.
+        if aborts and kind in _PASSED_OVER:  # Each abort marker takes an offset.
             to = max(to, end + len(self._open_transactions()))
         aborts = aborts or bool(last and unleapt and last.aborts)
-        # Old formats take many answers, and retention goes on while the gap is being recorded.
+        # Extend the last gap: old formats span many fetches, and retention advances while a gap is recorded.
         alike = last and ({kind, last.cause} <= {*_PASSED_OVER} or (unleapt and kind == last.cause))
         if last and alike and error.resume_at > last.end:
             self.gap_due = replace(last, end=to, aborts=aborts)
@@ -293,7 +294,7 @@ class PartitionCopy:
             self.gap_due = MirrorGap(partition.topic_id, partition.index, kind, first, to, aborts)
 
     async def take(self, asked: CopyPosition, entry: FetchResponse.PartitionData) -> bool:
-        """Store an answer that has no error. Returns whether the copy has come any further."""
+        """Stores or compares a partition's error-free Fetch response. Returns whether there was progress."""
         async with self._lock:
             self.partition.check_online()  # Opening the log may move its end.
             if not self._still_at(asked):
@@ -333,7 +334,7 @@ class PartitionCopy:
         if not self._still_at(asked):
             return False
         crc = own.crc if own else self._saved_crc
-        if header.base_offset < end:  # Otherwise the source's compaction has removed it.
+        if header.base_offset < end:  # Otherwise the source has compacted the last batch away.
             theirs = batches.adopt(batch, header, 0)
             same = header.last_offset == asked.offset and self._last_epoch in (-1, header.leader_epoch)
             if not same or not (batches.are_same(own, theirs) if own else self._may_have(crc, theirs)):
@@ -349,7 +350,7 @@ class PartitionCopy:
         return True
 
     def _may_have(self, crc: int, theirs: BatchHeader) -> bool:
-        """Whether the source's batch can be the last one of this log, which has been deleted here."""
+        """Whether the source's batch can match the mirror's last batch, of which only the CRC is left."""
         return crc in (-1, theirs.crc) or self.partition.log.config.compacted or not batches.is_whole(theirs)
 
     async def _last_batch(self) -> BatchHeader | None:
@@ -357,7 +358,7 @@ class PartitionCopy:
         if not (batch := await batch_at(self.partition, self.partition.log_end_offset - 1)):
             return None
         header = parse_header(batch)
-        if header.max_timestamp <= self._context.clock.now_ms():  # Later records are taken to be younger.
+        if header.max_timestamp <= self._context.clock.now_ms():  # A future timestamp proves nothing.
             self._level_ms = max(self._level_ms, header.max_timestamp)
         return header
 
@@ -380,7 +381,7 @@ class PartitionCopy:
         passes_over = gap is not None and gap.cause in _PASSED_OVER
         if first < (asked.offset if passes_over else end):
             raise CannotMirror(str(other_records(first)), taken[0].last_offset + 1)
-        if end <= self._begin and not passes_over:  # Nothing here can be outdated, or that is accepted.
+        if end <= self._begin and not passes_over:  # No record here can be stale, or that is accepted.
             self._level_ms, self._interrupted = self._context.clock.now_ms(), False
         elif taken:
             self._check_tombstones(asked.offset, taken)
@@ -391,7 +392,7 @@ class PartitionCopy:
             reached = self.partition.leader_epoch, self.partition.log_end_offset
             if not self.wanted or reached != (asked.leader_epoch, first):
                 return True
-        if taken and rules == self._rules():  # After a change of the rules, the batches are fetched again.
+        if taken and rules == self._rules():  # If the data rules changed, the batches are fetched again.
             assert self.mirror is not None
             context.rule_check.report(self.mirror.bridge, topic, verdict.outcomes)
             await self._append(asked, records[: sum(header.size_bytes for header in taken)])
@@ -399,7 +400,7 @@ class PartitionCopy:
         return self.partition.log_end_offset > end
 
     def _note_wait(self, verdict: RuleVerdict, rules: Rules, version: int) -> None:
-        """The wait begins with the answer whose first batch may not be stored, and is reported once."""
+        """Starts a wait if a data rule blocks the response's first batch, and reports the refusal once."""
         context, mirror, before = self._context, self.mirror, self.rule_wait
         assert mirror is not None
         self._wait = None
@@ -410,7 +411,7 @@ class PartitionCopy:
                 context.rule_check.report(mirror.bridge, self.partition.topic_name, [verdict.refused])
 
     async def _checked(self, asked: CopyPosition, records: memoryview) -> tuple[list[BatchHeader], list[int]]:
-        """Adopt the batches up to the first that is bad or far off. Also returns their source's epochs."""
+        """Adopts batches until one is corrupt or too far ahead. Returns headers and source leader epochs."""
         context, turn = self._context, this_turn()
         taken: list[BatchHeader] = []
         epochs, unsure = [], []
@@ -429,7 +430,7 @@ class PartitionCopy:
                 if turn.over():
                     await turn.next()
         except CannotMirror:
-            if not taken:  # Otherwise the next answer begins with this batch.
+            if not taken:  # Otherwise the next fetch begins with the bad batch.
                 raise
         if unsure and (bad := await context.workers.run("first_unreadable", unsure)):
             taken = [header for header in taken if header.base_offset < bad[0]]
@@ -447,7 +448,7 @@ class PartitionCopy:
         return max(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
 
     def _check_outdated(self, offset: int) -> None:
-        """After delete.retention.ms, what compaction has removed may include a tombstone or a marker."""
+        """Raises CannotMirror if a compacted mirror lagged so long that it may have missed tombstones."""
         config = self.partition.log.config
         behind_ms = self._context.clock.now_ms() - max(self._level_ms, self._saved_level_ms)
         allowed_ms = max(config.delete_retention_ms, 0 if self._interrupted else TRAILING_MS)
@@ -458,7 +459,7 @@ class PartitionCopy:
             )
 
     def _check_pause(self, paused_ms: int) -> None:
-        """Such a pause stops the copy once. After that, `_check_tombstones` alone decides."""
+        """Stops a compacted mirror once after a pause over delete.retention.ms; a second resume goes on."""
         config = self.partition.log.config
         if config.compacted and paused_ms > config.delete_retention_ms:
             raise CannotMirror(
@@ -475,7 +476,7 @@ class PartitionCopy:
 
     @property
     def checkpoint_due(self) -> MirrorCheckpoint | None:
-        """A checkpoint, if the metadata's is too old for the next leader."""
+        """A new checkpoint to submit, or None if the stored one is recent enough for the next leader."""
         mirror, partition, log = self.mirror, self.partition, self.partition.log
         end, config = log.log_end_offset, log.config
         if mirror is None or not self.wanted or self._reached != (partition.leader_epoch, end):
@@ -486,7 +487,7 @@ class PartitionCopy:
         if (
             (aging and self._level_ms - self._saved_level_ms >= spacing_ms)
             or (log.log_start_offset == end and crc not in (-1, self._saved_crc))
-            # An accepted gap that was not needed must not excuse a later one.
+            # An unused acceptance of a gap is cleared, so that it cannot excuse a later gap.
             or (partition.index in mirror.accepted and not self._interrupted and 0 <= self.source_end <= end)
         ):
             level_ms = max(self._level_ms, self._saved_level_ms)
@@ -496,7 +497,7 @@ class PartitionCopy:
     # -- the log ---------------------------------------------------------------------------------------------
 
     async def _leap(self, asked: CopyPosition, end: int, to: int) -> None:
-        """Take up offsets with empty batches. Followers copy those like any others."""
+        """Fills an offset gap with abort markers and empty batches, which followers replicate as usual."""
         if to - end > LEAP_MAX:
             raise CannotMirror(f"the source's offsets leap from {end} to {to}, which is too far")
         filler, gap = bytearray(), self._gap_ahead
@@ -520,7 +521,7 @@ class PartitionCopy:
         if counted and log.transactions is not None and len(log.transactions.open) > producers.maximum:
             raise CannotMirror(f"the source has more than {producers.maximum} open transactions")
         self._committed_by = end
-        # A replica must not begin to follow another leader halfway through.
+        # The replica must not become a follower in the middle of the append.
         with partition.held() if isinstance(partition, Replica) else nullcontext():
             reached = await log.writer.append_replica(copies, end, context.clock.now_ms())
         self._reached = asked.leader_epoch, reached
@@ -531,7 +532,7 @@ class PartitionCopy:
 
     @property
     def start_due(self) -> int | None:
-        """The offset at which the log should start, if it starts earlier."""
+        """The offset to which the log start should advance to match the source's, or None."""
         start = min(max(self.source_start, self._start), self.partition.log.committed_end)
         return start if start > self.partition.log_start_offset and self.partition.leads else None
 
@@ -542,7 +543,7 @@ class PartitionCopy:
         return [each for each in (transactions.open if transactions else ()) if each >= LOCAL_PRODUCER_IDS]
 
     def _aborts(self) -> list[tuple[int, int, Marker]]:
-        """The producer, its epoch and a marker for each transaction that the source has left open."""
+        """Returns (producer id, epoch, abort marker) for each transaction that the source has left open."""
         producers = self.partition.log.usable().producers
         return [
             (producer_id, entry.epoch, Marker(False, max(0, entry.transaction.coordinator_epoch)))
@@ -551,9 +552,9 @@ class PartitionCopy:
         ]
 
     async def close(self) -> None:
-        """Abort what the source has left open, once the bridge is closing. Raises RivvenError."""
+        """Aborts the source's open transactions once the bridge is closing. Raises RivvenError."""
         partition, turn = self.partition, this_turn()
-        async with self._lock:  # An answer that is being stored comes first.
+        async with self._lock:  # Waits for a response that is being stored.
             epoch, since_ms = partition.leader_epoch, bridge.since_ms if (bridge := self.bridge) else 0
             partition.check_online()
             for abort in self._aborts():
@@ -565,7 +566,7 @@ class PartitionCopy:
             self._closed_in = epoch
 
     async def _aborted_since(self, since_ms: int) -> list[int]:
-        """The log is asked, because an earlier leader may have written the aborts."""
+        """Returns the aborted producer ids from the log's tail; an earlier leader may have aborted them."""
         found: list[int] = []
         end = self.partition.log_end_offset
         with suppress(RivvenError):  # A damaged batch must not hold up the promotion.
@@ -581,10 +582,11 @@ class PartitionCopy:
 
     @property
     def closed(self) -> bool:
-        """Whether no leader can ever append a copy or needs to abort one.
+        """Whether no leader of this partition can ever append a mirrored batch or need to abort a
+        transaction.
 
-        This node knows that the bridge is closing, and of no later leader. So every later one is elected
-        after that in the metadata, and has all that is committed here.
+        This node knows that the bridge is closing, and knows of no later leader. So every later leader is
+        elected after the closing in the metadata log, and has all records that are committed here.
         """
         partition, bridge = self.partition, self.bridge
         if bridge is None or bridge.state != "closing" or not (partition.leads and partition.online):
@@ -593,7 +595,8 @@ class PartitionCopy:
         newest = rows[partition.index].leader_epoch if rows else partition.leader_epoch
         if not self._closed_in == partition.leader_epoch == newest or self._open_transactions():
             return False
-        # A follower that has not fetched from this leader may still have copies of an earlier one, and lead.
+        # A follower that has not fetched from this leader may hold an earlier leader's batches, and be
+        # elected.
         row, end = partition.row, partition.log_end_offset
         followers = () if row is None else set(row.synced) - {row.leader}
         return partition.high_watermark == end and all(

@@ -1,4 +1,4 @@
-"""What a bridge does about the topics and group offsets that it finds at its source. Pure."""
+"""Decides which topics, settings and group offsets a bridge takes over from its source. No I/O."""
 
 from __future__ import annotations
 
@@ -45,10 +45,10 @@ _NO_LIMIT: Final = {
     **dict.fromkeys(("segment.bytes", "max.message.bytes"), INT_MAX),
     "min.compaction.lag.ms": 0,
 }
-"""What a negative number means. Redpanda answers -1 for each limit that is turned off."""
+"""The local value that stands for a source's negative setting. Redpanda reports -1 for a disabled limit."""
 
 _WITHOUT_LOSS: Final = ("compression.type", "min.cleanable.dirty.ratio", "message.timestamp.type")
-"""No value of these deletes a record, so the default stands in for one that is not possible here."""
+"""Settings that never delete a record, so the default can replace a source value that is invalid here."""
 
 
 class SourceTopic(Struct, frozen=True):
@@ -56,17 +56,18 @@ class SourceTopic(Struct, frozen=True):
     partitions: int
     settings: Mapping[str, str] = {}
     problem: str = ""
-    """Why the source does not describe it, or not its settings."""
+    """The reason why the source did not describe the topic or its settings, or ""."""
 
 
 @dataclass
 class MirrorPlan:
-    """All is by the names at the source."""
+    """The metadata commands and problems of one sync round, keyed by topic name at the source."""
 
     commands: list[tuple[str, ForMirror | StopMirror]] = field(default_factory=list)
     problems: dict[str, str] = field(default_factory=dict)
     missing: dict[str, StopMirror] = field(default_factory=dict)
-    """A node of the source may be behind the others, so these are due only if they are missing again."""
+    """Stops to submit only if the next round finds them again, since a source broker's metadata may be stale.
+    """
 
 
 def mirrored_topics(bridge: Bridge, image: MetadataImage) -> dict[str, Topic]:
@@ -76,7 +77,7 @@ def mirrored_topics(bridge: Bridge, image: MetadataImage) -> dict[str, Topic]:
 
 
 def is_wanted(bridge: Bridge, name: str) -> bool:
-    """Two underscores mark the topics of brokers and their tools, which no wildcard takes."""
+    """Whether the bridge mirrors this topic. No wildcard matches a name that begins with two underscores."""
     if name in RESERVED_TOPICS or looks_stored(name):
         return False
     return name in bridge.topics if name.startswith("__") else bridge.takes_topic(name)
@@ -89,7 +90,7 @@ def plan_topics(
     defaults: Mapping[str, str],
     new_id: Callable[[], UUID],
 ) -> MirrorPlan:
-    """`found` has the source's topics that are wanted or mirrored. No plan deletes anything."""
+    """Plans the mirrors for `found`, the source's wanted or mirrored topics. A plan deletes nothing."""
     plan, mirrored = MirrorPlan(), mirrored_topics(bridge, image)
     ended = {name for name, own in mirrored.items() if image.mirrors[own.topic_id].has_ended(WHOLE_TOPIC)}
     for name in mirrored.keys() - found.keys() - ended:
@@ -127,7 +128,7 @@ def _changes(
     defaults: Mapping[str, str],
     new_id: Callable[[], UUID],
 ) -> Iterator[CreateTopic | CreatePartitions | AlterTopicConfigs]:
-    """The source's defaults count too, or a shorter retention here would delete what the source keeps."""
+    """Yields the commands that align a mirror with its source, even in defaults such as retention."""
     count = theirs.partitions
     if own is not None and count > own.partitions:
         yield CreatePartitions(stored, count)
@@ -146,7 +147,7 @@ def _changes(
 
 @lru_cache(1024)  # Thousands of topics have the same few values, in every round.
 def _nearest(name: str, text: str) -> str:
-    """The canonical value here that is nearest to the source's. Raises InvalidConfig."""
+    """Returns the valid local value of a setting that is nearest to the source's. Raises InvalidConfig."""
     try:
         return parsed_topic_value(name, text)
     except InvalidConfig:
@@ -159,14 +160,14 @@ def _nearest(name: str, text: str) -> str:
 
 
 def copier_of(bridge: str) -> str:
-    """The principal that is stored with a copied offset. It tells that from one committed here."""
+    """Returns the principal stored with a mirrored group offset, to tell it from local commits."""
     return f"Bridge:{bridge}"
 
 
 def is_copied(offset: int, metadata: str, here: CommittedOffset | None, copier: str, *, renew: bool) -> bool:
-    """Whether an offset of the source replaces `here`. It never takes back what was committed here.
+    """Whether the source's group offset replaces the local offset `here`. A local commit is never rewound.
 
-    With `renew` an unchanged copy is written again, so that its time to expire begins anew.
+    With `renew`, an unchanged offset is committed again, which restarts its retention time.
     """
     if here is None:
         return True

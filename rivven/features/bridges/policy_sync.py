@@ -1,4 +1,4 @@
-"""The target's side of the terms in `api/bridged/terms`: it asks for them, and puts them in force."""
+"""The target's side of `serving/policy.py`: fetches each topic's policy from the source, and applies it."""
 
 from __future__ import annotations
 
@@ -36,35 +36,35 @@ _Asked = m.DescribeConfigsRequest.DescribeConfigsResource
 _Answer = m.DescribeConfigsResponse.DescribeConfigsResult
 
 _OF_EVERY_RIVVEN: Final = "encryption.enabled"
-"""Only an older Rivven answers with this setting. It would give masked records as the real ones."""
+"""Only a Rivven too old for bridges returns this setting. It would serve masked records as the real ones."""
 
 _UNKNOWN_RULES: Final = "the source has rules that this version does not know: upgrade this cluster"
 _KEPT: Final = "under protect_masks it stays here as an ordinary rule, until `rivven rules remove` lifts it"
 
 STAMPS_MAX: Final = 32_767 // STAMP_LENGTH
-"""So many fit into the `rack_id` of one Fetch."""
+"""The most policy stamps that fit into the `rack_id` of one Fetch."""
 
 _IDS_AT_ONCE: Final = 1_000
 
 
 class UnwelcomeSource(RivvenError):
-    """This side refuses the source, which would go on answering fetches."""
+    """The target refuses the source, and must pause the bridge: the source would keep serving fetches."""
 
 
 class SourceLifts(NamedTuple):
-    """What the target does about a mask that the source lifts."""
+    """How the target handles a mask that the source removes: whether to keep it, and where to report."""
 
     protect_masks: bool
     report: Callable[[str], None]
 
 
 def client_id(region: str | None) -> str:
-    """What every request to a source carries."""
+    """Returns the client id of all requests to a source, which includes the target's region."""
     return BRIDGE_CLIENT + (region or "")
 
 
 def stamps(image: MetadataImage, topics: Iterable[str]) -> str:
-    """The `rack_id` of a Fetch for these mirrors, by their stored names."""
+    """Returns the `rack_id` of a Fetch: the policy stamps of these mirrors, given by stored topic name."""
     if not (inherited := image.inherited):
         return ""
     known = (image.topics[name].topic_id for name in dict.fromkeys(topics) if name in image.topics)
@@ -81,9 +81,9 @@ async def agree(
     topics: Mapping[str, str],
     lifts: SourceLifts,
 ) -> dict[str, str]:
-    """Follow the terms of mirrors, given by their source's and their stored names. Returns why some wait.
+    """Syncs the policy of each mirror in `topics` (source name to stored name). Returns why some must wait.
 
-    A topic that has no mirror yet only shows whether the source knows terms. Raises RivvenError if either
+    A topic without a mirror only probes whether the source supports policies. Raises RivvenError if either
     side refuses the whole bridge.
     """
     image = metadata.image
@@ -140,7 +140,7 @@ def _text(answer: _Answer, key: str) -> str:
 async def _follow(
     answer: _Answer, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
 ) -> str:
-    """Put a topic's terms in force, if they have changed. Returns why it waits, or no text."""
+    """Applies a topic's policy if it has changed. Returns the reason why the mirror must wait, or ""."""
     if answer.error_code:  # The bridge meets all other errors when it reads the settings.
         refused = answer.error_code == ErrorCode.POLICY_VIOLATION
         return f"the source refuses: {answer.error_message}" if refused else ""
@@ -154,8 +154,8 @@ async def _follow(
         except (DecodeError, RuleFault):
             return _UNKNOWN_RULES
         if source_id != mirror.source_id:
-            return ""  # The topic was made anew, so the mirror stops. Its records keep their masks.
-        # Decoding drops what this version does not know, and a mask might then select less.
+            return ""  # The topic was recreated, so the mirror stops. Its records keep their masks.
+        # Decoding drops fields that this version does not know, and a mask might then cover less.
         if terms.stamp(source_id) != stamp or any(
             rule.topics != (answer.resource_name,) for rule in terms.rules
         ):
@@ -169,8 +169,9 @@ async def _follow(
 async def _put_in_force(
     terms: TopicTerms, stamp: str, topic: Topic, metadata: MetadataService, realm: str, lifts: SourceLifts
 ) -> str:
-    """New rules come first, so that they cover what was copied before. Old rules go last, because a new
-    one may select by tags of a schema that is not here yet."""
+    """Applies a policy: adds new data rules first, so that they cover records already mirrored, then schemas.
+    Old rules are removed last, because a new rule may select by tags of a schema that is not here yet.
+    """
     before = metadata.image.of(Inheritances).of(topic.topic_id)
     subjects = tuple(sorted({version.subject for version, _ in terms.versions})) if terms.rules else ()
     both = joined(before.rules, terms.rules), tuple(sorted({*before.subjects, *subjects}))
@@ -199,7 +200,7 @@ async def _put_in_force(
 
 
 async def _adopt(owner: MetadataService, masks: Inherited) -> None:
-    """Make inherited masks ordinary rules, which only a change that names them can lift."""
+    """Turns inherited masks into ordinary data rules, which only a change that names them can remove."""
     own = owner.image.of(DataRules)
     if (revision := adoption(own, [masks], 0)) is not None:
         await owner.submit(PutDataRules(revision.rules, revision.principal, own.revision))

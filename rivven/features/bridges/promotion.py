@@ -1,4 +1,4 @@
-"""Decides the next step of a promotion from what the source and the leaders here say. Pure."""
+"""Decides the next step of a promotion from the source's end offsets and the mirrors' progress. No I/O."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
 QUIET_SECONDS: Final = 3.0
-"""The source's ends must stand still for this long."""
+"""How long the source's end offsets must stay unchanged before a promotion closes the mirrors."""
 
 LEFT_BEHIND: Final = "left behind at the source"
-"""Begins the last lines of a promotion's note. They may name what other tenants have there."""
+"""Starts the last part of a promotion's note, which may name other tenants' topics and groups at the source.
+"""
 
 _NAMED: Final = 10
 _NOTED: Final = 100
@@ -20,7 +21,7 @@ _WAYS_OUT: Final = (
 )
 
 Position = tuple[str, int]
-"""The name of a topic at the source, and a partition."""
+"""(topic name at the source, partition index)."""
 
 
 class PromotionStep(NamedTuple):
@@ -35,9 +36,10 @@ def promotion_step(
     copied: Mapping[Position, int],
     obstacles: Mapping[str, str],
 ) -> PromotionStep:
-    """`first` and `latest` are the ends of all partitions at the source, taken `quiet_s` apart.
+    """Decides whether a promotion is refused, waits or closes the mirrors.
 
-    `copied` has the high watermarks that leaders here have reported, and `obstacles` what cannot catch up.
+    `first` and `latest` are the source's end offsets, taken `quiet_s` apart. `copied` has the mirrors' high
+    watermarks, and `obstacles` the reasons why some cannot catch up.
     """
     if obstacles:
         listed = some_of((f"{name} ({reason})" for name, reason in obstacles.items()), 3)
@@ -54,14 +56,14 @@ def promotion_step(
 
 
 def all_closed(partitions: Iterable[Position], closed: Collection[Position]) -> PromotionStep:
-    """Producers may write only once no leader can append a copy or an abort any more."""
+    """Waits until every leader has closed its mirror: only then may producers write to the topics."""
     if left := [each for each in partitions if each not in closed]:
         return PromotionStep("wait", f"waiting for the leaders of {_named(left)} to end their copies")
     return PromotionStep("close")
 
 
 def grouped(problems: Mapping[str, str]) -> set[str]:
-    """One line for each problem, however many partitions have it."""
+    """Returns one line for each distinct problem, which lists the partitions that have it."""
     names: dict[str, list[str]] = {}
     for name, text in sorted(problems.items()):
         names.setdefault(text, []).append(name)
@@ -69,7 +71,7 @@ def grouped(problems: Mapping[str, str]) -> set[str]:
 
 
 def note_of(kinds: Mapping[str, Collection[str]]) -> str:
-    """What the operator must know after a promotion. The source chooses the names, so they are bounded."""
+    """Formats the operator's note after a promotion. Names come from the source, so they are truncated."""
     lines = (f"{kind}: {some_of((e[:500] for e in names), _NOTED)}" for kind, names in kinds.items() if names)
     return "; ".join(lines)
 

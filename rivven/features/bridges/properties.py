@@ -1,4 +1,4 @@
-"""How to reach the source of a bridge, from properties in librdkafka's names. Pure.
+"""Parses the connection settings of a bridge's source from librdkafka-style properties. No I/O.
 
 Certificates and keys are inline, so that every node has them and no property makes a node read a file.
 """
@@ -13,7 +13,7 @@ from rivven.config.values import Address, parse_address
 
 KAFKA_PORT = 9092
 BOOTSTRAP_SERVERS_MAX = 100
-"""The addresses that are tried before the source has named its nodes."""
+"""The most addresses that `bootstrap.servers` may list."""
 
 _PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
@@ -22,7 +22,7 @@ _OAUTH = "sasl.oauthbearer."
 
 @dataclass(frozen=True, slots=True)
 class SourceSettings:
-    """`mechanism` is empty without a login."""
+    """The parsed connection settings of a source. `mechanism` is empty without SASL."""
 
     servers: tuple[Address, ...]
     tls: bool
@@ -42,7 +42,7 @@ class SourceSettings:
 
 
 def source_settings(properties: Mapping[str, str]) -> SourceSettings:
-    """Raises ValueError, whose text holds no secret."""
+    """Parses and validates connection properties. Raises ValueError, whose message holds no secret."""
     protocol = properties.get("security.protocol", "PLAINTEXT").upper()
     if protocol not in _PROTOCOLS:
         raise ValueError(f"security.protocol must be one of {', '.join(_PROTOCOLS)}")

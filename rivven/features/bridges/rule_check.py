@@ -1,4 +1,4 @@
-"""Passes the batches that a bridge has fetched through the rules on write of their mirror."""
+"""Checks the batches that a bridge has fetched against the mirror's on-write data rules."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ if TYPE_CHECKING:
     from rivven.features.data_rules.topic_rules import TopicRules
 
 RULE_WAIT: Final = "it waits for the rule"
-"""Begins the problem of a partition that a rule holds up."""
+"""The prefix of the problem text of a partition that a data rule blocks."""
 
 Rules = tuple[DataRule, ...]
 
 
 class RuleVerdict(NamedTuple):
     passed: int
-    """How many batches, from the first on, may be stored."""
+    """The number of leading batches that may be stored."""
     outcomes: Sequence[Written] = ()
-    """What the rules have found in those."""
+    """The data rules' findings in the batches that passed."""
     problem: str = ""
-    """Why the next batch may not."""
+    """The reason why the next batch may not be stored, or ""."""
     refused: Written | None = None
 
 
 class RuleCheck:
-    """`own` gives the rules of a stored topic without the inherited ones. Belongs to the event loop."""
+    """Applies data rules to mirrors, on the event loop. `own` returns a topic's rules, except inherited."""
 
     def __init__(
         self,
@@ -46,10 +46,11 @@ class RuleCheck:
     ) -> None:
         self._metadata, self._workers, self._own, self._given = metadata, workers, own, given
         self._known: dict[str, tuple[tuple[Rules, Rules], Rules]] = {}
-        """The engine keeps its plans by the identity of their rules."""
+        """Caches each topic's tuple of rules, because the engine caches its plans by that tuple's identity.
+        """
 
     def rules(self, topic: str) -> Rules:
-        """Those that the batches of a mirror must pass now."""
+        """Returns the data rules that the mirror's batches must pass now."""
         image, own = self._metadata.image, self._own(topic)
         if not own or topic not in image.topics:
             return ()
@@ -64,7 +65,7 @@ class RuleCheck:
     async def judge(
         self, topic: str, rules: Rules, records: memoryview, headers: Sequence[BatchHeader]
     ) -> RuleVerdict:
-        """`headers` are those of the first batches in `records`. Raises RivvenError to try again."""
+        """Checks the leading batches of `records`, described by `headers`. Raises RivvenError for a retry."""
         engine, outcomes, end = self._given(topic, rules), list[Written](), 0
         for index, header in enumerate(headers):
             batch = records[end : (end := end + header.size_bytes)]
@@ -86,12 +87,12 @@ class RuleCheck:
         return RuleVerdict(len(headers), outcomes)
 
     def report(self, bridge: str, topic: str, outcomes: Sequence[Written]) -> None:
-        """Count and audit them as those of a producer."""
+        """Counts and audits the data rules' outcomes as for a producer, with the bridge as principal."""
         if outcomes:
             engine, subject = self._given(topic, ()), Subject(Principal("Bridge", bridge), "")
             for outcome in outcomes:
                 engine.report(subject, outcome)
 
     async def _inflated(self, batch: BytesLike) -> bytes | None:
-        """A mask that the source has applied makes the same records again, but a codec may not."""
+        """Decompresses a batch for comparison, since equal records may be compressed differently."""
         return await self._workers.run_on_thread(partial(batch_body, batch, 0, parse_header(batch)))

@@ -1,4 +1,4 @@
-"""What the routes of bridges need a source for: trying it before a change, and measuring the lag."""
+"""The bridge operations that contact the source: validation on create and update, and measuring the lag."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import Survey
 
 _TRY_SECONDS: Final = 12.0
-"""A command waits 15 seconds for its answer."""
+"""The timeout for validating a source. It is below the 15 seconds that a CLI command waits for a response."""
 
 _LOOK_SECONDS: Final = 5.0
 
 PROPERTY_CHARACTERS_MAX: Final = 512 << 10
-"""The properties of one source. A file with every public authority has 200 KB."""
+"""The size limit of one source's properties. A bundle of all public CA certificates takes 200 KB."""
 
 
 class MirrorStatus(Struct, frozen=True):
@@ -57,7 +57,7 @@ class BridgeStatus(Struct, frozen=True):
 
 
 class BridgeService:
-    """Any node serves these. They raise RivvenError."""
+    """Creates, updates and describes bridges, on any node. The methods raise RivvenError."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class BridgeService:
         validate_only: bool,
         principal: str,
     ) -> Bridge:
-        """The `note` of the answer is a warning, and is not stored."""
+        """Validates the source and creates the bridge. The result's `note` has warnings, not stored."""
         realm = f"{into}/default" if into and "/" not in into else into
         address = properties.get("bootstrap.servers", "")
         given = Bridge(
@@ -120,7 +120,7 @@ class BridgeService:
         return replace(asked, note="; ".join(notes))
 
     def _warnings(self, bridge: Bridge, found: Collection[str]) -> list[str]:
-        """They are about the topics that were `found` at the source, and those that the patterns name."""
+        """Returns warnings on name clashes and data rules, for `found` and explicitly named topics."""
         image = self._metadata.image
         own = mirrored_topics(bridge, image)
         names = {*found, *(each for each in bridge.topics if "*" not in each and is_wanted(bridge, each))}
@@ -176,14 +176,14 @@ class BridgeService:
         return replace(changed, note="; ".join(notes)) if notes else changed
 
     async def _look(self, bridge: Bridge) -> tuple[Survey, dict[Position, int]]:
-        """The source's topics and their ends."""
+        """Returns the source's topic metadata and end offsets."""
         async with _within(_LOOK_SECONDS, bridge.address):
             with closing(self._connect(opened_properties(bridge, await self._secret()))) as source:
                 survey = await Survey.of(source, bridge, mirrored_topics(bridge, self._metadata.image))
                 return survey, await survey.ends(survey.topics)
 
     async def access(self, properties: Mapping[str, str]) -> SourceAccess:
-        """The ACLs and quotas of a source. It needs no bridge, so that denials can precede the mirrors."""
+        """Returns a source's ACLs and quotas. Needs no bridge, so deny ACLs can precede the mirrors."""
         _check_size(properties)
         async with _within(_TRY_SECONDS, properties.get("bootstrap.servers", "")):
             with closing(self._connect(properties)) as source:
@@ -217,11 +217,11 @@ class BridgeService:
         return survey
 
     async def status(self, bridge: Bridge, *, ask_source: bool = True) -> BridgeStatus:
-        """The source is asked first, so a lag of 0 says that all is here which it had before the call."""
+        """Returns a bridge's status. The source is asked first, so lag 0 covers all earlier writes."""
         if bridge.state == "promoted":
             return BridgeStatus(0, "", "", [], {}, {}, 0)
         survey, ends, problem = None, dict[Position, int](), ""
-        if ask_source and bridge.state in ("following", "paused"):  # A promotion asks often enough by itself.
+        if ask_source and bridge.state in ("following", "paused"):  # A promotion polls the source itself.
             try:
                 survey, ends = await self._look(bridge)
             except RivvenError as error:
@@ -254,7 +254,7 @@ class BridgeService:
                 rows.append(MirrorStatus(name, index, leader, end, source_end, lag, bool(stop), text, gaps))
                 if not mirror.has_ended(index) and (
                     theirs or not ended
-                ):  # A topic made anew is to be copied.
+                ):  # A recreated topic still has to be mirrored.
                     lags.append(lag)
         total = None if problem or None in lags else sum(filter(None, lags))
         return BridgeStatus(
@@ -275,7 +275,7 @@ def _check_size(properties: Mapping[str, str]) -> None:
 
 @asynccontextmanager
 async def _within(seconds: float, address: str) -> AsyncIterator[None]:
-    """Whatever the source answers is no fault of this broker, so it gets none of its codes."""
+    """Applies a timeout, and turns a source's errors into InvalidRequest, as this broker is not at fault."""
     try:
         async with asyncio.timeout(seconds):
             yield

@@ -1,4 +1,4 @@
-"""The source of a bridge: any cluster that speaks Kafka's protocol, asked as an ordinary client asks."""
+"""A Kafka client for the source of a bridge, which may be any cluster that speaks Kafka's protocol."""
 
 from __future__ import annotations
 
@@ -23,21 +23,22 @@ from rivven.tls.contexts import client_context, show_certificate
 
 LATEST, EARLIEST = -1, -2
 SOURCE_NODES_MAX = 1_000
-"""The nodes that a source may name. Each may cost a connection on every node here."""
+"""The most brokers that a source may list. Each may cost a connection on every node here."""
 ADDRESSES_PER_TRY = 3
-"""A request to any node tries this many. The next one goes on with the others."""
+"""The addresses that one request for any broker tries. The next request continues with the others."""
 
 _PURGED_BY_STREAMS = ("-repartition", "-subscription-registration-topic", "-subscription-response-topic")
-"""The repartition topics of Kafka Streams end so. They begin with the id of the application and its group."""
+"""The suffixes of Kafka Streams' repartition topics. Their prefix is the application id, also its group id.
+"""
 
 Place = tuple[str, int]
-"""A topic of the source and a partition of it."""
+"""(topic name at the source, partition index)."""
 
 
 class SourceCluster:
-    """Keeps a connection for each node that it has asked. All its requests only read, so it may repeat them.
+    """A client with one idle connection per source broker. All its requests only read, so retries are safe.
 
-    It raises ValueError for unusable properties, and its methods raise SourceFailed.
+    The constructor raises ValueError for invalid properties, and the methods raise SourceFailed.
     """
 
     def __init__(
@@ -59,7 +60,7 @@ class SourceCluster:
             self._idle.popitem()[1].close()
 
     async def connect(self, node: int | None = None) -> SourceConnection:
-        """A new connection that is logged in, and that the caller closes. Without a `node`, any will do."""
+        """Opens an authenticated connection to `node`, or to any broker if None. The caller closes it."""
         if node is not None:
             if node not in self.nodes:
                 await self.metadata([])
@@ -94,12 +95,12 @@ class SourceCluster:
         return not connection.closed and self._clock.monotonic() < connection.ends_at
 
     async def send(self, request: Request, node: int | None = None, newest: int | None = None) -> Any:
-        """The answer in the highest version that both sides speak, and that is not above `newest`."""
+        """Sends a request in the highest common version, at most `newest`, and returns the response."""
         if (connection := self._idle.pop(node, None)) is not None:
             if self.usable(connection) and (node is None or self.nodes.get(node) == connection.address):
                 try:
                     return await self._ask(connection, request, node, newest)
-                except SourceFailed as error:  # An idle connection is closed without notice.
+                except SourceFailed as error:  # The source may have closed the idle connection.
                     if error.kind != "address":
                         raise
             connection.close()
@@ -118,7 +119,7 @@ class SourceCluster:
                 connection.close()
 
     async def metadata(self, topics: Iterable[str] | None) -> MetadataResponse:
-        """Describe these topics, or all, and learn where the nodes are."""
+        """Fetches the metadata of these topics, or of all if None, and updates the brokers' addresses."""
         asked = None if topics is None else [MetadataRequest.MetadataRequestTopic(name=t) for t in topics]
         answer: MetadataResponse = await self.send(
             MetadataRequest(topics=asked, allow_auto_topic_creation=False)
@@ -131,7 +132,7 @@ class SourceCluster:
         return answer
 
     async def offsets(self, described: MetadataResponse, timestamp: int) -> dict[Place, int]:
-        """The LATEST or EARLIEST offsets of the topics. Partitions that cannot say are missing."""
+        """Returns the topics' LATEST or EARLIEST offsets. A partition whose leader fails is left out."""
         led: dict[int, dict[Place, int]] = {}
         async for topic in pausing(described.topics):
             async for each in pausing(topic.partitions, 1024):
@@ -165,14 +166,14 @@ class SourceCluster:
         }
 
     async def groups_at(self, node: int) -> list[ListGroupsResponse.ListedGroup]:
-        """The groups that a node coordinates."""
+        """Returns the groups that a source broker coordinates."""
         listed: ListGroupsResponse = await self.send(ListGroupsRequest(), node)
         if listed.error_code:
             raise SourceFailed("protocol", error_name(listed.error_code))
         return listed.groups
 
     async def committed(self, node: int, group: str) -> tuple[dict[Place, tuple[int, str]], dict[str, int]]:
-        """A group's offsets with their metadata, and error codes by topic; the group's own is under ""."""
+        """Returns a group's (offset, metadata) by partition, and error codes by topic ("" for the group)."""
         answer = await self.send(OffsetFetchRequest(group_id=group, topics=None), node, 7)
         rows = [(each.name, row) for each in answer.topics for row in each.partitions]
         codes = {"": answer.error_code} | {name: row.error_code for name, row in rows if row.error_code}
@@ -186,7 +187,7 @@ class SourceCluster:
         }
 
     async def streams_offsets(self, places: Collection[Place]) -> dict[Place, int]:
-        """For those that are repartition topics of Kafka Streams, what their application has committed."""
+        """Returns the application's committed offset for each Kafka Streams repartition topic in `places`."""
         wanted = [place for place in places if place[0].endswith(_PURGED_BY_STREAMS)]
         names, found = {name for name, _ in wanted}, dict[Place, int]()
         for node in list(self.nodes) if wanted else ():
@@ -201,7 +202,7 @@ class SourceCluster:
 
 
 def _context_of(settings: SourceSettings) -> ssl.SSLContext:
-    """It runs on a thread, because the system's authorities are slow to load."""
+    """Builds the TLS context for a source. Runs on a thread, because the system's CAs load slowly."""
     name = "ssl.ca.pem"
     try:
         context = client_context(ca_pem=settings[name] or None)

@@ -1,4 +1,4 @@
-"""Asks a source for its topics, their settings and ends, and the offsets of its groups."""
+"""Reads a source's metadata: its topics, their settings and end offsets, and its groups' offsets."""
 
 from __future__ import annotations
 
@@ -29,15 +29,16 @@ class SourceGroups:
     offsets: dict[str, dict[Position, tuple[int, str]]] = field(default_factory=dict)
     """By group, the offsets in mirrored topics with their metadata."""
     active: set[str] = field(default_factory=set)
-    """Those of `offsets` that have members at the source."""
+    """The groups in `offsets` that have members at the source."""
     left: set[str] = field(default_factory=set)
-    """Those that do not match, are share groups, or have offsets only in other topics."""
+    """The groups that are not mirrored: unmatched ones, share groups, and those with offsets only elsewhere.
+    """
     failure: str = ""
-    """Why some may be missing."""
+    """The reason why some groups may be missing, or ""."""
 
 
 class Survey:
-    """What a source says at one moment. All methods raise RivvenError."""
+    """A snapshot of a source's metadata, with lookups of offsets and groups. Methods raise RivvenError."""
 
     def __init__(
         self, source: SourceCluster, bridge: Bridge, answer: MetadataResponse, mirrored: Collection[str]
@@ -61,12 +62,12 @@ class Survey:
 
     @property
     def all_topics(self) -> set[str]:
-        """Also those that do not match, but not the source's own."""
+        """The names of all the source's topics, matched or not, except internal ones."""
         names = {each.name for each in self._answer.topics if each.name and not each.is_internal}
         return names.difference(RESERVED_TOPICS)
 
     async def read_settings(self) -> None:
-        """Complete `topics`."""
+        """Fills in the settings of each entry of `topics`, or its problem if the source refuses."""
         names = [name for name, topic in self.topics.items() if not topic.problem]
         for start in range(0, len(names), _TOPICS_AT_ONCE):
             resources = [
@@ -93,7 +94,7 @@ class Survey:
                     self.topics[name] = replace(self.topics[name], settings=settings)
 
     async def unreadable(self) -> list[str]:
-        """The topics that match or are named in full, and that the login may not read."""
+        """Returns the matched or explicitly named topics that the bridge's login may not read."""
         named = {pattern for pattern in self._bridge.topics if "*" not in pattern}
         topics = [MetadataRequest.MetadataRequestTopic(name=name) for name in named | self.topics.keys()]
         request = MetadataRequest(
@@ -110,7 +111,7 @@ class Survey:
         ]
 
     async def ends(self, names: Collection[str]) -> dict[Position, int]:
-        """The high watermarks. A partition whose leader does not answer is missing."""
+        """Returns the source's high watermarks. A partition whose leader does not answer is left out."""
         return await self._source.offsets(self._only(names), LATEST)
 
     async def starts(self, names: Collection[str]) -> dict[Position, int]:
@@ -125,7 +126,7 @@ class Survey:
         return MetadataResponse(brokers=self._answer.brokers, topics=topics)
 
     async def groups(self, topics: Mapping[str, object]) -> SourceGroups:
-        """A node that fails does not keep the groups of the others from being copied."""
+        """Reads the source's group offsets in `topics`. A failing broker does not block the others."""
         found = SourceGroups()
 
         async def ask(node: int) -> None:

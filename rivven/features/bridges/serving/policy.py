@@ -1,7 +1,7 @@
-"""The terms on which a topic crosses a bridge: its rules, its schemas and its regions (ADR 0029). Pure.
+"""The policy that crosses a bridge with a topic: its data rules, schemas and regions (ADR 0029). No I/O.
 
-They travel in DescribeConfigs, under keys that Kafka ignores. A Fetch names the stamps of the terms that are
-in force at the target, in place of a rack. Without the current stamp, the source gives no record.
+A policy travels in DescribeConfigs, under keys that Kafka ignores. A Fetch carries the stamps (digests) of
+the target's policies in `rack_id`. Without the current stamp, the source returns no records.
 """
 
 from __future__ import annotations
@@ -21,24 +21,26 @@ from rivven.errors import ErrorCode
 from rivven.rules.rule import RELATIVES_MAX, DataRule, MaskField
 
 TERMS_KEY: Final = "rivven.bridge.terms"
-"""The target asks for it with `=STAMP`. The answer has no text, or in pieces the JSON of another stamp, the
-topic's id and its terms."""
+"""The config key of a policy, requested as `KEY=STAMP`. The value is empty if the stamp is current, and
+otherwise the JSON of the new stamp, topic id and policy, in chunks.
+"""
 REGION_KEY: Final = "rivven.bridge.region"
 REFUSAL_KEY: Final = "rivven.bridge.refusal"
 
 STAMP_LENGTH: Final = 8
 
 TERMS_BYTES_MAX: Final = 6 << 20
-"""The terms of one topic. An answer that has so much takes no further ones, and gives them `ASK_AGAIN`."""
+"""The size limit of one topic's policy. Once a response is this large, further topics get `ASK_AGAIN`."""
 ASK_AGAIN: Final = ErrorCode.THROTTLING_QUOTA_EXCEEDED
 
 
 class TopicTerms(Struct, frozen=True, omit_defaults=True):
     rules: tuple[DataRule, ...] = ()
     versions: tuple[tuple[SubjectVersion, StoredSchema], ...] = ()
-    """Those of the topic's and its rules' subjects, each after what it refers to."""
+    """The schema versions of the topic's and its data rules' subjects, each after the versions it references.
+    """
     other_ids: tuple[tuple[int, str], ...] = ()
-    """The digests of all other schemas, if the topic is masked: a mask walks whichever one a record names."""
+    """(id, digest) of all other schemas if the topic is masked, because a record may name any schema."""
     regions: tuple[str, ...] = ()
 
     @property
@@ -46,7 +48,7 @@ class TopicTerms(Struct, frozen=True, omit_defaults=True):
         return any(isinstance(rule.config, MaskField) and rule.config.when == "read" for rule in self.rules)
 
     def stamp(self, source_id: UUID) -> str:
-        """It is empty if there is nothing to agree on."""
+        """Returns a short digest of the policy and the topic id, or "" for an empty policy."""
         if self == TopicTerms():
             return ""
         digest = hashlib.sha256(source_id.bytes + json.encode(self, order="deterministic")).digest()
@@ -56,7 +58,7 @@ class TopicTerms(Struct, frozen=True, omit_defaults=True):
 def terms_of(
     name: str, rules: tuple[DataRule, ...], registry: Subjects, regions: tuple[str, ...]
 ) -> TopicTerms:
-    """`name` is the topic's local name, and `rules` are those that cover it."""
+    """Builds a topic's policy. `name` is its name within its realm, and `rules` are its data rules."""
     named = [f"{name}-key", f"{name}-value"]
     named += [subject for rule in rules for subject in getattr(rule.config, "subjects", ())]
     versions: dict[SubjectVersion, StoredSchema] = {}
@@ -85,7 +87,7 @@ def terms_of(
 
 
 def _record_subjects(registry: Subjects, schemas: Iterable[StoredSchema]) -> set[str]:
-    """The subjects without a topic that also have one of these schemas. `TopicPlan.relatives` reads them."""
+    """Returns the record-name subjects that also use one of these schemas, for `TopicPlan.relatives`."""
     users = {version.subject for each in schemas if each.type != "JSON" for version in registry.uses(each)}
     subjects = {subject for subject in users if not subject.endswith(("-value", "-key"))}
     return subjects if sum(len(registry.ids_of(each)) for each in subjects) <= RELATIVES_MAX else set()

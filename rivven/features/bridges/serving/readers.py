@@ -1,6 +1,6 @@
-"""Admits the bridges that read from this node, tells them their terms, and audits what they read (ADR 0029).
+"""Admits the bridges that read from this node, sends them topic policies, and audits their reads (ADR 0029).
 
-A reader counts as a bridge if it has a consent's token, or if its client id says so.
+A client counts as a bridge if it logs in with a consent's token, or if its client id says so.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ from rivven.rights.regions import RegionGuard
 from rivven.types import ANONYMOUS
 
 PIECE_CHARACTERS: Final = 30_000
-"""A string of the protocol holds 32 KiB."""
+"""The chunk size of a policy's JSON. A string in Kafka's protocol holds at most 32 KiB."""
 
 READINGS_MAX: Final = 10_000
-"""With so many readers and topics, the audit events are written before the minute is over."""
+"""Above this many (reader, topic) pairs, the audit events are flushed before the minute is over."""
 
 _CATCH_UP_SECONDS: Final = 5.0
 
@@ -50,7 +50,7 @@ _CATCH_UP_SECONDS: Final = 5.0
 class BridgeReader(NamedTuple):
     realm: str
     consent: str
-    """It is empty on a listener without a login."""
+    """The name of the bridge's consent. Empty on a listener without authentication."""
     region: str
     principal: str
     host: str
@@ -64,7 +64,7 @@ class _Span:
 
 
 class BridgeReaders:
-    """Belongs to the event loop."""
+    """Authorizes and audits the requests of bridges at the source. Runs on the event loop."""
 
     def __init__(
         self, metadata: MetadataService, handles: TopicHandles, guard: RegionGuard, trail: AuditTrail
@@ -78,7 +78,7 @@ class BridgeReaders:
         self._readings: dict[tuple[BridgeReader, str], dict[int, _Span]] = {}
 
     def _admit(self, context: RequestContext) -> BridgeReader:
-        """Raises POLICY_VIOLATION."""
+        """Checks the bridge's consent and region, and returns its identity. Raises POLICY_VIOLATION."""
         subject, consent = context.subject, context.session.credential.consent
         assert subject is not None
         told = subject.client_id.removeprefix(BRIDGE_CLIENT)[:64] if _is_target(context) else None
@@ -103,7 +103,7 @@ class BridgeReaders:
     def _terms_for(
         self, context: RequestContext, reader: BridgeReader, stored: str
     ) -> tuple[TopicTerms, str]:
-        """A topic's terms and their stamp. Raises RivvenError if it may not cross at all."""
+        """Returns a topic's policy and its stamp. Raises RivvenError if the topic may not be mirrored."""
         image = self._metadata.image
         if (topic := image.topics.get(stored)) is None:
             raise UnknownTopicOrPartition
@@ -138,7 +138,7 @@ class BridgeReaders:
     # -- DescribeConfigs -------------------------------------------------------------------------------------
 
     async def settings(self, context: RequestContext, topic: str | None, asked: str) -> list[tuple[str, str]]:
-        """The answer to `TERMS_KEY`, about a stored topic or about the cluster. Raises RivvenError."""
+        """Returns a topic's or the cluster's config entries for `TERMS_KEY`. Raises RivvenError."""
         reader = self._admit(context)
         if topic is None:
             return [(REGION_KEY, self._guard.region or "")]
@@ -154,7 +154,7 @@ class BridgeReaders:
         return found
 
     async def _newest_terms(self, context: RequestContext, reader: BridgeReader, stored: str) -> str:
-        """A node that is behind the others would take the newest mask from the target again."""
+        """Returns the policy's JSON after a metadata catch-up: a stale node would remove the newest mask."""
         if context.terms_bytes >= TERMS_BYTES_MAX:
             raise RivvenError("the answer is full", ASK_AGAIN)
         if not context.terms_bytes:
@@ -177,9 +177,10 @@ class BridgeReaders:
     def refusals(
         self, context: RequestContext, stamps: str, read: Iterable[tuple[Partition, int, int]]
     ) -> set[Partition]:
-        """Those partitions, each with its offset and bytes, that the answer must not have. The others count.
+        """Returns the partitions of `read` (partition, offset, bytes) to withhold, and counts the rest for
+        audit.
 
-        Nothing may be awaited between this and the answer's records being final.
+        The caller must not await between this call and finalizing the response's records.
         """
         agreed = {stamps[at : at + STAMP_LENGTH] for at in range(0, len(stamps), STAMP_LENGTH)}
         readers: dict[str, BridgeReader | None] = {}
@@ -223,7 +224,7 @@ class BridgeReaders:
             self.flush()
 
     def flush(self) -> None:
-        """A Fetch shows how far the one before it got, so a position is carried into the next period."""
+        """Audits the reads. Positions carry over, since only the next Fetch shows where a read ended."""
         ended, self._readings = self._readings, {}
         self._terms.clear()
         for (reader, topic), readings in ended.items():
