@@ -1,4 +1,4 @@
-"""Builds the way to the bucket of `storage.remote`. Only a broker with that section imports this module."""
+"""Opens the bucket of `storage.remote`. Only a broker with that section imports this module."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class OpenedBucket(NamedTuple):
 
 
 def open_bucket(s: Services) -> OpenedBucket:
-    """It waits for nothing, because a bucket that is down must not keep the broker from its local data."""
+    """Creates the bucket client and its probe without I/O, so that an outage cannot block the start."""
     config = s.config.storage.remote
     assert config is not None
     bucket = S3Bucket(config)
@@ -38,7 +38,7 @@ def open_bucket(s: Services) -> OpenedBucket:
 
 
 def _check_location(s: Services, declared: str, location: str) -> None:
-    """All other checks of residency go by the declared region, and boto3 would follow a redirect."""
+    """Raises WrongRegion unless the bucket is in the declared region; boto3 would follow a redirect."""
     if location != declared:
         reason = f"the bucket says that it lies in {location[:64]}, and storage.remote.region is {declared}"
         raise WrongRegion(s.regions.refuse("", "bucket", reason).message)

@@ -1,8 +1,8 @@
-"""Lets only the newest copy of a cluster change the bucket. ADR 30 has the reasons.
+"""Fencing: lets only the newest copy of a cluster change the bucket (ADR 0030).
 
-The metadata and the object `fence` hold the same random token, and the cluster replaces it whenever it
-changes the bucket. An old copy of the disks therefore finds a token that it does not know. A clone of an idle
-cluster does know the token, so a node that starts first knocks, and a running cluster answers with a new one.
+The metadata and the object `fence` hold the same random token, which the cluster replaces whenever it changes
+the bucket. An old copy of the disks therefore finds an unknown token. A clone of an idle cluster knows the
+token, so a starting node first sets `knocked` in the object, and a running cluster answers with a new token.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from rivven.remote.manifest import VERSION, Count
 from rivven.remote.store import FENCE_KEY, OWNER_BYTES_MAX, BucketChange, NotWritable, RemoteStore
 
 POLL_SECONDS: Final = 2.0
-"""How often a running node looks for a knock."""
+"""The interval at which a running node reads the fence object, to answer a starting node's knock."""
 ANSWER_SECONDS: Final = 10.0
-"""A knock without an answer for this long shows that no other copy runs."""
+"""How long a starting node waits for a new token before it concludes that no other copy is running."""
 LEASE_SECONDS: Final = ANSWER_SECONDS / 2
-"""No other copy can have taken over this soon after the mark was read without a knock."""
+"""How long a successful read of the fence permits writes. No other copy can take over within this time."""
 STARTING_SECONDS: Final = 0.25
 SUPERSEDED_SECONDS: Final = 5.0
 ADVANCE_SECONDS: Final = 1.0
-"""Uploads and deletions cause at most one new token in this time."""
+"""The minimum interval between new fence tokens that uploads and deletions cause."""
 STOP_SECONDS: Final = 1.0
 ATTEMPTS_MAX: Final = 20
 
@@ -49,7 +49,7 @@ class FenceMark(Struct, frozen=True):
     number: Count
     token: Annotated[str, Meta(min_length=1)]
     place: str
-    """Stands for the data directory of the node that wrote the token, until its machine restarts."""
+    """Identifies the data directory of the node that wrote the token, until its machine reboots."""
     knocked: bool = False
     version: int = VERSION
 
@@ -65,12 +65,12 @@ class Fence:
         self.admitted = False
         self.superseded = False
         self._first_number: int | None = None
-        """Every token with a higher number was made after this process had started."""
+        """The token number at this process's start. Every higher number was issued afterwards."""
         self._waiting: tuple[FenceMark | None, float] | None = None
-        """The knock, or None for a missing mark, and when this node first saw it."""
+        """The knocked mark (None if the object is missing), and when this node first saw it."""
         self._confirmed_at = -math.inf
         self._changes = self._covered = 0
-        """The changes of the bucket that this node has begun, and how many of them a later token covers."""
+        """The bucket changes that this node has begun, and how many of them precede the newest token."""
         self._changed = asyncio.Event()
         self._leaving = self._warned = False
         self._reading, self._advancing = asyncio.Lock(), asyncio.Lock()
@@ -96,7 +96,7 @@ class Fence:
         tasks.spawn(self._cover_changes(), "advance the fence")
 
     async def stop(self) -> None:
-        """A cluster that stops loses its quorum, so a node covers its last uploads in advance."""
+        """Advances the token once more, ahead of the last uploads: a stopping cluster loses its quorum."""
         clustered, self._warned = bool(self._metadata.image.nodes.by_id), True
         self._changes += clustered
         with suppress(TimeoutError, RivvenError):
@@ -105,7 +105,7 @@ class Fence:
         self._leaving = clustered
 
     async def permit(self, change: BucketChange) -> None:
-        """Return when the change may be sent to the bucket. Raises BucketError."""
+        """Returns once the fence permits sending `change` to the bucket. Raises BucketError."""
         self._store.check_writable()
         recent = self._now() - (0 if change is BucketChange.DELETION else LEASE_SECONDS)
         if change not in (BucketChange.PIECE, BucketChange.HEARTBEAT):
@@ -125,7 +125,7 @@ class Fence:
     async def _poll(self) -> None:
         while True:
             if self._store.owner is not None and (self.superseded or self._store.permitted()):
-                with suppress(RivvenError):  # It is reported.
+                with suppress(RivvenError):  # The error is already reported.
                     await self._look()
             pause = SUPERSEDED_SECONDS if self.superseded else STARTING_SECONDS
             await asyncio.sleep(POLL_SECONDS if self.admitted else pause)
@@ -140,7 +140,7 @@ class Fence:
             await asyncio.sleep(ADVANCE_SECONDS)
 
     async def _cover(self, changes: int) -> None:
-        """Make sure that copies from before these changes are outdated."""
+        """Fences older copies: advances the token unless it is newer than the change number `changes`."""
         if self._covered < changes and self._has_level and not self._leaving:
             async with self._advancing:
                 if self._covered < changes:
@@ -157,7 +157,7 @@ class Fence:
             if not self._has_level:
                 self._admit(began)
                 return
-            # A running cluster replaces a mark that somebody has deleted, so its absence is like a knock.
+            # A running cluster replaces a deleted fence object, so wait for it as after a knock.
             may_advance = self.admitted or bool(etag) or not self._tokens.newest.number or self._waited(None)
         elif self.admitted or mark.number > self._first_number:
             if not mark.knocked:
@@ -165,7 +165,7 @@ class Fence:
                 return
             may_advance = True
         elif mark.place == self._place:
-            may_advance = True  # This process has the directory's lock, so the mark's writer has ended.
+            may_advance = True  # This process holds the directory lock, so the mark's writer has exited.
         else:
             if not mark.knocked:
                 await self._write(mark := replace(mark, knocked=True), etag)
@@ -184,7 +184,7 @@ class Fence:
         self._confirmed_at = max(self._confirmed_at, confirmed_at)
 
     async def _advance(self) -> None:
-        """Return when the bucket has a token that was committed after this call began."""
+        """Returns once the bucket has a token that was committed after this call began."""
         changes, goal = self._changes, 0
         for _ in range(ATTEMPTS_MAX):
             began = self._now()
@@ -193,7 +193,7 @@ class Fence:
                 break
             token = self._store.random_bytes(16).hex()
             newest: FenceAdvanced = await self._submit(AdvanceFence(mark.token if mark else "", token))
-            # An earlier token that has not reached the bucket goes there first. A copy may know that one.
+            # A committed token that has not reached the bucket is written first. A copy may know that token.
             goal = goal or newest.number + (newest.token != token)
             if (mark is None or mark.token == newest.previous) and (owner := self._store.owner):
                 with suppress(Conflict):
@@ -209,11 +209,11 @@ class Fence:
         self._admit(began)
 
     async def _read(self) -> tuple[FenceMark | None, str | None]:
-        """This cluster's mark or None, and the object's ETag. Raises NotWritable for another copy's mark."""
+        """Returns this cluster's mark or None, and the ETag. Raises NotWritable for another copy's mark."""
         async with self._reading:
             mark, etag = await self._fetch()
             while mark is not None and not self._tokens.knows(mark.token):
-                # Either this node's metadata or the mark that it has read may be a moment behind.
+                # This node's metadata, or the mark that it has read, may be slightly stale.
                 await self._catch_up()
                 if self._tokens.knows(mark.token):
                     break
@@ -262,7 +262,7 @@ class Fence:
             await self._store.bucket.put(FENCE_KEY, json.encode(mark), if_match=etag, if_absent=etag is None)
 
     async def _catch_up(self) -> None:
-        """A command that changes nothing returns when this node has all that was committed before it."""
+        """Waits until this node's metadata is up to date, by submitting a command that changes nothing."""
         await self._submit(InitialiseCluster(self._metadata.image.cluster_id))
 
     async def _submit(self, command: AdvanceFence | InitialiseCluster) -> Any:

@@ -1,7 +1,7 @@
-"""Keeps this node's remote keys as the metadata asks: makes them, fetches them from peers, and drops them.
+"""Reconciles this node's remote keys with the metadata: creates them, fetches them from peers, retires them.
 
-A key is in the key store before the metadata hears of it, and leaves the store only after the metadata has
-let it go. Every step may be repeated. `cluster/metadata/remote_keys` has the rules.
+A key is stored before the metadata lists this node as its holder, and removed only after the metadata has
+released it. Every step is idempotent. `cluster/metadata/remote_keys.py` has the state machine.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _log = logging.getLogger("rivven.keys")
 
 
 class RemoteKeyRequest(Struct, frozen=True, array_like=True):
-    """The answer is the key. With `back_up` it is empty, and says that the peer's backup has the key."""
+    """Asks a peer for a remote key, or with `back_up` only to confirm that its backup has the key."""
 
     topic_id: UUID
     key_id: str
@@ -44,7 +44,7 @@ class RemoteKeyRequest(Struct, frozen=True, array_like=True):
 
 
 class RemoteKeyManager:
-    """Belongs to the event loop."""
+    """Keeps this node's remote keys in step with the metadata. Runs on the event loop."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class RemoteKeyManager:
         self.problems: dict[UUID, str] = {}
         self._reported: set[UUID] = set()
         self._made: set[str] = set()
-        """Keys that were made here, and have not been accepted or refused yet."""
+        """The ids of keys created on this node that the metadata has not yet accepted or refused."""
         self._locks: WeakValueDictionary[UUID, asyncio.Lock] = WeakValueDictionary()
         self._due = dict.fromkeys(self._concerned())
         self._changed = asyncio.Event()
@@ -91,7 +91,7 @@ class RemoteKeyManager:
             self._changed.set()
 
     async def follow(self) -> None:
-        """Look after every topic that has changed or failed, until cancelled."""
+        """Reconciles the keys of every topic that has changed or failed, with backoff, until cancelled."""
         delay = RETRY_SECONDS_MIN
         while True:
             self._changed.clear()
@@ -121,14 +121,14 @@ class RemoteKeyManager:
         return self._metadata.image.remote_keys.get(topic_id) or RemoteKeyState(topic_id)
 
     def stored(self, topic_id: UUID) -> list[str]:
-        """The topic's remote keys in this node's key store. Raises KeyUnavailable."""
+        """Returns the ids of the topic's remote keys in this node's key store. Raises KeyUnavailable."""
         found = self.keys.remote_ids(topic_id)
         if found is None:
             raise KeyUnavailable(self.keys.failure(topic_id))
         return [key_id.hex() for key_id in found]
 
     async def back_up(self, key_id: str) -> None:
-        """Return when the backup has a stored key. One upload serves all who wait. Raises RivvenError."""
+        """Returns once the backup has the stored key. Waiters share one upload. Raises RivvenError."""
         if self._copies.backs_up and key_id not in self._backed_up:
             async with self._backing_up:
                 if key_id not in self._backed_up:
@@ -137,7 +137,7 @@ class RemoteKeyManager:
                     self._backed_up = stored
 
     async def make(self, topic_id: UUID) -> None:
-        """Make the key of the topic's round, unless a live node has one. Raises RivvenError."""
+        """Creates the topic's key for its current round, unless a live node has one. Raises RivvenError."""
         await self.look_after(topic_id)
         async with self._lock(topic_id):
             image, state = self._metadata.image, self.state(topic_id)
@@ -145,14 +145,14 @@ class RemoteKeyManager:
             if topic is None or state.within_reach(image.nodes):
                 return
             if any(round_of(key_id) >= state.round for key_id in self.stored(topic_id)):
-                return  # The metadata has not heard of it yet.
+                return  # The key exists, but is not in the metadata yet.
             key = new_remote_key(state.round, self._entropy)
             self._made.add(key.key_id.hex())
             await self._store(topic, key)
             await self._settle(topic_id, key.key_id.hex())
 
     async def look_after(self, topic_id: UUID) -> None:
-        """Take the next step for each key of a topic. Raises the first RivvenError after trying all."""
+        """Reconciles each remote key of a topic. Raises the first RivvenError after trying all."""
         async with self._lock(topic_id):
             if topic_id not in self._metadata.image.topics_by_id:
                 return
@@ -175,7 +175,7 @@ class RemoteKeyManager:
         if round_of(key_id) < state.oldest_round:
             await self.keys.retire(topic_id, {bytes.fromhex(key_id)})
         elif not have:
-            if counted:  # The key store is an older copy.
+            if counted:  # The key store was replaced by an older copy.
                 await self._metadata.submit(ReleaseRemoteKey(topic_id, key_id, self.member, lost=True))
             if hosts and await self._fetch(topic, key_id):
                 await self._metadata.submit(HoldRemoteKey(topic_id, key_id, self.member))
@@ -213,14 +213,14 @@ class RemoteKeyManager:
         return [node for node in others if key_id in state.holders and state.held_by(key_id, nodes, node)]
 
     async def _fetch(self, topic: Topic, key_id: str) -> bool:
-        """False if no live node has the key. A node that returns is a change, which brings another try."""
+        """Fetches a key from a peer. Returns False if no live node has it; a node's return retries."""
         if not self._sources(topic.topic_id, key_id):
             return False
         await self._store(topic, decode_key(bytes(await self._ask(RemoteKeyRequest(topic.topic_id, key_id)))))
         return key_id in self.stored(topic.topic_id)
 
     async def _ask(self, request: RemoteKeyRequest) -> memoryview:
-        """The first answer of a node that holds the key."""
+        """Sends the request to the key's holders in turn, and returns the first successful response."""
         reason = "no live node has it"
         for node in self._sources(request.topic_id, request.key_id):
             assert self._links is not None
@@ -233,7 +233,7 @@ class RemoteKeyManager:
     async def _received(self, peer: Peer, body: memoryview) -> Buffers:
         request = decoded(body, RemoteKeyRequest)
         topic = self._metadata.image.topics_by_id.get(request.topic_id)
-        # Only a node that an erasure would reach may have the key.
+        # Only replicas may hold the key, because an erasure reaches only them.
         if topic is None or not _hosts(topic, self._metadata.node_id if request.back_up else peer.node_id):
             raise KeyUnavailable("only the replicas of a topic keep its remote key")
         if request.key_id not in self.stored(topic.topic_id):

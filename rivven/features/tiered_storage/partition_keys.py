@@ -1,7 +1,8 @@
-"""Decides whether a partition's objects are sealed, and under which key (`remote.sealing.PieceKeys`).
+"""Decides whether a partition's objects are encrypted, and under which key (`remote.sealing.PieceKeys`).
 
-A broker without encryption uses it too, and imports no key store for it. It notes that a topic has plain
-objects, because an encryption that comes later believes a plain head only after that note.
+A broker without encryption uses this module too, and imports no key store. It records that a topic has
+plaintext objects, because after encryption is turned on, an unsigned manifest is trusted only with that
+record.
 """
 
 from __future__ import annotations
@@ -21,11 +22,12 @@ if TYPE_CHECKING:
     from rivven.features.tiered_storage.key_manager import RemoteKeyManager
 
 PATIENCE = (0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8)
-"""The pauses in which the replicas usually get a new key. After them the caller has to try again."""
+"""The backoff, in seconds, while a new key reaches the replicas. After the last pause the caller must retry.
+"""
 
 
 class PartitionKeys:
-    """One for each leadership or reader. It belongs to the event loop, but any thread may call `sealer`."""
+    """A partition's keys for one leadership or reader. Only `sealer` may be called off the event loop."""
 
     def __init__(
         self, metadata: MetadataService, keeper: RemoteKeyManager | None, topic_id: UUID, partition: int
@@ -35,11 +37,12 @@ class PartitionKeys:
         self._topic_id = topic_id
         self._partition = partition
         self._signer = ""
-        """The key of the head that was read. The partition depends on it, whoever holds it by now."""
+        """The id of the key that signed the loaded manifest. The partition needs it, whoever holds it now."""
         self._used = ""
-        """The newest key that this leader has written under. The backup has it."""
+        """The id of the newest key that this leader has written with. The backup has that key."""
         self._lowest_round = 0
-        """Earlier keys may be retired at any moment, because the partition may have been reported."""
+        """The lowest usable key round. Older keys may be retired once the partition counts as re-encrypted.
+        """
         self._pauses = iter(PATIENCE)
 
     @property
@@ -68,7 +71,8 @@ class PartitionKeys:
             await self._allow_plain()
             return b""
         keys = self._keeper.keys
-        # A segment that waits for its re-encryption has an old data key, so its piece is replaced too.
+        # A segment that awaits re-encryption has an old data key. The oldest key marks its piece for
+        # replacement.
         stale = header.topic_key_id != keys.newest(self._topic_id)
         key_id = await self._key_id(oldest=stale)
         return keys.rewrapped(header, key_id).encode()
@@ -82,7 +86,7 @@ class PartitionKeys:
         except KeyUnavailable:
             if self._signer or self._used or not self._state.plain:
                 raise
-            return content  # A plain manifest stays in use while its topic waits for the first key.
+            return content  # An unsigned manifest stays in use while its topic waits for the first key.
         key = self._keeper.keys.remote_key(self._topic_id, key_id)
         return signed(content, self._topic_id, self._partition, key.key_id, key.tag)
 
@@ -106,7 +110,7 @@ class PartitionKeys:
         return self._keeper.keys.sealer(header)
 
     async def of_this_round(self) -> bytes:
-        """The key for pieces that are re-encrypted. No earlier one is used afterwards. Raises RivvenError."""
+        """Returns the current round's key id, and rules out older keys from now on. Raises RivvenError."""
         key_id = await self._key_id(self._state.round)
         self._lowest_round = max(self._lowest_round, round_of(key_id.hex()))
         return key_id
@@ -128,7 +132,7 @@ class PartitionKeys:
         return sorted((key for key in keys if round_of(key) >= lowest), key=round_of)
 
     async def _key_id(self, from_round: int = 0, *, oldest: bool = False) -> bytes:
-        """The newest key that the partition may depend on. It is made if there is none."""
+        """Returns the id of the newest (or `oldest`) usable remote key, creating a key if there is none."""
         if not self._usable(from_round):
             await self._keeper.make(self._topic_id)
         while not (usable := self._usable(from_round)):

@@ -1,7 +1,7 @@
-"""Re-encrypts the pieces of the partitions that this node leads, after its own segments are rewritten.
+"""Re-encrypts the uploaded pieces of the partitions that this node leads, after their local segments.
 
 The manifest shows what is left, so a crash or a new leader loses only the work on one piece. The old remote
-key is retired once the leaders of all partitions have reported.
+key is retired once the leaders of all partitions have reported completion.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from rivven.remote.remote_log import RemoteLog, Resealed
 
 LOOK_SECONDS = 0.25
 FAILURE_SECONDS_MAX = 60.0
-"""The pause after a failure doubles up to this, because every try may download a piece for nothing."""
+"""The backoff after a failure doubles up to this, because every retry may download a piece in vain."""
 TURN_BYTES = 1 << 20
-"""Other tasks get a turn after this many bytes, or after 128 batches."""
+"""Re-encryption yields to the event loop after this many bytes, or after 128 batches."""
 
 _log = logging.getLogger("rivven.keys")
 
 
 class Resealer:
-    """Belongs to the event loop. `archive_of` reads the folder of a partition that has no remote part."""
+    """Re-encrypts pieces, on the event loop. `archive_of` opens the folder of an untiered partition."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class Resealer:
         self._archive_of = archive_of
         self._rate = bytes_per_second
         self._done: dict[UUID, tuple[int, Counter[int]]] = {}
-        """The round, and the bytes that were replaced in each partition."""
+        """By topic: the key round, and the bytes that were replaced in each partition."""
         self._problems: dict[UUID, str] = {}
         self._changed = asyncio.Event()
         metadata.on_commit(self._committed)
@@ -67,7 +67,7 @@ class Resealer:
             self._changed.set()
 
     def progress(self, topic_id: UUID) -> ReencryptionProgress | None:
-        """None unless the topic's pieces are being replaced, or were since the start."""
+        """Returns a topic's re-encryption progress, or None if none has run since this node started."""
         state = self.keeper.state(topic_id)
         number, done = self._done.get(topic_id, (0, Counter()))
         if not state.resealing and not number:
@@ -109,7 +109,7 @@ class Resealer:
             self._done[topic_id] = state.round, Counter()
         orders = self._metadata.image.of(KeyOrders).due(self.keeper.member)
         if topic_id in self.keeper.keys.rewriting() or any(order.topic_id == topic_id for order in orders):
-            return  # Until its segments have new data keys, new pieces would have the old ones.
+            return  # Until the local segments have new data keys, new pieces would carry the old ones.
         for partition in self._waiting(state):
             report = PartitionResealed(topic_id, partition.index, partition.leader_epoch, state.round)
             try:
@@ -137,7 +137,7 @@ class Resealer:
 
 
 async def reseal(remote: RemoteLog, keeper: RemoteKeyManager, number: int) -> AsyncIterator[int]:
-    """Replace each piece that is plain or of an earlier round, and yield its size. Raises RivvenError."""
+    """Re-encrypts each plaintext or old-round piece, and yields its size. Raises RivvenError."""
     keys = remote.keys
     assert isinstance(keys, PartitionKeys)
 
@@ -152,7 +152,7 @@ async def reseal(remote: RemoteLog, keeper: RemoteKeyManager, number: int) -> As
         return await _frames(data, old, piece.position, Seal(header, sealer)), listed, SEGMENT_HEADER_BYTES
 
     await keys.of_this_round()
-    # The head is written before the last look, because that defeats a write which is still on its way.
+    # Rewrite the manifest head before the last check, so that a delayed conditional write must fail.
     while True:
         await remote.rewrite_head()
         piece = await remote.reseal(is_old, change)
@@ -164,7 +164,7 @@ async def reseal(remote: RemoteLog, keeper: RemoteKeyManager, number: int) -> As
 
 
 async def _frames(data: memoryview, old: Seal | None, position: int, new: Seal) -> bytearray:
-    """The batches of a piece under a new data key. Raises FrameRefused."""
+    """Returns a piece's batches encrypted under a new data key. Raises FrameRefused."""
     frames, at, count = bytearray(), 0, 0
     while at < len(data):
         if old is None:

@@ -1,6 +1,6 @@
-"""Drives the remote parts of the partitions that this node leads: takes them over, uploads and expires.
+"""Runs tiered storage for the partitions that this node leads: manifest takeover, uploads and retention.
 
-A partition has a task only while it has work. A bucket that is down therefore holds up nothing but those.
+A partition has a task only while it has work, so a bucket outage blocks nothing but those tasks.
 """
 
 from __future__ import annotations
@@ -35,21 +35,21 @@ from rivven.remote.store import NotWritable, RemoteStore
 
 TICK_SECONDS = 0.2
 PARTITIONS_PER_SECOND = 5_000
-"""With more partitions than a tick may look at, ticks are further apart."""
+"""The most partitions reviewed per second. With many partitions, the tick gets longer than `TICK_SECONDS`."""
 RETRY_SECONDS, RETRY_SECONDS_MAX = 0.5, 10.0
 WAITED_TRIES = 4
-"""A shorter wait needs no line in the log."""
+"""The number of consecutive failures at which a partition's delayed uploads are logged."""
 KEY_TRIES = 6
-"""The replicas have had several seconds to get a new key."""
+"""The failures after which a missing key is reported. The replicas have then had seconds to get it."""
 KEYS = " (keys)"
 FENCED_TRIES = 8
-"""A leader that is fenced this often has not merely been slow to hear of its successor."""
+"""The failures after which fencing is reported: the leader is then not just late to learn of a successor."""
 
 _log = logging.getLogger("rivven.remote")
 
 
 class LedPart:
-    """One remote part in one leadership."""
+    """The upload state of one partition during one leadership of this node."""
 
     __slots__ = (
         "compacted_end",
@@ -70,20 +70,21 @@ class LedPart:
         self.remote = remote
         self.working = False
         self.compacted_end = 0
-        """Unless it is 0, compaction has got this far while the backup was off. The bucket may then have
-        records whose tombstones it will never get."""
+        """The offset that compaction reached while the backup was off, or 0. Below it, the bucket may have
+        records whose tombstones it will never get.
+        """
         self.failures = 0
         self.unwritable = False
-        """Nothing is tried until this node may write to the bucket."""
+        """Whether work is suspended until this node may write to the bucket."""
         self.retry_at = 0.0
         self.problem = ""
-        """Why the last attempt has failed."""
+        """The error message of the last attempt, or "" after a success."""
         self.flushed_ms = 0
-        """With a backup: everything that was stable at this time is in the bucket. It is 0 at first."""
+        """With a backup: the time up to which all stable records are in the bucket. Initially 0."""
 
 
 class Tiering:
-    """Belongs to the event loop. `use_folder` notes a topic's folder in the metadata, and returns its era."""
+    """Uploads the led partitions, on the event loop. `use_folder` registers a folder and returns its era."""
 
     def __init__(
         self,
@@ -103,22 +104,22 @@ class Tiering:
         self.uploaded_bytes = 0
         self.keys_of: Callable[[Partition], PieceKeys] = lambda _partition: NoKeys()
         self.flush_ms: int | None = None
-        """With a backup: how often pieces that are not full are uploaded."""
+        """With a backup: the interval at which partly filled pieces are uploaded."""
         self._stop_ms = 0
-        """When the node's stop last asked for a flush. It is 0 before the stop."""
+        """The time at which the shutdown last asked for a flush, or 0 before the shutdown."""
 
     def start(self) -> None:
         self._replicas.on_role.append(self._review)
         self._tasks.spawn(self._run(), "drive remote storage")
 
     def logs(self) -> Iterator[RemoteLog]:
-        """The remote parts that this node leads and has read."""
+        """Returns the remote logs that this node leads and whose manifests it has loaded."""
         return (led.remote for led in self.led.values() if led.part.log is led.remote)
 
     async def flush_for_stop(self) -> None:
-        """Return when the led partitions have uploaded what is stable now. The caller sets a time limit.
+        """Returns once the led partitions have uploaded their stable records. The caller sets a timeout.
 
-        From now on, a partition that this node hands over to nobody goes on uploading.
+        From now on, a partition that this node leaves without a leader keeps uploading.
         """
         self._stop_ms = self._clock.now_ms() + 1
         for led in self.led.values():
@@ -163,7 +164,7 @@ class Tiering:
         partition, remote = led.partition, led.remote
         same = partition.remote is led.part and partition.log is remote.log
         if self._stop_ms and partition.row is not None and partition.row.leader < 0:
-            return same and partition.online  # Its log is cut only once there is a leader to follow.
+            return same and partition.online  # The log is truncated only under a new leader.
         return same and partition.leader_epoch == remote.epoch and self._is_elected(partition)
 
     def _check_current(self, led: LedPart) -> None:
@@ -205,7 +206,7 @@ class Tiering:
     def _failed(self, led: LedPart, error: Exception) -> None:
         if not self._is_current(led):
             return
-        led.remote.log.tell_progress()  # The followers may have to stop deleting.
+        led.remote.log.tell_progress()  # The followers may have to stop deleting local segments.
         led.unwritable = isinstance(error, NotWritable)
         led.failures = 0 if led.unwritable else led.failures + 1
         pause = min(RETRY_SECONDS * led.failures, RETRY_SECONDS_MAX)
@@ -234,7 +235,7 @@ class Tiering:
         except NotWritable:
             self._check_current(led)
             if partition.leads and remote.head.counter and remote.fits():
-                part.log = remote  # What is there can be read.
+                part.log = remote  # Uploaded records stay readable.
             raise
         self._check_current(led)
         if not remote.fits() and partition.waits_for_head:
@@ -244,11 +245,11 @@ class Tiering:
             remote.end - 1
         )
         if overthrown and not part.two_tiers and partition.log.config.compacted:
-            await remote.cut_back()  # A compacted log must be whole on the disk, so there the disk wins.
+            await remote.cut_back()  # The local log wins, because a compacted log must be whole on the disk.
             self._check_current(led)
         if not remote.fits():
             part.log = None
-            await remote.advance_start(remote.start)  # It reports the fault, and raises.
+            await remote.advance_start(remote.start)  # Reports the fault, and raises.
             return
         if partition.log.config.compacted and not part.two_tiers and remote.start < remote.end:
             context = partition.log.context
@@ -262,7 +263,7 @@ class Tiering:
             self._replicas.review(partition)
 
     async def _begin_anew(self, led: LedPart) -> None:
-        """The bucket has records that were committed, so it wins over a replica that was not in sync."""
+        """Restarts the log at the remote end: the bucket's committed records beat an out-of-sync replica."""
         partition, remote = led.partition, led.remote
         _log.warning(
             "%s begins anew at offset %d, where its remote part ends; its log had %d..%d",
@@ -290,7 +291,7 @@ class Tiering:
                 break
         if 0 < led.compacted_end <= remote.end and await remote.replace_from_log():
             led.compacted_end = 0
-        if flush and remote.start < part.saved_start:  # Or a restore would bring deleted records back.
+        if flush and remote.start < part.saved_start:  # Else a restore would revive deleted records.
             await remote.advance_start(part.saved_start)
         if flush and remote.end >= goal:
             led.flushed_ms = began_ms
@@ -300,7 +301,7 @@ class Tiering:
         size, end = remote.size_bytes, remote.end
         uploaded = await remote.upload(flush)
         self.uploaded_bytes += max(0, remote.size_bytes - size)
-        if uploaded or remote.end != end:  # A write of the head that got no answer may have landed.
+        if uploaded or remote.end != end:  # A manifest write that timed out may have succeeded.
             remote.log.tell_progress()  # The followers are told the new end.
         return uploaded
 
@@ -312,16 +313,16 @@ class Tiering:
 
     async def _expire(self, led: LedPart) -> None:
         remote, log, now_ms = led.remote, led.remote.log, self._clock.now_ms()
-        led.part.retention_due = False  # After a failure, uploads go on until the next pass.
+        led.part.retention_due = False  # After a failure, uploads continue until the next retention pass.
         await remote.expire()
-        # What is not uploaded expires as on any disk.
+        # With uploads disabled, local segments expire by ordinary retention.
         if log.config.deletes and not _copies(led) and remote.start >= remote.end:
             await remote.advance_start(await retained_start(log, now_ms, LONG_MAX))
         await self._follow_head(led)
         daily = now_ms - remote.head.swept_ms >= SWEEP_INTERVAL_MS
         if daily and log.config.compacted and not led.part.two_tiers and remote.size_bytes > log.size_bytes:
             await remote.replace_from_log()
-        with suppress(BucketError):  # It is reported, and a right to delete is not needed for uploads.
+        with suppress(BucketError):  # Already reported. Uploads do not need the permission to delete.
             await remote.tidy()
 
 
@@ -340,9 +341,10 @@ def _behind(led: LedPart) -> bool:
 async def begin_at_remote_end(
     replicas: Replicas, partition: Partition, part: RemotePart, archive: Archive
 ) -> None:
-    """Give a replica that serves nobody an empty log behind the remote part. Raises KAFKA_STORAGE_ERROR.
+    """Gives an idle replica an empty log that starts at the remote end. Raises KAFKA_STORAGE_ERROR.
 
-    It knows no producer then. Every transaction with a record in the bucket has ended.
+    The new log has no producer state. That is safe, since every transaction with an uploaded record has
+    ended.
     """
     prepare = prepared(RemoteStart(archive.start, part.era), archive.end, None)
     await replicas.renew(partition, archive.end, LeaderEpochs(archive.head.epochs), prepare)

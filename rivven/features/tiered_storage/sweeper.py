@@ -1,4 +1,4 @@
-"""Empties the folders that topics have given up, and reports those of unknown topics. One node does it."""
+"""Deletes the bucket folders that topics have abandoned, and reports unknown ones. Runs on the controller."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from rivven.remote.manifest import HEAD_NAME, topic_folder
 from rivven.remote.store import RemoteStore
 
 LOOK_SECONDS = 2.0
-"""How often the metadata is looked at. The bucket is asked only when something is due."""
+"""The interval at which the sweeper checks the metadata. It calls the bucket only when work is due."""
 SURVEY_SECONDS = 24 * 3600
 RECHECK_SECONDS = 600
-"""The alert about an unknown folder ends this soon after an operator has deleted it."""
+"""The interval between listings while an unknown folder exists, so that its alert clears soon."""
 
 _TOPIC_FOLDER = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(\.[0-9]+)?")
 
 
 async def use_folder(metadata: MetadataService, topic_id: UUID) -> int:
-    """The era of a topic's folder. A leader asks before its first write. Raises RivvenError."""
+    """Registers a topic's folder before a leader's first write, and returns its era. Raises RivvenError."""
     if topic_id not in metadata.image.of(RemoteFolders).eras:
         await metadata.submit(UseFolder(topic_id))
     return metadata.image.of(RemoteFolders).era(topic_id)
@@ -39,12 +39,12 @@ class Sweeper:
         self._in_charge = in_charge
         self._survey_at = 0.0
         self.needed: Callable[[UUID, int], Awaitable[bool]] | None = None
-        """With a backup: whether the folder of this topic and era has to wait for its replacement."""
+        """With a backup: returns whether the folder of a topic and era must be kept until it is replaced."""
 
     async def run(self) -> None:
         while True:
             seen = set(self._folders.given_up)
-            await asyncio.sleep(LOOK_SECONDS)  # Leaders hear of a deletion before their heads vanish.
+            await asyncio.sleep(LOOK_SECONDS)  # Leaders learn of a deletion before their manifests vanish.
             with suppress(RivvenError):  # The store has reported it, or there is no controller just now.
                 if not self._in_charge():
                     self._report_unknown(set())

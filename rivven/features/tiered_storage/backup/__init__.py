@@ -1,1 +1,1 @@
-"""The backup in the bucket: what a node uploads beside the pieces, how old it is, and the restore."""
+"""The backup in the bucket: uploads of metadata and key stores, the backup's age, and the restore."""

@@ -1,6 +1,6 @@
-"""Since when the records of a node have waited for their upload. Pure.
+"""Tracks how long a node's records have waited for their upload. No I/O.
 
-Timestamps of records are the producers' own, so the age comes from watching each partition's end.
+Producers set record timestamps, so the age is measured by watching each partition's high watermark.
 """
 
 from __future__ import annotations
@@ -9,30 +9,30 @@ from collections.abc import Hashable, Iterable
 from typing import Final, NamedTuple
 
 STEPS_MAX: Final = 64
-"""The times that are remembered of one partition. Later records count as being as old as the last of them."""
+"""The most (offset, time) samples kept per partition. Later records get the time of the last sample."""
 
 
 class UploadProgress(NamedTuple):
     partition: Hashable
     end: int
-    """The high watermark. Records behind an open transaction count too, although they cannot go yet."""
+    """The high watermark. Records after an open transaction count, though they cannot be uploaded yet."""
     uploaded: int
     in_sync: bool
-    """Whether this replica leads, or may lead at any moment."""
+    """Whether this replica is in the ISR, and so leads or may be elected at any moment."""
 
 
 class UploadBacklog:
-    """Followers count too, so that the age does not drop when a leader dies."""
+    """Measures the upload backlog. Followers count too, so that the age does not drop when a leader dies."""
 
     def __init__(self) -> None:
         self._looked_ms = 0
         self._waiting: dict[Hashable, list[tuple[int, int]]] = {}
-        """For each partition that is behind: records below this offset came after that time."""
+        """By lagging partition: (offset, time) pairs. The records below the offset arrived after the time."""
 
     def look(self, partitions: Iterable[UploadProgress], now_ms: int, earlier_ms: int) -> int:
-        """The time up to which the bucket has all records of the partitions that are in sync here.
+        """Samples the partitions. Returns the time up to which the in-sync ones are completely uploaded.
 
-        `earlier_ms` stands for the records that were there at the first look.
+        `earlier_ms` is the time assumed for records that already existed at the first call.
         """
         waiting, complete_ms = {}, now_ms
         for partition, end, uploaded, in_sync in partitions:

@@ -1,7 +1,7 @@
-"""A topic whose tiering is turned off gets a new folder, to which the backup uploads its disks again.
+"""Keeps a topic's former bucket folder until the backup has caught up in the new one.
 
-Until that upload has caught up, the former folder is the backup of the topic: no sweep deletes it, and a
-restore reads it.
+Turning tiering off gives a topic a new folder, to which its local logs are uploaded again. Until then the
+former folder is the topic's backup: the sweeper spares it, and a restore reads it.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from rivven.remote.manifest import HEAD_NAME, MANIFEST_BYTES_MAX, decode_head, t
 from rivven.remote.store import RemoteStore
 
 MARGIN_MS: Final = 60_000
-"""A node may hear of the new folder late, and its clock may differ from the controller's."""
+"""A margin for clock skew against the controller, and for nodes that learn late of the new folder."""
 
 
 def former_eras(image: MetadataImage, topic_id: UUID) -> list[int]:
-    """The eras of a topic's earlier folders that are not swept yet."""
+    """Returns the eras (folder versions) of a topic's abandoned folders that are not yet deleted."""
     given_up = image.of(RemoteFolders).given_up.values()
     return [each.era for each in given_up if each.topic_id == topic_id and not each.swept_ms]
 
 
 async def listed_end(store: RemoteStore, topic_id: UUID, era: int, index: int) -> int:
-    """The end of a partition in one folder, or 0 without a sound head. Raises BucketError.
+    """Returns a partition's end offset in one folder, or 0 without a valid manifest. Raises BucketError.
 
-    The signature is not checked, because only the nodes with a replica have the key.
+    The manifest's signature is not checked, because only the nodes with a replica have the key.
     """
     folder = f"{topic_folder(topic_id, era)}{index}/"
     with store.reporting("reading manifests"):
@@ -49,10 +49,10 @@ class FormerFolders:
         self._store = store
         self._image = image
         self._waiting: dict[tuple[UUID, int], tuple[int, int]] = {}
-        """By former folder: the present era, and the first partition that had not caught up in it."""
+        """By former folder: the current era, and the first partition that had not caught up in that era."""
 
     async def needed(self, topic_id: UUID, era: int) -> bool:
-        """Whether a folder that was given up has records that the present one lacks. Raises BucketError."""
+        """Whether an abandoned folder has records that the current folder lacks. Raises BucketError."""
         image, store = self._image(), self._store
         topic, present = image.topics_by_id.get(topic_id), image.of(RemoteFolders).era(topic_id)
         checked_era, first = self._waiting.pop((topic_id, era), (present, 0))

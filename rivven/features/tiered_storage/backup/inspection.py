@@ -1,4 +1,4 @@
-"""What a running node answers to `rivven remote status` and `rivven remote verify`."""
+"""Serves `rivven remote status` and `rivven remote verify` on a running node."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ from rivven.remote.bucket import Altered, BucketError
 from rivven.remote.store import RemoteStore
 
 VERIFY_SECONDS: Final = 20.0
-"""After this long an answer ends, and says where the next one goes on."""
+"""The time limit of one `verify` call. Its response then names the position at which to continue."""
 ADMISSION_SECONDS: Final = 3
 LISTED_MAX: Final = 1_000
-"""Most faults in a status, and most findings in one answer of `verify`."""
+"""The most faults in a status, and the most findings in one `verify` response."""
 _FOUND: Final = "verifying "
 
 KeyOf = Callable[[UUID, bytes], TopicKey | None]
 
 
 class VerifiedUpTo(NamedTuple):
-    """Where a verification goes on."""
+    """The position at which a verification continues."""
 
     topic_id: UUID
     partition: int = 0
@@ -42,7 +42,7 @@ class VerifiedUpTo(NamedTuple):
 
 
 class _HeldKeys(sealing.NoKeys):
-    """Checks a head if this node has its key. A node must not fetch the keys of topics that it lacks."""
+    """Verifies manifest signatures with local keys only: a node must not fetch other topics' keys."""
 
     def __init__(self, key_of: KeyOf, topic_id: UUID, partition: int, state: RemoteKeyState | None) -> None:
         self._key_of = key_of
@@ -63,7 +63,7 @@ class _HeldKeys(sealing.NoKeys):
 
 
 class RemoteInspection:
-    """`secret` gives what seals the backup, and is None without one."""
+    """Reports on and verifies the bucket. `secret` returns the backup's key, and is None without a backup."""
 
     def __init__(
         self,
@@ -80,14 +80,15 @@ class RemoteInspection:
         self._secret = secret
 
     async def status(self) -> dict[str, Any]:
-        """A bucket that does not answer is part of the answer."""
+        """Returns the status of remote storage. A bucket error is reported in `problem`, not raised."""
         found: dict[str, Any] = {"backup": self._secret is not None, "node": self._metadata.node_id}
         try:
             found |= await status_of(self._store.bucket, self._store.clock.now_ms)
         except BucketError as error:
             found["problem"] = error.message
         if found.get("complete_ms") and not await self._owns_backup(found["generation"]):
-            found |= {"complete_ms": None, "age_seconds": None}  # It says nothing about this node's records.
+            # The backup is another copy's, not this node's.
+            found |= {"complete_ms": None, "age_seconds": None}
         led = list(self._tiering.led.values())
         faults = list(self._store.faults.open.items())[:LISTED_MAX]
         return found | {
@@ -100,7 +101,7 @@ class RemoteInspection:
         }
 
     async def _owns_backup(self, generation: int | None) -> bool:
-        """A node that has just started gets a moment to pass the fence."""
+        """Whether this node has passed the fence and writes `generation`. Waits briefly after a start."""
         store = self._store
         for _ in range(10 * ADMISSION_SECONDS):
             if store.writable or store.faults.open:
@@ -112,7 +113,7 @@ class RemoteInspection:
     async def verify(
         self, name: str | None, after: tuple[UUID, int, int] | None, *, quick: bool
     ) -> dict[str, Any]:
-        """Check one topic or everything, from a place on. Raises RivvenError."""
+        """Verifies one topic, or everything if `name` is None, resuming at `after`. Raises RivvenError."""
         bucket, clock, image = self._store.bucket, self._store.clock, self._metadata.image
         if name is not None and name not in image.topics:
             raise UnknownTopicOrPartition("there is no such topic")
@@ -122,7 +123,7 @@ class RemoteInspection:
         faults = self._store.faults
         if after is None and name is None:
             for subject in [] if quick else [each for each in faults.open if each.startswith(_FOUND)]:
-                faults.clear(subject)  # What is still wrong is found again.
+                faults.clear(subject)  # Faults that persist are found again.
             await check.top(lambda: self._metadata.image)
             if self._secret is not None:
                 members = [image.nodes.by_id[node].member for node in image.nodes.alive] or [0]
@@ -150,7 +151,7 @@ class RemoteInspection:
         for finding in check.findings:
             if finding.problem != "unknown":
                 faults.report(_FOUND + finding.key, f"{finding.problem}_object", finding.detail)
-        check.findings.sort(key=lambda finding: finding.problem == "unknown")  # Damage is never cut off.
+        check.findings.sort(key=lambda finding: finding.problem == "unknown")  # Damage survives the cut-off.
         counts = {"objects": check.objects, "bytes": check.bytes, "unlisted": check.unlisted}
         return counts | {
             "unauthenticated": unchecked,
@@ -165,10 +166,10 @@ class RemoteInspection:
     async def _partition(
         self, check: BucketCheck, topic: Topic, place: VerifiedUpTo, quick: bool, go_on: Callable[[], bool]
     ) -> tuple[int | None, bool]:
-        """The offset at which its check has ended early, and whether its head's signature is unchecked."""
+        """Verifies a partition. Returns the resume offset, and whether its signature was not checked."""
         state, era = self._metadata.image.remote_keys.get(topic.topic_id), self._eras[topic.topic_id]
         keys = _HeldKeys(self._key_of, topic.topic_id, place.partition, state)
-        # A store of its own remembers no page or footer.
+        # A separate store has no cached manifest pages or footers, so everything is read from the bucket.
         store = RemoteStore(self._store.bucket, Unreported(), self._store.clock)
         archive, offset = Archive(store, topic.topic_id, place.partition, keys, era), None
         known = len(check.findings)
@@ -177,6 +178,6 @@ class RemoteInspection:
         if (sizes := await check.head(archive, topic.name)) is not None:
             look = archive.footer if quick else archive.download
             offset = await check.pieces(archive, topic.name, sizes, look, place.offset, go_on)
-        if self._eras.get(topic.topic_id) != era:  # Its objects are being deleted.
+        if self._eras.get(topic.topic_id) != era:  # The folder was abandoned and is being deleted.
             del check.findings[known:]
         return offset, keys.unchecked

@@ -1,4 +1,4 @@
-"""Makes the local log of a partition from its part of the bucket, in a restore."""
+"""Rebuilds a partition's local log from its objects in the bucket, during a restore."""
 
 from __future__ import annotations
 
@@ -36,17 +36,19 @@ from rivven.shards.journal import read_headers
 from rivven.shards.pools import charged
 
 Ends = Callable[[str | UUID, int], int | None]
-"""The end of a partition after the restore, by its topic's name or id. None if there is no such partition."""
+"""Returns a partition's restored end offset, by topic name or id, or None if there is no such partition."""
 
 
 class GroupOffsets:
-    """Finds the positions of groups that would skip records: those beyond the restored end, and those in
-    another topic of the same name. An offset of an older version has no topic id, and goes by the name."""
+    """Finds the group offsets that would skip records: those beyond the restored end offset, and those of
+    another topic with the same name. An offset stored by an older version has no topic id, and matches by
+    name.
+    """
 
     def __init__(self, ends: Ends) -> None:
         self._ends = ends
         self.capped: dict[bytes, Record] = {}
-        """By key, the record that puts a position right."""
+        """By record key: the record that corrects or deletes a group's offset."""
 
     def see(self, record: Record) -> None:
         assert record.key is not None
@@ -72,9 +74,9 @@ class GroupOffsets:
 
 
 class SplitTransactions:
-    """Everything in the bucket is decided, but a marker may have come after the last upload.
+    """Finds transactions whose marker came after the last upload. All uploaded transactions are decided.
 
-    Without it a transaction would stay open for ever in a log that has its batches, such as a later mirror.
+    Without its marker, a transaction would stay open for ever in any log with its batches, such as a mirror.
     """
 
     def __init__(self, archive: Archive) -> None:
@@ -84,7 +86,7 @@ class SplitTransactions:
         self._aborted: set[int] = set()
 
     async def see(self, piece: Piece) -> None:
-        """Read the footer of the next piece. Raises BucketError."""
+        """Updates the open transactions from the next piece's footer. Raises BucketError."""
         footer, self._end = await self._archive.footer(piece), piece.end_offset
         self._epochs = {
             key: each for key, each in (self._epochs | footer.transactions).items() if each != ENDED
@@ -92,7 +94,7 @@ class SplitTransactions:
         self._aborted = {each.producer_id for each in footer.aborted if each.marker_offset >= self._end}
 
     async def markers(self) -> list[bytearray]:
-        """The old cluster may have added pieces before it was fenced."""
+        """Returns the missing markers, after reading pieces that the old cluster added before fencing."""
         async for piece in self._archive.pieces(max(self._end, self._archive.start)):
             await self.see(piece)
         now_ms = self._archive.store.clock.now_ms()
@@ -117,7 +119,7 @@ async def begin_after(
     epoch: int,
     markers: list[bytearray],
 ) -> None:
-    """Begin an empty log at the remote end. Its readers get all earlier records from the bucket."""
+    """Starts an empty local log at the remote end offset. Earlier records are read from the bucket."""
     prepare = prepared(RemoteStart(archive.start, era), archive.end, None)
     epochs = LeaderEpochs([*archive.head.epochs, (epoch, archive.end)])
     log = await directory.renew(log, archive.end, epochs, prepare if archive.start < archive.end else None)
@@ -125,7 +127,7 @@ async def begin_after(
 
 
 class Download:
-    """Copies a partition from the offset `start` on into a local log. Its calls raise RivvenError."""
+    """Downloads a partition from offset `start` on into a local log. The methods raise RivvenError."""
 
     def __init__(
         self,
@@ -144,10 +146,10 @@ class Download:
         self._begun = False
 
     async def run(self, epoch: int, markers: list[bytearray]) -> None:
-        """`epoch` is the leader epoch in which the log goes on."""
+        """Downloads all pieces, then appends `markers` and starts the leader epoch `epoch`."""
         archive = self._archive
         async for piece in archive.pieces(self._start):
-            async with archive.store.uploading:  # It bounds the pieces in memory.
+            async with archive.store.uploading:  # The semaphore bounds the pieces in memory.
                 await self._copy(piece)
         if not self._begun:
             await self._begin(self._start)
@@ -209,5 +211,5 @@ class Download:
         await _append_new(log, [*markers, *offsets], epoch, now_ms)
         log.begin_epoch(epoch, log.log_end_offset)
         await log.writer.flush()
-        log.high_watermark = lambda: log.log_end_offset  # All that the bucket had is committed.
+        log.high_watermark = lambda: log.log_end_offset  # Uploaded records are committed.
         await delete_records_before(log, self._start)

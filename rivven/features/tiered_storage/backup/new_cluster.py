@@ -1,7 +1,7 @@
-"""Turns the metadata of a backup into that of the cluster which is founded from it. Pure.
+"""Turns a backup's metadata into the metadata of the restored cluster. No I/O.
 
-One node founds it and has every partition. The others count as replaced, and each partition is being moved
-back to its old replicas. So the founder serves at once, and the nodes that join make replication whole.
+One node, the founder, starts with every partition. The other nodes count as replaced, and each partition is
+being reassigned to its old replicas. So the founder serves at once, and joining nodes restore replication.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Placed, TopicDeleted
 
 PRODUCER_IDS_LEAP: Final = 1000 * RECOVERY_LEAP
-"""The old cluster may have given out ids that its last snapshot does not know."""
+"""The producer ids to skip, since the old cluster may have issued ids after its last snapshot."""
 
 _OF_A_CLUSTER = ClusterChanged | NodeChanged | Placed | TopicHolders | MemberKeys | KeyOrder | OrderPart
 
@@ -43,18 +43,18 @@ def restored_events(
     left_out: Collection[UUID],
     epoch_of: Callable[[UUID, int], int],
 ) -> Iterator[Any]:
-    """`founder` is None for a single node. The image is changed: it loses the topics that are left out."""
+    """Yields the new cluster's events, deleting `left_out` from `image`. A single node has no `founder`."""
     for topic_id in left_out:
         _leave_out(image, topic_id)
     yield ClusterInitialised(image.cluster_id, generation)
     yield ProducerIdsReserved(image.of(Identifiers).next_producer_id + PRODUCER_IDS_LEAP)
     for event in image.events():
         if isinstance(event, ClusterInitialised | ProducerIdsReserved | AuditHeadKept | Location):
-            continue  # The audit trail begins anew, and would look truncated beside an old head.
+            continue  # The audit trail starts anew, and would look truncated against the old chain head.
         if isinstance(event, ShardsCleared):
-            continue  # The restored groups may be older than their clearing.
+            continue  # The restored group shards may predate their cleanup, which must then run again.
         if isinstance(event, RemoteKeyState):
-            yield replace(event, holders=dict.fromkeys(event.holders, ()))  # The founder reports its own.
+            yield replace(event, holders=dict.fromkeys(event.holders, ()))  # Holders register anew.
         elif not isinstance(event, _OF_A_CLUSTER):
             yield event
         elif founder is not None:
@@ -62,7 +62,7 @@ def restored_events(
 
 
 def _leave_out(image: MetadataImage, topic_id: UUID) -> None:
-    """Delete a topic with all that refers to it. Its folder is not given up, so its objects stay."""
+    """Deletes a topic and all references to it from `image`, but leaves its objects in the bucket."""
     machine = MetadataMachine(image.broker)
     machine.image, internal = image, image.topics_by_id[topic_id].internal
     deletion = DeleteTopic(topic_id, despite=ALWAYS)
@@ -80,7 +80,7 @@ def _in_the_new_cluster(
         case ClusterChanged(level):
             yield ClusterChanged(level, counter)
         case NodeChanged(node):
-            if node.beside is None:  # A machine starts its further processes anew.
+            if node.beside is None:  # A machine registers its extra processes anew.
                 lost = replace(node, member=0, fingerprint="", address="", epoch=0, alive=False)
                 yield NodeChanged(
                     replace(
@@ -99,7 +99,7 @@ def _in_the_new_cluster(
         case MemberKeys():
             yield replace(event, keks=())
         case KeyOrder(operation="shred") if image.of(KeyOrders).awaited(event, nodes):
-            # The founder may go on with the KEKs of an old node, so it has to destroy them.
+            # The founder may reuse an old node's KEKs, so the pending shred order must reach it too.
             yield replace(event, members=(*event.members, member_of(founder, counter + 1)))
         case _:
             yield event

@@ -1,7 +1,7 @@
-"""The objects under `backup/<generation>/`, which docs/formats.md describes.
+"""The format of the objects under `backup/<generation>/`, which docs/formats.md describes.
 
-Each begins with a line of JSON, so that anybody can tell how old a backup is and which KEKs it needs. What
-follows is sealed, with that line as associated data.
+Each object begins with a plaintext JSON line, the label, which shows the backup's age and the KEKs it needs.
+The rest is encrypted, with the label as associated data.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from rivven.remote.store import BACKUP_FOLDER
 FOLDER: Final = BACKUP_FOLDER
 VERSION: Final = 1
 OBJECT_BYTES_MAX: Final = 1 << 30
-"""The most that is read of a snapshot or of a key store."""
+"""The most bytes that are read of a metadata snapshot or a key store object."""
 _LINE_BYTES: Final = 4096
-"""Most first lines end within this many bytes."""
+"""The size of the first read of an object, which is enough for most labels."""
 _NONCE_BYTES: Final = 12
 TAG_BYTES: Final = 32
 _KEY: Final = re.compile(FOLDER + r"([0-9]{1,18})/(metadata|keys-[0-9]+|node-[0-9]+)")
 
 
 class Label(Struct, frozen=True, kw_only=True):
-    """The first line of an object. `taken_ms` is a time at or before the moment of its content."""
+    """The plaintext first line of a backup object. The content is at least as recent as `taken_ms`."""
 
     version: int = VERSION
     cluster_id: str
@@ -48,26 +48,26 @@ class SnapshotLabel(Label, frozen=True, kw_only=True):
 
 
 class StoreLabel(Label, frozen=True, kw_only=True):
-    """`member` is 0 on a single node. `bootstrap` is the text of `encryption.key`."""
+    """The label of a key store. `member` is 0 on a single node; `bootstrap` is the file `encryption.key`."""
 
     member: int
     bootstrap: str
     keks: tuple[str, ...]
-    """What wraps the metadata key and the remote keys."""
+    """The ids of the KEKs that wrap the metadata key and the remote keys."""
     remote_keys: tuple[str, ...]
     uploaded: dict[str, tuple[int, ...]]
-    """By the folder of a topic, the partitions that the node knows to have a head."""
+    """By topic folder: the partitions that the node knows to have a manifest."""
 
 
 class WriterHeartbeat(Label, frozen=True, kw_only=True):
     period_ms: int
     complete_ms: int
-    """The bucket has all that this node answered for at that time. It is 0 if there was no such time."""
+    """The time up to which this node's backup is complete, or 0 if it never was."""
     awaited: tuple[int, ...]
-    """The nodes that run, or that have a partition without a leader."""
+    """The nodes that a complete backup needs: live ones, and the ISR of leaderless partitions."""
     stopped: bool = False
     turned_off: bool = False
-    """The node has run without the backup since. It may go on tiering here, and no heartbeat shows that."""
+    """Whether the node has since run with the backup off. It may still tier here, without a heartbeat."""
 
 
 L = TypeVar("L", bound=Label)
@@ -78,7 +78,7 @@ def snapshot_key(generation: int) -> str:
 
 
 def store_key(generation: int, member: int) -> str:
-    """A replaced node is a new member, so that its empty store does not replace the one that it lost."""
+    """Returns a key store's object key. A replacement node is a new member, so it overwrites no store."""
     return f"{FOLDER}{generation}/keys-{member}"
 
 
@@ -96,7 +96,7 @@ def seal(label: Label, secret: bytes, content: bytes) -> bytes:
 
 
 def unseal(key: str, stored: bytes, secret: bytes) -> bytes:
-    """Raises Altered."""
+    """Decrypts and decompresses a backup object. Raises Altered if it fails authentication."""
     line, _, rest = stored.partition(b"\n")
     try:
         return zlib.decompress(AESGCM(secret).decrypt(rest[:_NONCE_BYTES], rest[_NONCE_BYTES:], line))
@@ -105,18 +105,18 @@ def unseal(key: str, stored: bytes, secret: bytes) -> bytes:
 
 
 def tag_of(sealed: bytes, secret: bytes) -> bytes:
-    """It follows a node's key store, so that the other nodes can check what they cannot open."""
+    """Returns the HMAC appended to a key store, which lets nodes verify a store they cannot decrypt."""
     return hmac.digest(hmac.digest(secret, b"rivven key store tag 1", "sha256"), sealed, "sha256")
 
 
 def check_tag(key: str, stored: bytes, secret: bytes) -> None:
-    """Raises Altered."""
+    """Verifies the HMAC at the end of a key store object. Raises Altered on a mismatch."""
     if not hmac.compare_digest(tag_of(stored[:-TAG_BYTES], secret), stored[-TAG_BYTES:]):
         raise Altered(f"{key} is not what was written")
 
 
 def label_in(key: str, stored: bytes, kind: type[L]) -> L:
-    """Raises Altered."""
+    """Parses an object's label. Raises Altered if it is invalid, or of another format or generation."""
     try:
         label = json.decode(stored.partition(b"\n")[0], type=kind)
     except (ValueError, RecursionError):
@@ -129,7 +129,7 @@ def label_in(key: str, stored: bytes, kind: type[L]) -> L:
 
 
 async def read_label(bucket: Bucket, key: str, kind: type[L]) -> tuple[L, str]:
-    """The label of an object, and its ETag. Raises BucketError."""
+    """Downloads an object's label, and returns it with the object's ETag. Raises BucketError."""
     got = await bucket.get(key, 0, _LINE_BYTES)
     if len(got.data) == _LINE_BYTES and b"\n" not in got.data:
         got = await bucket.get(key, 0, OBJECT_BYTES_MAX)
@@ -137,22 +137,22 @@ async def read_label(bucket: Bucket, key: str, kind: type[L]) -> tuple[L, str]:
 
 
 class Contents(NamedTuple):
-    """The labels of all generations, by the keys of their objects."""
+    """The labels of the backup objects of all generations, by object key."""
 
     snapshots: dict[str, SnapshotLabel]
     stores: dict[str, StoreLabel]
     heartbeats: dict[str, WriterHeartbeat]
     altered: dict[str, str]
-    """Why an object has no label that can be read."""
+    """By object key: the reason why the object's label cannot be read."""
 
     @property
     def snapshot(self) -> SnapshotLabel | None:
-        """What a restore would take."""
+        """The label of the newest generation's metadata snapshot, which a restore would use."""
         return max(self.snapshots.values(), key=lambda label: label.generation, default=None)
 
     @property
     def complete_ms(self) -> int:
-        """The bucket has everything up to this time, by the word of the nodes. It is 0 if it never had."""
+        """The time up to which the backup is complete by all nodes' heartbeats, or 0 if it never was."""
         if (snapshot := self.snapshot) is None:
             return 0
         beats = {
@@ -167,12 +167,12 @@ class Contents(NamedTuple):
 
 
 async def read_contents(bucket: Bucket, keys: Iterable[str] | None = None) -> Contents:
-    """Read the labels of these objects, or of all. Raises BucketError."""
+    """Reads the labels of the objects `keys`, or of all backup objects. Raises BucketError."""
     contents = Contents({}, {}, {}, {})
 
     async def read(key: str, labels: dict[str, L], kind: type[L]) -> None:
         try:
-            with suppress(Missing):  # It was cleaned up since the listing.
+            with suppress(Missing):  # The object was deleted after the listing.
                 labels[key] = (await read_label(bucket, key, kind))[0]
         except Altered as error:
             contents.altered[key] = error.message

@@ -32,7 +32,7 @@ from rivven_keys.provider import KeyContext, KeyGone, KeyMismatch, KeyProvider, 
 
 
 class KeksMissing(StorageFailed):
-    """No provider has the KEKs that the message names."""
+    """No key provider has the KEKs that the backup needs. The message names them."""
 
 
 class OpenedStore(NamedTuple):
@@ -45,17 +45,17 @@ class OpenedStore(NamedTuple):
 
 
 class OpenedBackup:
-    """`open` comes first. Its calls raise BucketError, KeksMissing and ProviderUnavailable."""
+    """A decrypted backup; call `open` first. Methods raise BucketError, KeksMissing, ProviderUnavailable."""
 
     def __init__(self, bucket: Bucket, contents: Contents, providers: Sequence[KeyProvider]) -> None:
         self._bucket = bucket
         self._providers = providers
         self.contents = contents
         self.stores: list[OpenedStore] = []
-        """Those that the providers open, the newest first."""
+        """The key stores that the providers could decrypt, newest first."""
         self.image = MetadataImage()
         self._refusals: dict[str, str] = {}
-        """Why a KEK could not be used."""
+        """By KEK id: the reason why no provider could use that KEK."""
 
     async def open(self, snapshot: SnapshotLabel) -> None:
         if not self.contents.stores:
@@ -102,7 +102,7 @@ class OpenedBackup:
         return None
 
     def _named(self, labels: Sequence[StoreLabel]) -> str:
-        """The KEKs that would open one of these stores, and why they do not."""
+        """Describes, for an error message, the KEKs that these key stores need and why they failed."""
         lacking = [(label.node, [kek for kek in label.keks if kek in self._refusals]) for label in labels]
         choices = [f"{', '.join(keks)} of node {node}" for node, keks in sorted(lacking) if keks]
         if not choices:
@@ -111,7 +111,7 @@ class OpenedBackup:
         return f"the KEK {' or '.join(choices)} ({reason})"
 
     def keys_of(self, topic_id: UUID) -> list[TopicKey]:
-        """The remote keys of a topic, as far as the providers open them. It blocks."""
+        """Returns those remote keys of a topic that the providers can unwrap. Blocks."""
         found: dict[bytes, TopicKey] = {}
         for stored in filter(None, (store.topics.get(topic_id) for store in self.stores)):
             for provider in self._providers if set(stored.remote_ids) - found.keys() else ():
@@ -125,14 +125,14 @@ class OpenedBackup:
         return list(found.values())
 
     def secret(self, name: str) -> bytes | None:
-        """The copy of a secret that the metadata agrees with, or else the newest."""
+        """Returns the key stores' copy of a secret that matches the metadata's digest, or the newest."""
         copies = [store.secrets[name] for store in self.stores if name in store.secrets]
         agreed = self.image.of(SharedSecrets).by_name.get(name)
         matching = (copy for copy in copies if agreed and agreed.digest == secret_digest(copy))
         return next(matching, copies[0] if copies else None)
 
     def shredded(self) -> set[UUID]:
-        """The topics that a node had begun to shred, which the snapshot may not know yet."""
+        """Returns the topics that a node had begun to shred, which the snapshot may not know yet."""
         states = (
             json.decode(_payload(STATE_NAME, store.files[STATE_NAME], STATE_MAGIC)) for store in self.stores
         )
@@ -145,7 +145,7 @@ class OpenedBackup:
 
 
 class RestoredKeys:
-    """Implements `remote.sealing.PieceKeys` with the remote keys of old nodes. It raises KeksMissing."""
+    """Implements `remote.sealing.PieceKeys` with the old nodes' remote keys. Methods raise KeksMissing."""
 
     def __init__(
         self, backup: OpenedBackup, topic_id: UUID, partition: int, keys: Sequence[TopicKey], *, plain: bool

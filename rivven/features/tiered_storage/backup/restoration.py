@@ -31,13 +31,13 @@ from rivven.remote.manifest import Piece, topic_folder
 from rivven.remote.store import OWNER_KEY, OwnerMark, RemoteStore
 
 GRACE_MS: Final = 5_000
-"""A restore watches the heartbeats for two of their periods, and this much longer."""
+"""A restore watches the heartbeats for two heartbeat periods plus this grace time."""
 LONG_SILENT_MS: Final = 3_600_000
-"""No difference between two clocks explains a heartbeat of this age."""
+"""A heartbeat this old is ignored: no clock skew explains such an age."""
 
 
 async def writing_nodes(bucket: Bucket, contents: Contents, now_ms: int) -> list[int]:
-    """The nodes that still write. Only a heartbeat that changes tells, because clocks may differ."""
+    """Returns the nodes that still write the backup. Clocks may differ, so it watches for new heartbeats."""
     recent = {
         key: beat
         for key, beat in contents.heartbeats.items()
@@ -53,7 +53,7 @@ async def writing_nodes(bucket: Bucket, contents: Contents, now_ms: int) -> list
 
 
 class Restoration:
-    """The partitions of an opened backup. Its calls raise RivvenError."""
+    """Checks, fences and locates the partitions of an opened backup. The methods raise RivvenError."""
 
     def __init__(
         self,
@@ -71,10 +71,10 @@ class Restoration:
         self.check = BucketCheck(store.bucket, backup.contents)
         self.keys: dict[UUID, list[TopicKey]] = {}
         self._archives: dict[tuple[UUID, int], list[Archive]] = {}
-        """The heads of each partition: that of its folder, and those of former folders that end later."""
+        """By partition: the archive in its current folder, and those in former folders that end later."""
         self._split: dict[Archive, SplitTransactions] = {}
         self.locked: dict[str, str] = {}
-        """By topic: the KEKs that it lacks."""
+        """By topic name: a description of the KEKs that are missing to decrypt it."""
 
     def config_of(self, topic: Topic) -> TopicConfig:
         return running_config(topic.configs, self._defaults)
@@ -83,19 +83,19 @@ class Restoration:
         return self.image.of(RemoteFolders).era(topic.topic_id)
 
     def archive_of(self, topic_id: UUID, index: int) -> Archive | None:
-        """The head with the latest records, if the partition has one. The choice is final after the fence."""
+        """Returns the partition's archive with the highest end offset, or None. Final after `fence`."""
         return max(self._archives.get((topic_id, index), ()), key=lambda archive: archive.end, default=None)
 
     def start_of(self, topic_id: UUID, index: int) -> int:
-        """Where a partition with a head starts. A former folder also has the records that were given up."""
+        """Returns a partition's start offset: the highest, as a former folder keeps deleted records."""
         return max(archive.start for archive in self._archives[topic_id, index])
 
     def is_former(self, topic: Topic, archive: Archive) -> bool:
-        """Whether the head lies in a folder that the restored cluster is going to delete."""
+        """Whether the archive lies in a former folder, which the restored cluster will delete."""
         return not archive.folder.startswith(topic_folder(topic.topic_id, self.era(topic)))
 
     async def survey(self) -> None:
-        """Read every manifest and footer, and try every data key. Transactions do not outlive a restore."""
+        """Reads every manifest and footer, and tests every data key. Skips the transaction state topic."""
         topics = [topic for topic in self.topics if topic.name != TRANSACTION_TOPIC]
 
         async def open_keys(topic: Topic) -> None:
@@ -134,11 +134,11 @@ class Restoration:
                 self._archives.setdefault((topic.topic_id, index), []).append(archive)
         except KeksMissing as error:
             self.locked[topic.name] = error.message
-        if keys.found_plain and not state.plain:  # The snapshot is older than the first upload.
+        if keys.found_plain and not state.plain:  # The snapshot predates the first upload.
             self.image.apply(replace(state, plain=True, was_plain=True))
 
     async def fence(self, owner: OwnerMark, etag: str | None) -> None:
-        """Afterwards no earlier generation can change a manifest, so the ends are final."""
+        """Takes over the prefix and fences earlier generations, which makes the end offsets final."""
         try:
             await self._store.put_if(OWNER_KEY, json.encode(owner), etag)
         except Conflict:
@@ -147,17 +147,17 @@ class Restoration:
         await for_each(archives, lambda archive: archive.raise_generation(owner.generation))
 
     async def markers_of(self, topic_id: UUID, archive: Archive) -> list[bytearray]:
-        """What a partition with a head lacks after the fence. A mirror gets its markers from its source."""
+        """Returns a partition's missing transaction markers. A mirror gets them from its source instead."""
         return [] if topic_id in self.image.mirrors else await self._split[archive].markers()
 
     def epoch_of(self, topic_id: UUID, index: int) -> int:
-        """A leader epoch above every one that a client of the old cluster may remember."""
+        """Returns a leader epoch above any that a client of the old cluster may remember."""
         rows, archive = self.image.topics_by_id[topic_id].rows, self.archive_of(topic_id, index)
         uploaded = archive.epoch_for(archive.end) if archive else 0
         return max(uploaded, rows[index].leader_epoch if rows else 0, 0) + RECOVERY_LEAP
 
     def end_of(self, topic: str | UUID, index: int) -> int | None:
-        """Implements `logs.Ends`."""
+        """Returns a partition's restored end offset, or None if it is not restored. See `logs.Ends`."""
         if isinstance(topic, str):
             found = owner_of(self.image, topic, None)
         else:

@@ -1,7 +1,7 @@
 """`rivven cluster restore`: fills a data directory from the bucket. Its first start founds the cluster.
 
-check the directory -> open the backup -> check every manifest -> (a dry run ends here)
-  -> mark the directory -> fence the old cluster -> keys -> metadata -> logs -> take the mark away
+Steps: check the directory, open the backup, check every manifest (a dry run ends here), mark the directory,
+fence the old cluster, restore keys, metadata and logs, and remove the marker file.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import BuiltInProvider, KeyProvider, KeyProviderError
 
 NAMED_MAX = 10
-"""A refusal names at most this many objects or topics."""
+"""The most objects or topics that an error message lists."""
 
 
 class RestoreOptions(NamedTuple):
@@ -48,7 +48,7 @@ class RestoreOptions(NamedTuple):
 
 
 def offline_status(config: Config) -> dict[str, Any]:
-    """What the bucket says of itself, without a running node. Raises StartFailed."""
+    """Reads the backup's status directly from the bucket, without a running node. Raises StartFailed."""
 
     async def status() -> dict[str, Any]:
         bucket = _bucket(config)
@@ -66,7 +66,7 @@ def offline_status(config: Config) -> dict[str, Any]:
 
 
 def restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
-    """Returns what was restored, or would be. Raises StartFailed."""
+    """Runs a restore or its dry run, and returns a summary of what it restores. Raises StartFailed."""
     try:
         return asyncio.run(_restore(with_audit_file(config), options))
     except UnknownExtension as error:
@@ -152,7 +152,7 @@ def _check_node(config: Config) -> None:
 
 
 def _providers(config: Config, keyrings: Sequence[Path], stack: AsyncExitStack) -> list[KeyProvider]:
-    """The node's own provider, the keyrings of its machine's further processes, and those that were named."""
+    """Returns the key providers to try: the node's own, its extra processes' keyrings, and `keyrings`."""
     settings = config.storage.encryption
     own = settings.file.path or settings.key_directory_of(config.data_dir) / KEYRING_NAME
     paths = [*sorted(own.parent.glob(f"{PROCESSES_NAME}/*/{own.name}")), *keyrings]

@@ -45,7 +45,7 @@ _STORE_PARTS = ("topics", "secrets", "public", "certificates", "plain", "plans",
 
 
 def check_empty(config: Config) -> None:
-    """Raises StartFailed unless the data directory is empty, or holds a restore that was cut off."""
+    """Raises StartFailed unless the data directory is empty, or holds an interrupted restore."""
     held = _held(config.data_dir)
     if held and RESTORING_NAME not in held:
         reason = f"{config.data_dir} is not empty: it holds {held[0]}"
@@ -57,7 +57,7 @@ def _held(directory: Path) -> list[str]:
 
 
 def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
-    """Mark the directory, and remove what a restore that was cut off has left. A key store is moved aside."""
+    """Marks the directory as restoring, clears an interrupted restore, and moves key stores aside."""
     files, keys = key_file.PrivateOsFiles(), config.storage.encryption.key_directory_of(config.data_dir)
     lock = lock_directory(OsFiles(), str(config.data_dir))
     try:
@@ -80,7 +80,7 @@ def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
 async def fill_directory(
     config: Config, restoration: Restoration, owner: OwnerMark, etag: str | None, details: dict[str, Fact]
 ) -> None:
-    """`owner` replaces the mark that has this ETag. Raises StartFailed, RivvenError and OSError."""
+    """Restores the data directory; `etag` is the old owner's. Raises StartFailed, RivvenError, OSError."""
     details = details | {"system_user": system_user()}
     intent, result = (
         AuditEvent("cluster_change", "restore", "cluster", each, details=details)
@@ -98,7 +98,7 @@ async def fill_directory(
                 _restore_keys, config, storage.encryption, restoration, restoration.backup
             )
             await _restore_metadata(config, storage, restoration, owner.generation)
-        # The keys of topics are read when the directory is opened.
+        # Reopen the storage, because topic keys are loaded only when the directory is opened.
         async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
             await _restore_logs(storage, restoration)
         await auditing.trail.result(result)
@@ -110,13 +110,13 @@ async def fill_directory(
 def _restore_keys(
     config: Config, encryption: Encryption, restoration: Restoration, backup: OpenedBackup
 ) -> None:
-    """Fill the new key store. Its signing keys are new, because its audit trail is."""
+    """Fills the new key store from the backup. Signing keys are new, since the audit trail starts anew."""
     files, provider, image = key_file.PrivateOsFiles(), encryption.provider, backup.image
     for name in PLAIN_FILES.keys() - {AUDIT_SIGNING, ERASURE_SIGNING}:
         if secret := backup.secret(name):
             encryption.secrets.rotate(name, partial(bytes, secret))
     own = next((store for store in backup.stores if store.label.node == config.node.id), backup.stores[0])
-    # Only a single node goes on with an erasure from its store. In a cluster that is an order.
+    # Only a single node resumes an erasure from its key store. In a cluster, the metadata's key order does.
     kept = ("public/", "certificates/", "plain/", *(() if image.nodes.by_id else (STATE_NAME,)))
     for name, content in own.files.items():
         if name.startswith(kept):
@@ -137,7 +137,7 @@ def _restore_keys(
         stored = [store.topics[topic.topic_id] for store in backup.stores if topic.topic_id in store.topics]
         for name in {restoration.config_of(topic).encryption_key, *(old.key_name for old in stored[:1])}:
             if provider.name == "file" and not _has_name(provider, name):
-                provider.rotate(name)  # The keyring is a new one.
+                provider.rotate(name)  # A new keyring lacks this key name.
         if keys := restoration.keys.get(topic.topic_id):
             now_ms = SystemClock().now_ms()
             restore_remote_keys(
@@ -181,7 +181,7 @@ async def _restore_metadata(
 
 
 async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
-    """The broker reads a tenant's audit topic from its disk, like the compacted ones."""
+    """Creates all local logs. Compacted and tenant audit topics are downloaded: they are read locally."""
     directory, keys = storage.directory, storage.topic_keys
     assert directory is not None
     assert keys is not None

@@ -1,7 +1,4 @@
-"""Looks at what the bucket holds: for `rivven remote status`, for `verify`, and before a restore.
-
-Nothing here writes or deletes.
-"""
+"""Read-only checks of the bucket's contents: for `rivven remote status`, `verify`, and before a restore."""
 
 from __future__ import annotations
 
@@ -36,14 +33,14 @@ class ObjectFinding(NamedTuple):
 
 
 class Unreported(BucketFaults):
-    """For a store whose caller tells of every error itself."""
+    """Discards fault reports, for a store whose caller reports every error itself."""
 
     def report(self, subject: str, reason: str, message: str) -> None:
         return
 
 
 async def status_of(bucket: Bucket, now_ms: Callable[[], int]) -> dict[str, Any]:
-    """What anybody who may read the bucket can tell, without a key. Raises BucketError."""
+    """Returns the backup's status from its plaintext labels, which needs no key. Raises BucketError."""
     owner, _ = await read_owner(bucket)
     contents = await objects.read_contents(bucket)
     snapshot, complete_ms = contents.snapshot, contents.complete_ms
@@ -73,7 +70,7 @@ async def status_of(bucket: Bucket, now_ms: Callable[[], int]) -> dict[str, Any]
 
 
 async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[None]]) -> None:
-    """Act on several items at once. The first error cancels the others, and is raised."""
+    """Runs `action` on several items concurrently. The first error cancels the rest, and is raised."""
     left = iter(items)
 
     async def work() -> None:
@@ -89,7 +86,7 @@ async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[None]]) -
 
 
 class BucketCheck:
-    """Collects findings. Its calls raise the other errors of the bucket, and those of an archive's keys."""
+    """Collects missing, altered and unknown objects as findings. Other bucket and key errors are raised."""
 
     def __init__(self, bucket: Bucket, contents: Contents) -> None:
         self._bucket = bucket
@@ -100,10 +97,10 @@ class BucketCheck:
             for folder, indexes in label.uploaded.items()
             for index in indexes
         }
-        """The folders of the partitions that must have a head."""
+        """The folders of the partitions that must have a manifest head."""
         self.findings: list[ObjectFinding] = []
         self.objects = self.bytes = self.unlisted = 0
-        """`unlisted` are uploads that are under way or have failed, and pieces that await their deletion."""
+        """`unlisted` counts objects in no manifest: running or failed uploads, and pieces to be deleted."""
 
     @contextmanager
     def _finding(self, key: str, topic: str = "") -> Iterator[None]:
@@ -118,12 +115,12 @@ class BucketCheck:
         self.findings += (ObjectFinding("unknown", key, topic, detail) for key in keys)
 
     async def _names(self, prefix: str) -> set[str]:
-        """The objects and folders directly under a prefix."""
+        """Returns the keys of the objects and folders directly under a prefix."""
         found = {each.key for each in await self._bucket.list(prefix, shallow=True)} - {prefix}
         return found | {f"{prefix}{name}/" for name in await self._bucket.folders(prefix)}
 
     async def top(self, image: Callable[[], MetadataImage]) -> None:
-        """Find what belongs to no topic. The image is taken after the listing, so it knows new topics."""
+        """Finds objects of no known topic. The metadata is read after the listing, to know new topics."""
         names = await self._names("")
         folders = image().of(RemoteFolders)
         known = [*folders.given_up, *((topic_id, folders.era(topic_id)) for topic_id in image().topics_by_id)]
@@ -134,7 +131,7 @@ class BucketCheck:
         self._unknown(sorted(names), "", "it belongs to no topic of this cluster")
 
     async def backup(self, generation: int, members: Iterable[int], secret: bytes) -> None:
-        """Check the snapshot, and the key stores of these members."""
+        """Verifies the metadata snapshot, and the key stores of these cluster members."""
         self.findings += (
             ObjectFinding("altered", key, "", why) for key, why in self._contents.altered.items()
         )
@@ -153,11 +150,11 @@ class BucketCheck:
         self._unknown(sorted(names), topic.name, "it belongs to no partition of the topic")
 
     async def head(self, archive: Archive, topic: str) -> dict[str, int] | None:
-        """Read a partition's head. Returns the sizes of its objects, or None if it has no sound head."""
+        """Loads a partition's manifest. Returns its folder's object sizes, or None without a valid one."""
         key = archive.folder + HEAD_NAME
         with self._finding(key, topic):
             found = await archive.load()
-            # A head lists only what was there before it, so the listing comes second.
+            # List after loading: a manifest names only objects that were uploaded before it.
             sizes = {each.key: each.size for each in await self._bucket.list(archive.folder)}
             if found:
                 return sizes
@@ -174,7 +171,7 @@ class BucketCheck:
         offset: int = 0,
         go_on: Callable[[], bool] = lambda: True,
     ) -> int | None:
-        """Check the pieces from an offset on. Returns the offset at which `go_on` has ended that, if any."""
+        """Verifies the pieces from `offset` on. Returns the resume offset if `go_on` ended it early."""
         spans: list[ManifestEntry] = [*archive.head.pages, *archive.head.pieces]
         listed: list[Piece] = []
         for span in spans:

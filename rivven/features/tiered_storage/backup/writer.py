@@ -1,6 +1,6 @@
-"""Keeps a node's key store, the metadata and a heartbeat in the bucket. `cluster/tiering` uploads pieces.
+"""Uploads a node's key store, the metadata and a heartbeat to the bucket. `Tiering` uploads the records.
 
-Each generation writes a folder of its own, so a cluster that has not yet noticed its restore harms nothing.
+Each generation writes its own folder, so an old cluster that has not noticed a restore harms nothing.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ PERIOD_SECONDS_MAX: Final = 10.0
 """The longest time between two heartbeats, and between a change of the metadata and its upload."""
 CLEANING_MS: Final = 600_000
 RENEWAL_MS: Final = 3_600_000
-"""What has not changed is uploaded again this often, in case somebody has deleted or altered it."""
+"""The interval at which unchanged objects are uploaded again, in case they were deleted or altered."""
 NAMED_MAX: Final = 10
-"""Most partitions that a stop names as not uploaded."""
+"""The most partitions that the shutdown warning lists as not uploaded."""
 _SUBJECT: Final = "the backup"
 
 _log = logging.getLogger("rivven.remote")
 
 
 class StoreCopy(NamedTuple):
-    """A node's key store and `encryption.key` at one moment, and the key that seals them."""
+    """A snapshot of a node's key store and `encryption.key`, with the key that encrypts their backup."""
 
     files: dict[str, bytes]
     bootstrap: bytes
@@ -58,7 +58,7 @@ class StoreCopy(NamedTuple):
 
 
 class BackupWriter:
-    """Belongs to the event loop. `copy` blocks, and `version` differs whenever the copy would."""
+    """Writes this node's backup, on the event loop. `copy` blocks; `version` changes with its result."""
 
     def __init__(
         self,
@@ -84,16 +84,16 @@ class BackupWriter:
         self._alone = asyncio.Lock()
         self._backlog = UploadBacklog()
         self._uploaded: tuple[object, object] | None = None
-        """What the copy of the key store in the bucket was made from."""
+        """The key store's version and the list of manifests at the last upload of the key store."""
         self._changes, self._deletions, self._saved_changes = 1, 1, 0
-        """Commits since the start, their number at the last deletion of a topic, and at the last snapshot."""
+        """Metadata commit counts: now, at the last topic deletion, and at the last uploaded snapshot."""
         self._changed_index = metadata.index
         self._earlier_ms: int | None = None
         self._saved_ms = 0
         self._renewed_ms = self._now_ms()
         self._cleaned: tuple[object, int] = None, 0
         self.complete_ms = 0
-        """The bucket has all that this node answered for at that time. It is 0 while none is known."""
+        """The time up to which this node's backup is complete, or 0 while that is unknown."""
         metadata.on_commit(self._committed)
 
     def age_seconds(self) -> float:
@@ -124,7 +124,7 @@ class BackupWriter:
             await asyncio.sleep(self._period_s if self.complete_ms else min(self._period_s, 1))
 
     async def stop(self, seconds: float) -> None:
-        """Upload the last changes, tell a restore not to wait for this node, and log what is left."""
+        """Uploads the last changes and a final heartbeat, so no restore waits, and logs what is left."""
         changes = self._changes
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -142,7 +142,7 @@ class BackupWriter:
             )
 
     def _left_behind(self) -> Iterator[str]:
-        """The records that are not uploaded, of the partitions for which no other leader will do that."""
+        """Describes the offsets that are not uploaded, in partitions that no other leader will upload."""
         node_id = self._metadata.node_id
         for partition in self._replicas:
             remote, row = partition.remote, partition.row
@@ -156,7 +156,7 @@ class BackupWriter:
                 yield f"offsets {first} to {partition.high_watermark - 1} of {name}"
 
     async def round(self, *, stopped: bool = False) -> None:
-        """Upload what has changed, and then the heartbeat, which also tells of a failure."""
+        """Uploads what has changed, then a heartbeat, whose `complete_ms` also reveals a failure."""
         began_ms, failed = self._now_ms(), False
         try:
             await self._claim()
@@ -169,7 +169,7 @@ class BackupWriter:
             self._store.faults.clear(_SUBJECT)
         except RivvenError as error:
             failed = True
-            if not isinstance(error, BucketError):  # The store has reported those.
+            if not isinstance(error, BucketError):  # The store has reported a BucketError itself.
                 self._store.faults.report(_SUBJECT, "backup_stalled", str(error))
         earlier_ms = self._earlier_ms or 0
         records_ms = self._backlog.look(self._progress(), self._now_ms(), earlier_ms)
@@ -188,26 +188,28 @@ class BackupWriter:
         for partition in self._replicas:
             if (remote := partition.remote) is None:
                 continue
-            if remote.log is not None:  # A new start of the log waits for its upload like a record.
+            if remote.log is not None:  # An advanced log start offset must be uploaded, like a record.
                 yield UploadProgress(remote, remote.saved_start, remote.log.start, True)
             if partition.high_watermark > remote.start:
                 in_sync = partition.row is None or self._metadata.node_id in partition.row.synced
                 yield UploadProgress(partition.log.key, partition.high_watermark, remote.end, in_sync)
 
     async def renew(self) -> None:
-        """Return when the bucket has the key store as it is now. Raises RivvenError."""
+        """Returns once the bucket has the current key store. Raises RivvenError."""
         if self._uploaded is None or self._uploaded[0] != self._version() or self.lists_deleted_topics:
             await self._claim()
             await self.upload(with_metadata=False)
 
     @property
     def lists_deleted_topics(self) -> bool:
-        """Whether the snapshot in the bucket may have a topic that is gone."""
+        """Whether the metadata snapshot in the bucket may still list a deleted topic."""
         return self._deletions > self._saved_changes
 
     async def upload(self, *, with_metadata: bool, stopping: bool = False) -> None:
-        """A deleted topic leaves the snapshot before its keys leave the bucket, and so before its shredding
-        ends. The first copy of the key store comes earlier still, because it opens the snapshot."""
+        """Uploads the key store and the metadata. A deleted topic leaves the snapshot before its keys leave
+        the bucket, which ends its shredding. The very first key store goes first, because it opens the
+        snapshot.
+        """
         secret = await self._secret.get()
         async with self._alone:
             if self._uploaded is None:
@@ -216,7 +218,7 @@ class BackupWriter:
                 await self._upload_metadata(secret, even_as_follower=True)
             await self._upload_store(secret)
             if with_metadata and self._changes > self._saved_changes:
-                # A cluster that stops as a whole has no controller left to do it.
+                # When the whole cluster stops, no controller is left to upload the metadata.
                 await self._upload_metadata(secret, even_as_follower=stopping)
 
     async def _upload_store(self, secret: bytes) -> None:
@@ -230,7 +232,7 @@ class BackupWriter:
         nodes = self._metadata.image.nodes
         member = nodes.known(self._metadata.node_id).member if nodes.by_id else 0
         content = await asyncio.to_thread(self._sealed_store, fields, member, heads, secret)
-        # The condition keeps a write that was given up from arriving after a later one.
+        # A conditional write keeps an abandoned request from overwriting a later one.
         key = objects.store_key(self._generation, member)
         found, etag = await self._stored(key, StoreLabel)
         if found is not None:
@@ -240,7 +242,7 @@ class BackupWriter:
         self._uploaded = version
 
     def _check_no_key_is_lost(self, old: StoreLabel, new: StoreLabel) -> None:
-        """The key store lies on a disk of its own, so it can be an old copy although the metadata is not."""
+        """Raises StorageFailed if an outdated key store would overwrite a remote key's only copy."""
         image, dropped = self._metadata.image, set(old.remote_keys).difference(new.remote_keys)
         for state in image.remote_keys.values() if dropped else ():
             for key_id in dropped.intersection(state.holders):
@@ -272,7 +274,8 @@ class BackupWriter:
         key, changes, needed = objects.snapshot_key(self._generation), self._changes, self._changed_index
         found, etag = await self._stored(key, SnapshotLabel)
         if not self._controls:
-            # Indexes go back only in a recovery, after which the controller writes whatever it finds.
+            # The metadata index decreases only in a recovery, and then the controller overwrites the
+            # snapshot.
             if found is not None and found.index >= needed:
                 self._saved_changes = changes
                 return
@@ -315,7 +318,7 @@ class BackupWriter:
         await self._store.put(objects.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
 
     async def _clean(self) -> None:
-        """Delete what earlier generations and former members wrote, except for keys that objects may need."""
+        """Deletes backup objects of earlier generations and former members, except keys still needed."""
         image, now_ms = self._metadata.image, self._now_ms()
         members = {node.member for node in image.nodes.by_id.values()} or {0}
         if members == self._cleaned[0] and now_ms - self._cleaned[1] < CLEANING_MS:
@@ -327,7 +330,7 @@ class BackupWriter:
             return
         image = (
             self._metadata.image
-        )  # It must be no older than the listing, or a new member would be unknown.
+        )  # The image must be no older than the listing, or a new member would be unknown.
         members = {node.member for node in image.nodes.by_id.values()} or {0}
         stores = {objects.store_key(self._generation, member) for member in members}
         kept = {objects.heartbeat_key(self._generation, node) for node in image.nodes.by_id}
