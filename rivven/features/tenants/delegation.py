@@ -1,8 +1,8 @@
-"""Decides whether a delegate may change a role or its members: it gives or takes only what it holds. Pure.
+"""Decides whether a delegate may change a role or its members: only within its own permissions. No I/O.
 
-For each permission of the role, one of the delegate's unconditional grants must contain it, none of its
-denials may overlap it, and its right over rules must cover the pattern. A token's scope must let all of that
-through. Patterns are literals or prefixes, so the answer is exact.
+For each permission of the role, an unconditional grant of the delegate must contain it, no denial may overlap
+it, and the delegate's RBAC right must cover the pattern. A token's scope must allow all of that. Patterns are
+literals or prefixes, so the answer is exact.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _DENIED = {each: _operations(bits) for each, bits in DENIED_BITS.items()}
 
 
 class _Names:
-    """The patterns of one operation on one type. The literal ``*`` is kept as the empty prefix."""
+    """The name patterns of one operation and resource type. ``*`` is stored as an empty prefix."""
 
     def __init__(self, patterns: Iterable[Pattern]) -> None:
         self._patterns = set(map(_name_and_prefixed, patterns))
@@ -75,7 +75,7 @@ def _name_and_prefixed(pattern: Pattern) -> tuple[str, bool]:
 
 
 class _Grants:
-    """Grants, or denials, by the operations that they are about."""
+    """A set of grants or denials, indexed by implied operation and resource type."""
 
     def __init__(self, grants: Iterable[Grant], *, denied: bool = False) -> None:
         filed: dict[tuple[Operation, ResourceType], list[Pattern]] = {}
@@ -102,9 +102,9 @@ class _Grants:
 
 
 class HeldRights:
-    """What a subject holds in one place: in a namespace, or over its tenant's users and tokens.
+    """A subject's permissions in one place: in a namespace, or over its tenant's users and tokens.
 
-    `stores` are the roles that are in force there, and `roles` those that the subject has.
+    `stores` hold the role definitions that apply there, and `roles` names the subject's roles.
     """
 
     def __init__(
@@ -131,17 +131,17 @@ class HeldRights:
         )
         self._ceiling = None if subject.scope is None else _Grants(self.grants(self._scope(subject.scope)))
         self.administers = self.holds(_ADMINISTER)
-        """Alter on the realm manages all its rules."""
+        """Whether the subject has Alter on the realm, and so manages all its roles and ACLs."""
 
     def grants(self, permits: Iterable[Permit]) -> Iterator[Grant]:
-        """What these permissions mean here."""
+        """Yields the grants that these role permissions amount to in this namespace or tenant."""
         kinds = _OF_NAMESPACE if self._in_namespace else _OF_TENANT
         for permit in permits:
             if self._in_namespace or permit.resource != EVERY_NAMESPACE:
                 yield from (each for each in grants_of(permit) if each.pattern.resource_type in kinds)
 
     def brought_by(self, role: str) -> list[Grant]:
-        """All that the members of a role get here, also through ACLs that name the role."""
+        """Returns all grants that a role's members get here, including ACLs that name the role."""
         allowed = (rule for rule in self._acls.get(f"Role:{role}", ()) if rule.permission is Permission.ALLOW)
         return [*self.grants(self._permits(role)), *map(_grant, allowed)]
 
@@ -154,13 +154,13 @@ class HeldRights:
         return within and self._held.contain(grant) and not self._denied.overlap(grant)
 
     def has_some(self, right: Operation) -> bool:
-        """Whether the subject has this right over the rules of anything here."""
+        """Whether the subject holds the RBAC operation `right` on any resource here."""
         return self.administers or (
             self._held.has(right) and (self._ceiling is None or self._ceiling.has(right))
         )
 
     def covers(self, right: Operation, grants: Iterable[Grant]) -> bool:
-        """Whether the subject has this right over the rules about all of these."""
+        """Whether the subject holds the RBAC operation `right` on the patterns of all `grants`."""
         return self.administers or all(self.holds(Grant(right, each.pattern)) for each in grants)
 
     def _permits(self, role: str) -> Iterator[Permit]:
@@ -180,7 +180,7 @@ class HeldRights:
 
 
 def objection(places: Iterable[HeldRights], right: Operation, role: str, added: Sequence[Permit] = ()) -> str:
-    """Why the subject may not change a role or its members, or nothing. The change counts in `places`."""
+    """Returns why the subject may not change a role or its members in all of `places`, or ""."""
     concerned = False
     for place in places:
         grants = [*place.brought_by(role), *place.grants(added)]
@@ -194,7 +194,7 @@ def objection(places: Iterable[HeldRights], right: Operation, role: str, added: 
                 return f"it lacks {right.name} on {pattern_text(*grant.pattern)}"
             if not place.holds(grant):
                 return f"it does not hold all of {grant.operation.name} on {pattern_text(*grant.pattern)}"
-    # Whoever fills an empty role later would not expect members in it.
+    # An empty role is refused: whoever adds permissions later would not expect it to have members.
     return "" if concerned else f"the role {role} permits nothing"
 
 

@@ -1,7 +1,7 @@
-"""Ends tenants and namespaces: every node does its share of each ending that the metadata holds.
+"""Deletes tenants and namespaces: every node does its part of each deletion that the metadata lists.
 
-A node deletes topics, clears the coordinators' partitions that it leads, and drops the realm when nothing is
-left. In a cluster `keys.cluster.worker` destroys the keys; on a single node that is done here.
+A node deletes topics, clears the coordinator partitions that it leads, and drops the realm when nothing is
+left. In a cluster `keys.cluster.worker` destroys the keys; on a single node this module does.
 """
 
 from __future__ import annotations
@@ -34,20 +34,20 @@ from rivven.keys.operations import KeyOperationRefused
 _log = logging.getLogger("rivven.keys")
 
 ANSWER_SECONDS = 100.0
-"""How long an answer waits for the end; the Admin API ends every answer after 120 s."""
+"""How long a request waits for the deletion to finish. The Admin API times out after 120 s."""
 
 POLL_SECONDS = 0.05
 RETRY_SECONDS_MAX = 5.0
 
 
 class RealmDeleter:
-    """Belongs to the event loop. `began` is called once for each tenant that this node sees ending."""
+    """Carries out realm deletions, on the event loop. Calls `began` once for each tenant being deleted."""
 
     def __init__(self, s: Services, began: Callable[[], None]) -> None:
         self._s = s
         self._began = began
         self._problems: dict[int, str] = {}
-        """By the number of each realm that this node works on: what it waits for."""
+        """By realm number: what each deletion in progress on this node is waiting for."""
         s.metadata.on_commit(self._committed)
         self._committed(())
 
@@ -56,9 +56,9 @@ class RealmDeleter:
         return self._s.metadata.image.of(Endings)
 
     async def end(self, realm: str, number: int, principal: str, *, erase: bool) -> bytes | None:
-        """End a realm, or wait for the end that has begun. An erasure gives its certificate.
+        """Deletes a realm, or waits for its running deletion. With `erase`, returns the certificate.
 
-        Raises RivvenError. What has begun goes on all the same.
+        Raises RivvenError. A deletion that has begun continues in the background even then.
         """
         s = self._s
         if not s.metadata.broker_values["delete.topic.enable"] and number not in self._endings.by_number:
@@ -102,7 +102,7 @@ class RealmDeleter:
         self._s.trail.record(by_operator(event, ending.realm))
 
     async def _advance(self, ending: Ending) -> str:
-        """Do what this node can do now. Returns what the ending waits for, and raises RivvenError."""
+        """Does this node's pending deletion steps. Returns what is still awaited. Raises RivvenError."""
         metadata = self._s.metadata
         while ending.number in self._endings.by_number and (
             self._endings.deletions(ending, metadata.image)
@@ -124,9 +124,9 @@ class RealmDeleter:
     async def _clear(self, ending: Ending, topic: str) -> str:
         s, cleared = self._s, []
         for index in self._shards_left(ending, topic):
-            with suppress(RivvenError):  # Another node leads it, or it is not ready. It is tried again.
+            with suppress(RivvenError):  # Another node leads the shard, or it is loading. Retried later.
                 coordinator = s.groups if topic == GROUP_TOPIC else await s.transactions.coordinator()
-                await coordinator.confirm(index, coordinator.moment())  # An old copy may lack some.
+                await coordinator.confirm(index, coordinator.moment())  # A stale leader may lack entries.
                 await coordinator.clear(index, ending.prefixes)
                 cleared.append(index)
         if cleared:
@@ -145,7 +145,7 @@ class RealmDeleter:
         if not image.nodes.by_id:
             return "this broker has no keys; see storage.encryption"
         orders = image.of(KeyOrders)
-        # A node that is away does its part when it returns. Until then the certificate is pending.
+        # A node that is down destroys its keys when it returns. Until then the certificate is pending.
         for member in (
             orders.awaited(orders.orders[order.id], image.nodes) if order.id in orders.orders else ()
         ):

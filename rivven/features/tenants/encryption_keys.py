@@ -1,4 +1,4 @@
-"""Names and makes the keys of tenants. Only a broker that encrypts imports it."""
+"""Names and creates the KEKs of tenants. Only a broker with encryption at rest imports this module."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rivven_keys.provider import KeyGone
 
 
 class TenantKeys:
-    """Belongs to the event loop."""
+    """Validates tenants' key names, and creates their KEKs on first use. Runs on the event loop."""
 
     def __init__(self, encryption: Encryption, metadata: MetadataService) -> None:
         self._encryption = encryption
@@ -23,7 +23,7 @@ class TenantKeys:
         encryption.known_keys.of_a_tenant = self._of_a_tenant
 
     async def name_for(self, tenant: str, asked: str | None) -> str:
-        """The key of a new tenant. Raises RivvenError."""
+        """Returns the validated KEK name for a new tenant. Raises RivvenError."""
         encryption = self._encryption
         if self._has_keyring:
             if asked is not None and not is_key_name(encryption.provider.named(asked)):
@@ -44,13 +44,13 @@ class TenantKeys:
         return asked
 
     def _of_a_tenant(self, name: str, kek: str) -> bool:
-        """A KMS key has an ARN and any number of aliases."""
+        """Whether `kek` is a tenant's key under another name: a KMS key can have many aliases."""
         owned = {tenant.key for tenant in self._metadata.image.realms.tenants.values()} - {name}
         stored = self._encryption.topic_keys.stored().values()
         return any(topic.wrapped.key_id == kek and topic.key_name in owned for topic in stored)
 
     async def _before_first_key(self, name: str) -> None:
-        """Make a tenant's KEK in a keyring, and remember it, since the topic may be deleted long before it.
+        """Creates a tenant's KEK in a file keyring, and records its id, since the KEK may outlive the topic.
 
         Raises KeyProviderError.
         """
@@ -60,7 +60,7 @@ class TenantKeys:
         try:
             kek = await asyncio.to_thread(provider.current_id, name)
         except KeyGone:
-            # A key that has wrapped something is never replaced: it was withdrawn, or the keyring is wrong.
+            # A KEK that has wrapped a key is never recreated: it was revoked, or this is the wrong keyring.
             used = any(topic.key_name == name for topic in encryption.topic_keys.stored().values())
             if used or not self._has_keyring:
                 raise

@@ -1,7 +1,7 @@
-"""Writes and reads the tokens that the broker gives for a tenant's credential: JWTs signed with EdDSA. Pure.
+"""Signs and verifies the EdDSA JWTs that the broker issues in exchange for a tenant's credential. No I/O.
 
-A token names its origin, which is the credential that it was exchanged for. Whether that still counts is for
-`api/tenant_jwts` to say.
+A token names its origin, which is the credential that it was exchanged for. `tenants/jwt.py` checks whether
+the origin is still valid.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from rivven.identity.jwt_format import MalformedJwt, UnverifiedJwt, parse_jwt, s
 from rivven.types import Principal
 
 EXCHANGED = "exchanged"
-"""The kind of such a token's `Credential`."""
+"""The `Credential.kind` of an exchanged token."""
 
 ISSUER_PREFIX = "urn:rivven:"
-"""How their `iss` begins. That of an identity provider is a URL."""
+"""The prefix of an exchanged token's `iss` claim. An identity provider's `iss` is a URL instead."""
 
 AUDIENCE = "rivven"
 
@@ -29,7 +29,7 @@ def issuer_of(cluster_id: str, tenant: str) -> str:
 
 
 def tenant_named(jwt: UnverifiedJwt) -> str | None:
-    """The tenant whose key must have signed this token, or None if it does not claim to be the broker's."""
+    """Returns the tenant that an exchanged token names as issuer, or None for any other JWT."""
     issuer = jwt.claims.get("iss")
     if isinstance(issuer, str) and issuer.startswith(ISSUER_PREFIX):
         return issuer.rpartition(":")[2]
@@ -37,7 +37,7 @@ def tenant_named(jwt: UnverifiedJwt) -> str | None:
 
 
 def tenant_claimed_by(text: str) -> str:
-    """In whose trail the refusal of this text belongs. It is empty unless it looks like such a token."""
+    """Returns the tenant whose audit trail gets this token's refusal, or "" if it is no exchanged token."""
     try:
         return tenant_named(parse_jwt(text)) or ""
     except MalformedJwt:
@@ -45,7 +45,7 @@ def tenant_claimed_by(text: str) -> str:
 
 
 def write_token(key: TenantKey, identity: Authenticated) -> str:
-    """The token from which `read_token` gets this identity back."""
+    """Returns a signed JWT for the identity, which `read_token` decodes again."""
     credential, origin = identity.credential, identity.credential.origin
     assert origin is not None and credential.issued_at_ms is not None
     assert identity.scope is not None and identity.expires_at_ms is not None
@@ -74,7 +74,7 @@ def write_token(key: TenantKey, identity: Authenticated) -> str:
 
 
 def read_token(jwt: UnverifiedJwt, keys: TenantKeySet, issuer: str, now_ms: int) -> Authenticated:
-    """The identity in a token. Raises ClaimRefused. Signed claims are the broker's own, and well formed."""
+    """Verifies a token and returns its identity. Raises ClaimRefused. Signed claims are trusted as valid."""
     kid, claims = jwt.header.get("kid"), jwt.claims
     key = keys.by_kid.get(kid) if isinstance(kid, str) else None
     if key is None or jwt.header.get("alg") != ALGORITHM:

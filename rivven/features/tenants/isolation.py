@@ -1,6 +1,6 @@
-"""Stands before the engines of a realm once there is a tenant (ADR 0024).
+"""Tenant isolation: a check that runs before a realm's authorizers once any tenant exists (ADR 0024).
 
-It denies foreign names and foreign principals, also to super users. The engines see only local names.
+It denies other realms' names and principals, even to super users. The authorizers see only local names.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _REACH_USERS = Action(Operation.DESCRIBE_TOKENS, ResourceType.USER, WILDCARD)
 
 
 class TenantIsolation:
-    """Implements `chain.Barrier` for the realm of this name. A tenant itself owns no names.
+    """Implements `chain.Barrier` for one realm. Only namespaces and the root own names; a tenant has none.
 
-    An `internal` topic needs Alter on the cluster in `keeper`, which is the root's chain or the tenant's. In
-    the root that holds for reading, and in a namespace for everything, so that no listing shows it.
-    `imported` gives the alias of another namespace's topic while both consent, and None otherwise.
+    An `internal` topic needs Alter on the cluster in `keeper`, the root's or the tenant's chain: in the root
+    for reading, and in a namespace for everything, so that no listing shows it. `imported` returns the alias
+    of another namespace's topic while both sides consent, and None otherwise.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class TenantIsolation:
         self._translation, self._prefix = translation, translation.prefix
         self._keeper = keeper
         self.closed = False
-        """Set while the realm is suspended or gone, for the requests that are still running."""
+        """True while the realm is suspended or deleted, so that requests still in flight are denied."""
 
     def refusal(self, subject: Subject) -> Decision | None:
         realm = subject.principal.realm
@@ -61,7 +61,7 @@ class TenantIsolation:
         operation, kind, name = action
         if kind is not _TOPIC and kind not in _NAMED:  # Hashing an Enum runs Python code.
             return action
-        # Every Produce comes by here, so the usual names are told without a call.
+        # This runs for every Produce, so common names are checked without a function call.
         if not self._has_names or not name.startswith(self._prefix):
             return self._foreign(action)
         if self._prefix:
@@ -76,7 +76,7 @@ class TenantIsolation:
         return tuple.__new__(Action, (operation, kind, name))
 
     def _keeps(self, subject: Subject) -> bool:
-        """A scope names no realm, so its cluster may be only the namespace's. The users are the tenant's."""
+        """Whether the subject may use internal topics. A scoped token must also reach the tenant's users."""
         needed = (_ALTER_CLUSTER, _REACH_USERS) if self._realm and subject.scope else (_ALTER_CLUSTER,)
         return all(self._keeper.decide(subject, action).allowed for action in needed)
 
@@ -84,16 +84,16 @@ class TenantIsolation:
         operation, kind, name = action
         if kind is not _TOPIC or not self._has_names:
             return FOREIGN
-        if not name:  # No topic has this name, and the handler says so.
+        if not name:  # The handler rejects the empty topic name itself.
             return action
         alias = self._imported(name) if operation in _ON_IMPORTS else None
         return FOREIGN if alias is None else Action(operation, kind, alias)
 
 
 class IsolationObserver:
-    """Keeps a foreign name out of the audit trail, and the wall's denials from a shadow policy in `inner`.
+    """Hides other realms' names from the audit trail, and isolation denials from `inner`'s shadow policy.
 
-    `translation` gives that of a namespace, whose trail calls an imported topic by its alias.
+    `translation` returns a namespace's name translation, so that its trail shows imported topics by alias.
     """
 
     def __init__(

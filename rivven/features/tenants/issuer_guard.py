@@ -1,8 +1,7 @@
-"""Fetches the keys of tenants' identity providers. A tenant chooses their URLs, so it chooses where the
-broker connects.
+"""Prevents SSRF when the broker fetches the keys of identity providers, whose URLs tenants choose.
 
-A host's name is resolved once, and the connection goes to an address that was checked. A second answer of the
-name server can therefore not lead it into the operator's network. Why a fetch failed is only logged.
+A host name is resolved once, and the connection goes to a checked address, so DNS rebinding cannot reach the
+operator's network. The reason of a failed fetch is only logged, and never shown to the tenant.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from rivven.identity.oidc_fetch import FETCH_SECONDS_MAX, FetchFailed, KeySource
 from rivven.rights.networks import parse_network
 
 TENANT_FETCHES_MAX = 32
-"""Fetches of all tenants at once. Each has a connection, and a thread while its name is resolved."""
+"""The most concurrent key fetches of all tenants. Each takes a connection, and a thread for DNS."""
 
 FETCHES_OF_A_TENANT_MAX = 2
 
 FETCHES_BEGUN_MAX = 32
-"""Fetches of one tenant that run or wait. Each change of an issuer's settings begins one."""
+"""The most running or queued key fetches of one tenant. Each change of an issuer's settings starts one."""
 
 ADDRESSES_TRIED_MAX = 4
 
@@ -42,10 +41,10 @@ _NOT_PUBLIC = tuple(
         "3fff::/20",
     )
 )
-"""What some versions of Python take for global."""
+"""Networks that are not public, although `is_global` says so in some versions of Python."""
 
 Resolver = Callable[[str], Sequence[str]]
-"""The addresses of a host. It may block, and raises OSError."""
+"""Resolves a host name to its IP addresses. May block, and raises OSError."""
 
 
 def is_public(address: IPv4Address | IPv6Address) -> bool:
@@ -62,7 +61,7 @@ def system_resolver(host: str) -> list[str]:
 
 
 class IssuerGuard:
-    """Belongs to the event loop. `networks` are permitted beside the public addresses."""
+    """Fetches keys only from public addresses and from `networks`. Runs on the event loop."""
 
     def __init__(
         self,
@@ -87,7 +86,7 @@ class IssuerGuard:
         return is_public(address) or any(address in network for network in self._networks)
 
     def for_tenant(self) -> Fetch:
-        """The fetch of one tenant, which has its own share of the places."""
+        """Returns a fetch function for one tenant, with its own share of the concurrency limit."""
         own = asyncio.Semaphore(FETCHES_OF_A_TENANT_MAX)
         begun = 0
 
@@ -119,7 +118,7 @@ class IssuerGuard:
         try:
             return await fetch_keys(source, self._seconds_max, addresses)
         except FetchFailed:
-            # A lookup cannot be stopped, so its tenant keeps the place until the thread is free.
+            # A DNS lookup cannot be cancelled, so the tenant keeps its slot until the thread is free.
             await asyncio.gather(*lookups, return_exceptions=True)
             raise
 

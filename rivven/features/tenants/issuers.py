@@ -1,5 +1,4 @@
-"""Runs the verifier of JWTs for one tenant, with the issuers of its realm. No key is fetched before a login
-needs one."""
+"""Verifies the JWTs of one tenant's identity providers. No key is fetched before a login needs one."""
 
 from __future__ import annotations
 
@@ -30,13 +29,14 @@ _log = logging.getLogger("rivven.oidc")
 
 
 def settings_of(issuer: IdpIssuer) -> OidcIssuerConfig:
-    """They were validated before they were stored, and they have no `ca_path`."""
+    """Converts a stored issuer to its settings, without validating again. It never has a `ca_path`."""
     return OidcIssuerConfig.model_construct(**structs.asdict(issuer))
 
 
 def check_issuer(issuer: IdpIssuer, networks: Sequence[str], insecure: bool) -> None:
-    """Raises RivvenError if the keys could never be fetched. No name is resolved, because the answer would
-    tell the tenant which hosts the operator has."""
+    """Raises RivvenError if the issuer's keys could never be fetched. Host names are not resolved, because
+    the result would tell the tenant which hosts the operator has.
+    """
     if missing_modules():
         reason = f"identity providers need the extra oidc; the operator installs it: {how_to_install('oidc')}"
         raise RivvenError(reason, ErrorCode.SECURITY_DISABLED)
@@ -49,7 +49,7 @@ def check_issuer(issuer: IdpIssuer, networks: Sequence[str], insecure: bool) -> 
 
 
 class TenantIssuers:
-    """Belongs to the event loop. `metadata` is the tenant's view."""
+    """One tenant's identity providers, on the event loop. `metadata` is the tenant's view of the metadata."""
 
     def __init__(self, metadata: MetadataService, names: ExternalNames, jwks: Jwks, insecure: bool) -> None:
         self._metadata = metadata
@@ -65,7 +65,7 @@ class TenantIssuers:
         self.read()
 
     def read(self) -> None:
-        """Take over the issuers as they are stored now."""
+        """Reloads the issuers and their role bindings from the metadata."""
         stored = self._metadata.image.of(IdpIssuers).by_name.values()
         settings = [(settings_of(issuer), issuer.ca_pem) for issuer in stored]
         if settings and missing_modules():
@@ -80,7 +80,7 @@ class TenantIssuers:
             self._jwks.follow(self._sources)
 
     def rest(self) -> None:
-        """Fetch no keys until the next login."""
+        """Stops refreshing the issuers' keys until the next login."""
         self._fetching = False
         self._jwks.follow(())
 
@@ -94,7 +94,7 @@ class TenantIssuers:
         return self._metadata.image.of(Revocations).reason(credential)
 
     def session_problem(self, subject: Subject, credential: Credential) -> str | None:
-        """Why a session of a provider's JWT must end."""
+        """Returns why a session that logged in with a provider's JWT must end, or None."""
         if credential.kind != "jwt":
             return None
         return self._issuers.problem_of(credential) or self.identity_problem(subject, credential)
@@ -103,5 +103,5 @@ class TenantIssuers:
         return self.origin_problem(credential) or self._names.problem(subject.principal.name, subject.groups)
 
     def origin_problem(self, credential: Credential) -> str | None:
-        """Why a token that was made with this JWT is invalid."""
+        """Returns why a token that was obtained with this JWT is no longer valid, or None."""
         return self._issuers.distrusted(credential.issuer) or self.revoked(credential)

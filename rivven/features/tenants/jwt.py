@@ -1,7 +1,7 @@
-"""The JWTs of tenants: those of their identity providers, and those that the broker gives in exchange.
+"""The JWTs of tenants: those of their identity providers, and those that the broker issues in exchange.
 
-A provider's JWT is judged by the tenant that the login has selected, because tenants may share an issuer. The
-broker's own token names its tenant, whose key must have signed it. It counts only while its origin does.
+A provider's JWT is verified by the tenant that the login selects, because tenants may share an issuer. An
+exchanged token names its tenant, whose key must have signed it, and is valid only while its origin is.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Subject
 
 KEY_SETS_KEPT = 1_024
-"""Tenants whose derived keys are remembered. Deriving them again takes a fifth of a millisecond."""
+"""The number of tenants' key sets that are cached. Deriving one again takes 0.2 ms."""
 
 
 class TenantJwts:
-    """Belongs to the event loop. It exists from the first tenant on."""
+    """Verifies and signs tenants' JWTs, on the event loop. Created with the first tenant."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class TenantJwts:
 
     def built(self, realm: Realm) -> None:
         if realm.tenant is realm:
-            # No observer: the metrics' label would be a text that the tenant chooses.
+            # No metrics observer, because its label would be a text that the tenant chooses.
             jwks = Jwks(self._guard.for_tenant(), self._clock, self._tasks)
             made = realm.parts[TenantIssuers] = TenantIssuers(
                 realm.metadata, realm.external_names, jwks, self._insecure
@@ -98,7 +98,7 @@ class TenantJwts:
             return
         before = issuers.bindings
         issuers.read()
-        self._sessions.recheck_soon("")  # The commit's own check may have come before this listener.
+        self._sessions.recheck_soon("")  # The commit's own recheck may have run before this listener.
         for realm in self.live.built.values() if issuers.bindings != before else ():
             if realm.tenant is tenant:
                 realm.roles.replace_issuer_bindings(issuers.bindings)
@@ -109,7 +109,7 @@ class TenantJwts:
     def verify(
         self, text: str, selected: str, host: str, now_ms: int, finish: Finish
     ) -> Step | Deferred | None:
-        """Implements `realms.JwtCheck`."""
+        """Verifies a tenant's JWT; returns None to leave it to the root. See `realms.JwtCheck`."""
         with suppress(MalformedJwt):
             jwt = parse_jwt(text)
             if (named := tenant_named(jwt)) is not None:
@@ -132,7 +132,7 @@ class TenantJwts:
         if problem := self._session_problem(subject, identity.credential):
             return Rejected(problem)
         if identity.principal.realm == tenant == tenant_of(selected):
-            return _in(identity, selected)  # A token for the whole tenant counts in each of its namespaces.
+            return _in(identity, selected)  # A tenant-wide token is valid in each of its namespaces.
         return identity
 
     def _session_problem(self, subject: Subject, credential: Credential) -> str | None:
@@ -167,7 +167,7 @@ class TenantJwts:
         )
 
     def _version(self, tenant: Realm, origin: Credential) -> int:
-        """A version that all nodes agree on. That of a login's credential counts changes in one process."""
+        """Returns the origin's cluster-wide version; `Credential.version` is a per-process counter."""
         image = tenant.metadata.image
         if origin.kind == "jwt":
             issuer = image.of(IdpIssuers).by_name.get(origin.issuer)
@@ -178,13 +178,13 @@ class TenantJwts:
         return origin.version
 
     def _stamp(self, text: str) -> int:
-        """Tells texts apart and reveals nothing of them. Every reader of JSON takes 48 bits exactly."""
+        """Returns an HMAC of the text, cut to 48 bits so that every JSON parser reads it exactly."""
         return int.from_bytes(hmac.digest(self._secret.value, text.encode(), "sha256")[:6])
 
     # -- signing ---------------------------------------------------------------------------------------------
 
     def keys(self, tenant: str) -> TenantKeySet:
-        """An unknown tenant has keys that sign nothing, so that its key set looks like any other."""
+        """Returns a tenant's signing keys. An unknown tenant gets decoy keys, against enumeration."""
         realms = self._metadata.image.realms
         found = realms.tenants.get(tenant)
         now = SigningGenerations() if found is None else realms.images[tenant].of(IdpIssuers).generations
@@ -192,7 +192,7 @@ class TenantJwts:
         return self._derive(self._secret.value, owner, now.current, now.oldest)
 
     def sign(self, realm: Realm, identity: Authenticated, now_ms: int) -> tuple[str, str]:
-        """A token for `realm` and its id. `identity` has the token's scope and expiry, and its origin."""
+        """Returns a new token for `realm` and its id. `identity` gives its scope, expiry and origin."""
         tenant, origin = realm.tenant, identity.credential
         credential = Credential(
             kind=EXCHANGED,

@@ -1,7 +1,7 @@
-"""Leads each login to its realm: by the user's name, the token, the certificate, the listener or SNI.
+"""Routes each login to its realm: by user name, token, certificate, listener or SNI.
 
-These only select. The credential must be valid in that tenant, and `admit` has the last word. An unknown
-tenant takes the path of an unknown user, and no realm is built for a password that is wrong.
+These only select the realm: the credential must be valid in that tenant, and `admit` decides last. An unknown
+tenant is handled like an unknown user, and a wrong password never causes a realm to be built.
 """
 
 from __future__ import annotations
@@ -36,26 +36,26 @@ from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.types import Principal
 
 TOKENS_REMEMBERED = 10_000
-"""Tokens whose tenant is known without a search through all tenants."""
+"""The size of the cache from token id to tenant, which saves a search through all tenants."""
 
 _REALM = re.compile(r"[a-z0-9-]{1,30}(/[a-z0-9-]{1,30})?")
 _in_networks = lru_cache(4_096)(in_ranges)
 
 
 def split_login(name: str) -> tuple[str, str]:
-    """`alice@acme/prod` as the user and the realm. Any other name has no realm."""
+    """Splits `alice@acme/prod` into user and realm. For any other form of name, the realm is ""."""
     user, _, realm = name.rpartition("@")
     return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
 
 
 def joined(one: str, other: str) -> str | None:
-    """The realm that two selections name together, or None if they disagree. An empty one selects nothing."""
+    """Returns the narrower of two realm selections, or None if they conflict. "" selects nothing."""
     wide, narrow = sorted((one, other), key=len)
     return narrow if wide in ("", narrow, tenant_of(narrow)) else None
 
 
 def realm_problem(realms: Realms, realm: str, host: str) -> str | None:
-    """Why nobody at this address may be logged in to a realm now, for the operator."""
+    """Returns why no login from `host` to the realm is allowed now, or None. For the operator only."""
     state = realms.state_of(realm)
     if state != "active":
         return f"there is no {realm!r}" if state is None else f"{realm} is {state}"
@@ -69,7 +69,7 @@ def placed(identity: Authenticated, realm: str) -> Authenticated:
 
 
 class RealmCredentials:
-    """Finds the users and the tokens of any tenant. All logins of a broker share one."""
+    """Finds the users and the tokens of any tenant. All logins of a broker share one instance."""
 
     def __init__(self, metadata: MetadataService, root: Authentication, live: LiveRealms) -> None:
         self.root = root
@@ -84,7 +84,7 @@ class RealmCredentials:
         return self._metadata.image.realms
 
     def users(self, realm: str) -> Users:
-        """The users of a realm's tenant. An unknown tenant has none."""
+        """Returns the users of a realm's tenant, which are empty for an unknown tenant."""
         tenant = tenant_of(realm)
         number = self.number(tenant)
 
@@ -92,7 +92,7 @@ class RealmCredentials:
             same = number and self.number(tenant) == number
             return cast(MetadataImage, self.realms.images[tenant]) if same else self._nobody
 
-        # A new `Users` lists all names once, and the time of that would show that the tenant exists.
+        # Cached, because a new `Users` lists all names, and that delay would reveal that the tenant exists.
         key = tenant if number else ""
         if key not in self._users or self._users[key][0] != number:
             self._users[key] = number, Users(DynamicUsers(image))
@@ -106,7 +106,7 @@ class RealmCredentials:
         return 0 if found is None else found.number
 
     def tokens(self, token_id: str) -> TokenAuthentication:
-        """Who knows the token with this id. The root answers for one that nobody knows."""
+        """Returns the token service of the realm that has this token id, or the root's if none has."""
         tokens = self.root.services.tokens
         assert tokens is not None
         if not is_token_id(token_id) or tokens.lookup(token_id) is not None:
@@ -124,7 +124,7 @@ class RealmCredentials:
 
 
 class RealmLogins(AuthenticationServices):
-    """Serves one login. A Kafka client is always in a namespace, so there a tenant means its `default`."""
+    """Authenticates one login in any realm. For a Kafka client, a tenant means its `default` namespace."""
 
     def __init__(self, known: RealmCredentials, selected: str, *, kafka: bool) -> None:
         root = known.root.services
@@ -136,12 +136,13 @@ class RealmLogins(AuthenticationServices):
         self.certificates = root.certificates and _Certificates(self, root.certificates)
 
     def meant_for(self, realm: str) -> None:
-        """Note whose trail hears of a failure. If the selections disagree, it is only the operator's, because
-        the reason would tell one tenant about the users of another."""
+        """Records which realm's audit trail gets a failed login. If the selections conflict, only the
+        operator's does, because the reason would tell one tenant about the users of another.
+        """
         self.claimed = (realm and joined(realm, self.selected)) or ""
 
     def claim(self, name: str) -> tuple[Users, str, str]:
-        """The users among whom a login's name is looked up, its name there, and its realm."""
+        """Resolves a login name to (the users to search, the name among them, the realm)."""
         users = self.known.users(self.selected) if self.selected else self.users
         user, realm = split_login(name)
         if not realm or users.find(name) is not None:
@@ -157,7 +158,7 @@ class RealmLogins(AuthenticationServices):
         return users.scram_verifier(name, mechanism)
 
     def decoy_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier:
-        """A real user has one salt in all namespaces of its tenant, so a decoy has one too."""
+        """Returns a decoy verifier which, like a real user, has one salt in all of a tenant's namespaces."""
         users, name, realm = self.claim(user)
         if not realm:
             return super().decoy_verifier(user, mechanism)
@@ -174,7 +175,7 @@ class RealmLogins(AuthenticationServices):
         return identity and placed(identity, realm)
 
     def problem(self, realm: str, host: str) -> str | None:
-        """Why this login may not end in that realm."""
+        """Returns why this login may not enter the realm, or None."""
         if self.selected and joined(realm, self.selected) != realm:
             return f"the login is for {realm or 'the root'}, but the connection is for {self.selected}"
         if not realm:
@@ -210,14 +211,14 @@ class _Passwords:
             if isinstance(step, Rejected):
                 return step
             own, named = step.principal.realm, "" if user == step.principal.name else split_login(user)[1]
-            # The root ignores the name beside a token, and `svc@prod` is a likely one there.
+            # The root ignores the user name sent with a token, and `svc@prod` is a likely name there.
             if (own or "/" in named) and joined(named, own) != own:
                 return Rejected("the user's name selects another namespace than the token")
             return logins.admit(step, host)
         users, name, realm = logins.claim(user)
         if not realm:
             return await root.passwords.verify(user, password, host)
-        # A right password is answered faster the second time, so one that cannot log in is never checked.
+        # A correct password is cached and answered faster, so it is never checked if the login must fail.
         problem = logins.problem(realm, host)
         among = users if problem is None else logins.known.users("")
         owner = tenant_of(realm), logins.known.number(realm)
@@ -231,7 +232,7 @@ class _Passwords:
 
 
 class _Tokens(TokenAuthentication):
-    """Passes each question to the realm that has the token."""
+    """Delegates each token check to the realm that owns the token."""
 
     def __init__(self, logins: RealmLogins) -> None:
         self._logins = logins
@@ -261,7 +262,7 @@ class _Tokens(TokenAuthentication):
 
 
 class _Bearer(BearerAuthentication):
-    """Admits before `finish`, so that a suspended tenant gets the conversation of a wrong token."""
+    """Checks admission before `finish`, so a suspended tenant's SASL exchange looks like a wrong token's."""
 
     def __init__(self, logins: RealmLogins) -> None:
         super().__init__(logins.tokens, logins.known.root.services.bearer.jwts)
@@ -289,7 +290,7 @@ class _Bearer(BearerAuthentication):
 
 
 class _Certificates(CertificateAuthentication):
-    """Only the whole form `alice@acme/prod` selects, because `svc@prod` may be a name in the root."""
+    """Certificate logins. Only `alice@acme/prod` selects a realm, since `svc@prod` may be a root user."""
 
     def __init__(self, logins: RealmLogins, root: CertificateAuthentication) -> None:
         self._logins = logins

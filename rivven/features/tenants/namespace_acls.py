@@ -1,6 +1,6 @@
-"""The ACLs of a namespace, which cannot keep the tenant's administrators from its rules.
+"""A namespace's ACL authorizer, whose denials cannot stop the tenant's administrators from managing ACLs.
 
-A tenant has no super user. Without this, one denial for everybody could never be removed again.
+A tenant has no super user. Without this exemption, a deny ACL for everybody could never be removed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _IGNORED = Decision.no_opinion("no ACL keeps the tenant's administrator from the
 
 
 class NamespaceAcls(AclAuthorizer):
-    """`tenant` is the engine of the tenant's roles."""
+    """Applies ACLs, but exempts tenant administrators. `tenant` is the authorizer of the tenant's roles."""
 
     def __init__(self, source: AclSource, roles: Memberships, tenant: Authorizer) -> None:
         super().__init__(source, roles)

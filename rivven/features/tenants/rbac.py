@@ -1,6 +1,6 @@
-"""The policies and groupings of a tenant as one subject may see and change them. Pure.
+"""The RBAC policies and groupings of a tenant, as one subject may see and change them. No I/O.
 
-It turns a wish into the commands that fulfil it, together with the version of the rules that were checked.
+A requested change becomes metadata commands, with the version of the permissions that were checked.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from rivven.rights.authorizer import Subject
 from rivven.types import Operation
 
 _ANY_NAMESPACE = "*"
-"""Stands for the namespaces without rules of their own, which includes those that do not exist yet."""
+"""Stands for all namespaces without roles or ACLs of their own, including future ones."""
 
 
 class NotDelegated(Exception):
-    """The subject may not make this change. The text is for the audit trail."""
+    """The subject may not make this RBAC change. The message is for the audit trail."""
 
 
 class TenantRules:
-    """Good for one state of the metadata. `within` is the tenant, or the one namespace that may be touched.
+    """A subject's RBAC view of one metadata state. `within` is the tenant or namespace that it may touch.
 
-    `administers` says whether a realm's chain grants Alter, and `in_policy` whether a policy names a role.
-    `from_issuers` are the (role, member) pairs of the tenant's identity providers.
+    `administers` says whether a realm's chain grants Alter, and `in_policy` whether an operator's policy
+    names a role. `from_issuers` are the (role, member) pairs of the tenant's identity providers.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class TenantRules:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def policies(self) -> Iterator[tuple[str, str, Permit]]:
-        """Each (realm, role, permission) that the subject may view. Raises NotDelegated without the right."""
+        """Yields each (realm, role, permission) that the subject may view. Raises NotDelegated."""
         for realm in self._viewed():
             places = [self._standing(each) for each in self._places(realm)[:2]]
             for role in self._roles(realm).roles.values():
@@ -66,7 +66,7 @@ class TenantRules:
                         yield realm, role.name, permit
 
     def groupings(self) -> Iterator[tuple[str, str, str]]:
-        """The same for each (realm, role, member). A role's members show if all its permissions do."""
+        """Yields each (realm, role, member) of the roles whose every permission the subject may view."""
 
         @cache
         def shown(realm: str, role: str) -> bool:
@@ -96,7 +96,7 @@ class TenantRules:
         return self._change(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
 
     def remove_policy(self, realm: str, role: str, permit: Permit) -> ChangeRules:
-        """The role stays with its members, even if nothing is left in it."""
+        """Returns the command that removes a permission. An emptied role stays, with its members."""
         self._check(realm, Operation.RBAC_POLICY_MANAGE, role, permit)
         old = self._roles(realm).roles.get(role)
         if old is None or not _has(old.permits, permit):
@@ -105,8 +105,9 @@ class TenantRules:
         return self._change(realm, {realm: PutRole(DynamicRole(role, permits, old.description), True)})
 
     def assign(self, realm: str, role: str, member: str) -> ChangeRules:
-        """A delegate's grouping is stored only where the role is defined now. In the tenant, it would also
-        bring whatever the administrator of another namespace gives that name later."""
+        """Returns the command that grants a role. A delegate's grant is stored only where the role is defined
+        now: tenant-wide, it would also bring whatever another namespace later defines under that name.
+        """
         self._require_within(realm)
         defined = [each for each in self._with_rules(realm) if self._defines(each, role)]
         everywhere = role in BUILT_IN_ROLES or self._defines(self._tenant, role)
@@ -118,7 +119,7 @@ class TenantRules:
         return self._change(realm, dict.fromkeys(chosen, GrantRole(role, (member,))))
 
     def unassign(self, realm: str, role: str, member: str) -> ChangeRules:
-        """Takes the role in the realm and in its namespaces. `member` is a principal, as ``User:bob``."""
+        """Returns the command that revokes a role from `member` in the realm and its namespaces."""
         self._require_within(realm)
         bound = [each for each in self._with_rules(realm) if member in self._roles(each).members_of(role)]
         for each in bound or [realm]:
@@ -161,12 +162,12 @@ class TenantRules:
         return knows_role(self._realms.images[realm], role)
 
     def _with_rules(self, realm: str) -> list[str]:
-        """The realm, and those of its namespaces that have ever had a rule."""
+        """Returns the realm, and those of its namespaces whose own metadata has ever changed."""
         below = (each.name for each in self._realms.namespaces_of(realm))
         return [realm, *(each for each in below if self._realms.images[each].has_changed)]
 
     def _places(self, realm: str) -> list[str]:
-        """Where the rules of a realm count."""
+        """Returns the places in which a realm's roles apply: itself, and for a tenant its namespaces."""
         return [realm] if realm != self._tenant else [_ANY_NAMESPACE, *self._with_rules(realm)]
 
     def _bound_in(self, realm: str) -> set[str]:
@@ -186,7 +187,7 @@ class TenantRules:
                 () if place == _ANY_NAMESPACE else self._acls(place).bindings,
                 in_namespace=place != self._tenant,
             )
-            if made.administers and place != _ANY_NAMESPACE:  # A policy of the operator may forbid it.
+            if made.administers and place != _ANY_NAMESPACE:  # An operator's policy may deny Alter.
                 made.administers = self._administers(place)
         return self._standings[place]
 

@@ -1,7 +1,7 @@
-"""Derives the keys that sign a tenant's tokens, from one secret, the tenant's number and a generation. Pure.
+"""Derives the keys that sign a tenant's tokens from one secret, the tenant's number and a generation.
 
-Every node that has the secret derives the same keys, and none is stored. A number is never used again, so a
-tenant that is made again has other keys.
+Every node that has the secret derives the same keys, and none is stored. A tenant number is never reused, so
+a recreated tenant has other keys.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def base64url(data: bytes) -> str:
 
 
 def derived(secret: bytes, purpose: str) -> bytes:
-    """32 bytes that say nothing of the secret, or of what is derived for another purpose."""
+    """Derives an independent 32-byte key for `purpose` from the secret, with HKDF-SHA256."""
     return HKDF(SHA256(), 32, salt=None, info=f"rivven token-signing 1 {purpose}".encode()).derive(secret)
 
 
@@ -49,9 +49,9 @@ class TenantKey:
 
 
 class TenantKeySet:
-    """The keys that count: the previous unless it was dropped, the current one, and the next.
+    """A tenant's valid signing keys: the previous one unless it was dropped, the current one, and the next.
 
-    The next key verifies too, because another node may have heard of a rotation earlier.
+    The next key is accepted too, because another node may have learnt of a rotation earlier.
     """
 
     def __init__(self, secret: bytes, tenant: int | str, current: int, oldest: int) -> None:

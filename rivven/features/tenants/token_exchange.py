@@ -1,4 +1,4 @@
-"""Decides what an exchange gives: for which realm the token is, and which scope it has."""
+"""Decides the realm and the scope of the token that a token exchange issues."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ from rivven.rights.rbac import SCOPE_ENTRIES_MAX, parse_entry
 from rivven.types import WILDCARD, ResourceType
 
 NAMESPACES_COMPARED_MAX = 32
-"""Namespaces with rules of their own in which the rights for a token of a whole tenant are looked up."""
+"""The most namespaces whose permissions are evaluated to narrow the scope of a tenant-wide token."""
 
 WISHES_MAX = 200
-"""Pairs of an action and an object in one exchange."""
+"""The most (action, object) pairs that one token exchange may request."""
 
 SCOPE_CHARACTERS_MAX = 8_192
-"""Leaves room for groups in a token of 16 KiB."""
+"""The longest scope, as JSON. It leaves room for groups in a token of 16 KiB."""
 
 Wish = tuple[str | None, str | None]
-"""An action and an object of the tenants' grammar. None leaves that one open."""
+"""A requested (action, object) pair in the tenants' RBAC grammar. None stands for any."""
 
 _TOO_MANY = f"An exchange asks for at most {WISHES_MAX} pairs of an action and an object."
 _MANAGING = ("tenant.manage", "ns.manage")
@@ -48,18 +48,18 @@ _CLUSTER = ResourceType.CLUSTER
 _OF_TENANT = (ResourceType.USER, ResourceType.DELEGATION_TOKEN)
 _EVERYTHING = ("*", *RBAC_ACTIONS)
 _IN_OAUTH_SCOPE = punctuation.replace('"', "").replace("\\", "")
-"""What RFC 6749 3.3 allows in a word of a scope, besides letters and digits."""
+"""The characters that RFC 6749 3.3 allows in a scope token, besides letters and digits."""
 
 
 def wishes_of(actions: Sequence[str], objects: Sequence[str]) -> list[Wish]:
-    """Each action on each object. Raises WordError."""
+    """Returns every (action, object) combination. Raises WordError if there are too many."""
     if len(actions) * len(objects) > WISHES_MAX:
         raise WordError(_TOO_MANY)
     return [(action, each) for action in (actions or (None,)) for each in (objects or (None,))]
 
 
 def wishes_of_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish]:
-    """OAuth's `scope` has actions, objects, and pairs such as ``stream.publish:stream:acme/prod/orders``."""
+    """Parses OAuth's `scope`: actions, objects, and pairs like ``stream.publish:stream:acme/prod/orders``."""
     actions, objects, pairs = [], list(resources), list[Wish]()
     for word in words:
         first, colon, rest = word.partition(":")
@@ -75,7 +75,7 @@ def wishes_of_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish
 def narrowed(
     live: LiveRealms, subject: Subject, wishes: Sequence[Wish]
 ) -> tuple[Realm, tuple[str, ...]] | None:
-    """The realm and the scope of a token for `subject`, or None if nothing remains. Raises WordError."""
+    """Returns the realm and scope that `subject` holds of `wishes`, or None if empty. Raises WordError."""
     name, asked = _within(subject.principal.realm, wishes)
     realm = live.of(name)
     if realm is None or not realm.active:
@@ -100,8 +100,9 @@ def narrowed(
 
 
 def oauth_scope(realm: str, scope: Sequence[str], wishes: Sequence[Wish], requested: Sequence[str]) -> str:
-    """The `scope` of the answer (RFC 8693 2.2.1): the `requested` words if the token has all that they ask
-    for, because some clients fail at any other text, and otherwise the token's actions with their objects."""
+    """Returns the response's `scope` (RFC 8693 2.2.1): the `requested` words if all were granted, since some
+    clients fail on any other text. Otherwise it lists the token's actions with their objects.
+    """
     permits = [permit for permit in map(parse_entry, scope) if isinstance(permit, Permit)]
     granted = rights_of((grant for permit in permits for grant in grants_of(permit)), implied=True)
     if not requested or not all(_fulfils(granted, realm, wish) for wish in wishes):
@@ -110,7 +111,7 @@ def oauth_scope(realm: str, scope: Sequence[str], wishes: Sequence[Wish], reques
 
 
 def _fulfils(granted: Rights, realm: str, wish: Wish) -> bool:
-    """A wish without an action asks for whatever the caller holds on its object."""
+    """Whether `granted` satisfies a requested pair. Without an action, any right on the object does."""
     name, asked = _within(realm, [wish])
     wanted = _wanted(asked, tenant_of(realm))
     if "/" in realm:
@@ -126,7 +127,7 @@ def _covers(granted: Rights, wanted: Rights) -> bool:
 
 
 def _oauth_words(realm: str, permit: Permit) -> list[str]:
-    """An entry of a token's scope as pairs of an action and an object, such as a request has."""
+    """Converts one entry of a token's scope into `action:object` words, as a request writes them."""
     granted, pairs = rights_of(grants_of(permit), implied=True), list[tuple[str, str]]()
     for word in {word for word, _ in POLICY_ACTIONS.values()} - {WILDCARD}:
         [pair] = policies_of(realm, part := Permit(permit.resource, (word,)))
@@ -145,14 +146,15 @@ def _oauth_words(realm: str, permit: Permit) -> list[str]:
 
 
 def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | None, str]]]:
-    """The one realm that the wishes name within the caller's `own`, and the wishes for it."""
+    """Returns the one realm within the caller's `own` that the requested pairs name, and its pairs."""
     if len(wishes) > WISHES_MAX:
         raise WordError(_TOO_MANY)
     whole = f"{'namespace' if '/' in own else 'tenant'}:{own}"
     by_realm: dict[str, list[tuple[str | None, str]]] = {}
     for action, given in wishes:
         each = whole if given is None else given
-        permits_within("ns.manage" if action is None else action, each)  # It refuses a wrong word.
+        # Raises for an unknown action or object.
+        permits_within("ns.manage" if action is None else action, each)
         name = parse_object(each).realm
         if own in (name, tenant_of(name)):
             by_realm.setdefault(name, []).append((action, each))
@@ -162,7 +164,7 @@ def _within(own: str, wishes: Sequence[Wish]) -> tuple[str, list[tuple[str | Non
 
 
 def _places(live: LiveRealms, realm: Realm) -> list[Realm]:
-    """The realms whose rules count for a token of this one. The list is empty if they are too many."""
+    """Returns the realms whose permissions apply to a token for `realm`, or [] if they are too many."""
     if realm.tenant is not realm:
         return [realm]
     realms = realm.metadata.image.realms
@@ -175,7 +177,7 @@ def _places(live: LiveRealms, realm: Realm) -> list[Realm]:
 
 
 def _wanted(asked: Iterable[tuple[str | None, str]], managed: str) -> Rights:
-    """`managed` is a realm that the caller manages, or empty. Asking to manage is all or nothing."""
+    """Returns the requested rights. A request to manage counts only if the caller manages `managed`."""
     grants: list[Grant] = []
     for action, each in asked:
         if action in _MANAGING and (not managed or (action == "tenant.manage" and "/" in managed)):
@@ -185,7 +187,8 @@ def _wanted(asked: Iterable[tuple[str | None, str]], managed: str) -> Rights:
         else:
             permits = [placed.permit for placed in permits_within(action, each)]
         for permit in permits:
-            # A scope names no realm, so a namespace's cluster in a tenant's token would be the tenant's too.
+            # A scope names no realm, so in a tenant's token, a namespace's cluster grant would cover the
+            # tenant.
             wide = permit.resource == EVERY_NAMESPACE
             grants += (g for g in grants_of(permit) if not (wide and g.pattern.resource_type is _CLUSTER))
     return rights_of(grants, implied=False)

@@ -1,4 +1,4 @@
-"""Searches and verifies the audit trail of a tenant. Any node answers for all, since they share a topic."""
+"""Searches and verifies a tenant's audit trail. Any node can serve it, since all nodes write to one topic."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
 
 SEARCH_LINES_MAX = 20_000
-"""Lines that one search looks at. Its cursor leads further back."""
+"""The most audit lines that one search scans. The returned cursor continues with older lines."""
 
 VERIFY_LINES_MAX = 100_000
-"""The newest lines that a node verifies for a tenant. `rivven audit verify` checks all of them itself."""
+"""The most lines, newest first, that a node verifies for a tenant. `rivven audit verify` checks all."""
 
 
 class TenantTrailReader:

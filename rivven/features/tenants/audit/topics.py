@@ -1,6 +1,6 @@
-"""Appends to and reads the audit topics of tenants, at whichever node leads them.
+"""Appends to and reads tenants' audit topics, by forwarding each call to the topic's leader.
 
-The leader gives each record the id of the sending node as its key, so no node can write in another's name.
+The leader sets each record's key to the sending node's id, so no node can write in another's name.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ T = TypeVar("T")
 CALL_SECONDS = 8.0
 PAGE_BYTES = 256 << 10
 WINDOW_LINES = 400
-"""How far a reader that goes backwards steps at a time."""
+"""The number of lines that `backwards` reads in one step."""
 
 
 class StoredLine(Struct, frozen=True, array_like=True):
@@ -37,7 +37,7 @@ class StoredLine(Struct, frozen=True, array_like=True):
 
 
 class LinesPage(Struct, frozen=True, array_like=True):
-    """`start` and `end` are the offsets between which the topic has lines."""
+    """A page of audit lines, with the topic's log start offset and high watermark."""
 
     lines: list[StoredLine]
     start: int
@@ -50,14 +50,14 @@ class AppendLines(Struct, frozen=True, tag="append"):
 
 
 class ReadLines(Struct, frozen=True, tag="read"):
-    """Without an offset, it waits for what was appended to be committed, and reads no line."""
+    """A request for audit lines. Without an offset, it waits for pending appends and returns only bounds."""
 
     topic: str
     offset: int | None
 
 
 class TenantAuditTopics:
-    """Topics go by their stored names. Every call raises RivvenError."""
+    """Access to tenants' audit topics, by stored topic name. Every method raises RivvenError."""
 
     def __init__(
         self, metadata: MetadataService, replicas: Replicas, links: Links | None, clock: Clock
@@ -70,7 +70,7 @@ class TenantAuditTopics:
             links.serve(Call.TENANT_AUDIT, self._received)
 
     async def append(self, topic: str, lines: list[bytes]) -> None:
-        """After a failure the lines may be stored all the same."""
+        """Appends lines and waits for their commit. After a failure they may be stored nonetheless."""
         await self._ask(AppendLines(topic, lines), bool)
 
     async def read(self, topic: str, offset: int | None) -> LinesPage:

@@ -1,7 +1,7 @@
-"""Writes each tenant's events to its own audit topic, under this node's chain for that tenant.
+"""Writes each tenant's events to its own audit topic, in this node's hash chain for that tenant.
 
-Nothing here can fail a request. A change waits a moment for its lines, unless the tenant's trail is failing.
-Events that find no room are counted, and a line says so once the topic takes lines again.
+Auditing here never fails a request. An administrative change waits briefly for its lines, unless the tenant's
+trail is failing. Events beyond the queue limits are dropped and counted, and a later line reports the count.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ TOPIC_CONFIGS = {
     "retention.bytes": str(256 << 20),
     "segment.bytes": str(32 << 20),
 }
-"""The trail lies outside the tenant's quotas, so it has a bound of its own."""
+"""An audit topic does not count against the tenant's quotas, so it has its own retention limits."""
 
 TENANT_EVENTS_MAX = 5_000
 ALL_EVENTS_MAX = 50_000
-"""Events that wait on a node, for one tenant and for all."""
+"""The most audit events queued on a node for all tenants; `TENANT_EVENTS_MAX` is the limit for one."""
 
 OPERATOR_EVENTS_MAX = 100
-"""Further room in each trail, so that no flood hides an act of the operator."""
+"""Extra queue room for operator events in each trail, so that no flood of events can hide them."""
 
 LINGER_SECONDS = 0.2
-"""Events that nobody waits for share a write and a signature."""
+"""How long events that nobody waits for are batched, to share one write and one signature."""
 
 CHANGE_SECONDS_MAX = 0.5
 STOP_SECONDS_MAX = 2.0
@@ -58,22 +58,22 @@ class _Outbox(TenantChain):
         self.hurry: asyncio.Event | None = None
         self.failure = ""
         self.slow = False
-        """Whether a change has waited in vain since the last batch was stored."""
+        """Whether a change has timed out waiting for its lines since the queue was last empty."""
 
 
 class TenantTrails:
-    """Implements `audit.trail.OwnTrails`. It belongs to the event loop."""
+    """Queues and writes all tenants' audit events, on the event loop. Implements `audit.trail.OwnTrails`."""
 
     def __init__(self, s: Services) -> None:
         self._s = s
         self.topics = TenantAuditTopics(s.metadata, s.replicas, s.links, s.clock)
         self._outboxes: dict[str, _Outbox] = {}
-        """By the stored name of the topic, which a tenant that is made again does not share."""
+        """Queues by stored topic name, which differs for a recreated tenant of the same name."""
         self._waiting = 0
         self._decisions = Decisions(each=s.config.audit.allowed == "each")
         self._announcing = asyncio.Lock()
         s.trail.tenants = self
-        # Sixteen digits, because the command line of earlier releases reads such an id as a number.
+        # Session ids have sixteen digits, because the CLI of earlier releases parses them as numbers.
         s.sessions.drawn_id = lambda: str(10**15 + int.from_bytes(os.urandom(8)) % (9 * 10**15))
         s.tasks.spawn(self._count_forever(), "counts of tenants' decisions")
         s.on_stop(Stage.WORK, self._close)
@@ -81,7 +81,7 @@ class TenantTrails:
     # -- taking events ---------------------------------------------------------------------------------------
 
     def event(self, event: AuditEvent) -> None:
-        # The last steps of an erasure may come when another tenant has the name.
+        # The last steps of an erasure may run after a new tenant has taken the same name.
         if event.namespace or event.action not in ("erase", "carry-out"):
             self._take(event, audit_topic_of(self._s.metadata.image, event.tenant))
 
@@ -133,7 +133,7 @@ class TenantTrails:
             self._end_period()
 
     def _end_period(self) -> asyncio.Task[None]:
-        """The counts go to the tenants of this moment, not to later ones of the same names."""
+        """Audits the period's decision counts, to the current tenants and never to recreated ones."""
         image, counts = self._s.metadata.image, self._decisions.counts()
         topics = {tenant: audit_topic_of(image, tenant) for tenant in image.realms.tenants}
 
@@ -145,7 +145,7 @@ class TenantTrails:
         return self._s.tasks.spawn(record(), "counts of tenants' decisions")
 
     def forget_ended(self) -> None:
-        """A tenant is ending. One that is made again must get neither its counts nor its first uses."""
+        """Drops the state of deleted tenants, so a recreated tenant inherits no counts or first uses."""
         self._end_period()
         self._decisions = Decisions(each=self._s.config.audit.allowed == "each")
         for topic, outbox in list(self._outboxes.items()):
@@ -192,7 +192,7 @@ class TenantTrails:
         return lines
 
     async def _announced_signer(self) -> Signer:
-        """This node's signer, once every node can give its public key to tenants. Raises RivvenError."""
+        """Returns this node's signer once its public key is in the metadata. Raises RivvenError."""
         s = self._s
         async with self._announcing:
             signer = await s.auditing.signer(s.storage.secrets)

@@ -1,4 +1,4 @@
-"""Writes what each namespace has used on this node into the audit trail, signed, for billing."""
+"""Writes each namespace's usage on this node into the audit trail, signed, for billing."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from rivven.rights.quota_allocator import Figures
 from rivven.telemetry.tenant_metrics import FIGURES
 
 PERIOD_MS = 3_600_000
-"""Periods end on the hour, so that those of all nodes can be added up."""
+"""The length of a usage period. Periods end on the hour, so that all nodes' figures can be added up."""
 
 EVENTS_AT_ONCE = 200
-"""So many are written in one round. All namespaces at once could fill the trail's queue."""
+"""The most usage events written at once. Events for all namespaces could fill the audit queue."""
 
 
 class UsageEvents:
-    """Belongs to the event loop. The periods of a namespace follow each other without a gap."""
+    """Writes hourly usage events, on the event loop. A namespace's periods have no gaps between them."""
 
     def __init__(self, meters: Meters, trail: AuditTrail, clock: Clock, node_id: int) -> None:
         self._meters, self._trail, self._clock, self._node_id = meters, trail, clock, node_id
@@ -42,19 +42,19 @@ class UsageEvents:
                 await self._trail.stored_head()
 
     def write_last(self, meter: Meter) -> None:
-        """The realm was dropped."""
+        """Writes the final usage event of a deleted namespace."""
         self._write(meter, "end", self._round_before_ms if self._due else self._round_ms)
         del self._written[meter]
 
     def _write(self, meter: Meter, action: str, first_ms: int) -> None:
-        """`first_ms` is where the period begins of a namespace that has had no event."""
+        """Writes a usage event. `first_ms` is the period's start if the namespace has had no event yet."""
         now_ms, figures = self._clock.now_ms(), meter.figures()
         from_ms, before = self._written.get(meter, (first_ms, {}))
         self._written[meter] = now_ms, figures
         used: dict[str, Fact] = {}
         for name in FIGURES:
             amount = figures.get(name, 0) - (0 if name in SUMS else before.get(name, 0))
-            in_seconds = name.endswith("_seconds")  # A line has whole numbers only.
+            in_seconds = name.endswith("_seconds")  # Audit lines hold only integers.
             used[name.replace("_seconds", "_ms")] = round(amount * 1000 if in_seconds else amount)
         if meter.tenant is not None and any(used.values()):
             details: dict[str, Fact] = {"node_id": self._node_id, "from_ms": from_ms, "to_ms": now_ms, **used}

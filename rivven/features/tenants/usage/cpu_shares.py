@@ -1,7 +1,7 @@
-"""Which tenants are held to a part of the event loop while it is nearly always busy. Pure.
+"""Decides which tenants are throttled to a share of the event loop while it is saturated. No I/O.
 
-Times are seconds for each second. Requests are timed without the work on their sockets, so the times of the
-tenants are scaled up to what the loop as a whole has used.
+Times are fractions of a second. Request timings exclude socket work, so the tenants' times are scaled up to
+the loop's total busy time.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from rivven.rights.quota_allocator import divide
 BUSY: Final = 0.9
 
 PART_MAX: Final = 0.5
-"""The equal share of two. Nobody gets more while somebody else needs the loop."""
+"""The largest share of the event loop that a tenant gets while another one needs the loop."""
 
 SCALE_MAX: Final = 3.0
-"""What the loop has used beyond this multiple of the timed requests was not the tenants' doing."""
+"""The largest scale factor. Loop time beyond this multiple of request time is not charged to tenants."""
 
 K = TypeVar("K", bound=Hashable)
 
 
 def loop_parts(busy: float, used: Mapping[K, float], held: Collection[K], *, root: bool) -> dict[K, float]:
-    """The time that each tenant above an equal share may use from now on. What quieter tenants leave of
-    their shares goes to the others, and a tenant who is alone is never throttled.
+    """Returns the loop time allowed to each tenant above its fair share. Shares that quiet tenants leave
+    unused go to the others, and a lone tenant is never throttled.
 
-    `held` were throttled in the last period. That is why the loop had time left, so they stay throttled
-    for as long as they use half of their part. `root` says whether the root is active.
+    `held` are the tenants throttled in the last period. That throttling is why the loop had time left, so
+    they stay throttled while they use half of their share. `root` says whether the root realm is active.
     """
     total = sum(used.values())
     if not total or len(used) + root < 2 or (busy <= BUSY and not held):

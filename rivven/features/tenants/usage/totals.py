@@ -1,4 +1,4 @@
-"""Keeps the sums of each namespace on this node in its meter: stored bytes, groups, ids and connections."""
+"""Updates each namespace's meter with its totals on this node: stored bytes, groups, ids and connections."""
 
 from __future__ import annotations
 
@@ -21,17 +21,18 @@ from rivven.rights.meters import REPORT_S, Meter, Meters
 from rivven.rights.quotas import CONNECTIONS
 
 IDLE_ROUNDS = 5
-"""What no request has added to is counted in one of so many rounds, because it may have expired."""
+"""An idle namespace is recounted once in this many rounds, because its data may have expired."""
 
 HANDOVER_S = 2 * REPORT_S
-"""A new leader counts a partition only after this time. The old one has reported it gone by then. If both
-counted it for a moment, producers would be refused with an error that they do not retry."""
+"""The delay before a new leader counts a partition's bytes, so that the old one has stopped reporting them.
+Counting them twice could refuse producers with an error that they do not retry.
+"""
 
 MeterOf = Callable[[str], Meter | None]
 
 
 class StoredBytes:
-    """Counts one copy of each partition, at its leader. Internal topics lie outside all quotas."""
+    """Measures namespaces' stored bytes, at each partition's leader only. Internal topics are exempt."""
 
     def __init__(self, metadata: MetadataService, replicas: Replicas, meters: Meters, meter: MeterOf) -> None:
         self._metadata, self._replicas, self._meters, self._meter = metadata, replicas, meters, meter
@@ -77,7 +78,7 @@ class StoredBytes:
 
 
 def _may_have_changed(meter: Meter | None) -> bool:
-    """A namespace that is full is measured in each round, so that it may write soon after a deletion."""
+    """Whether to measure a namespace now: after writes, or while full, so that freed space counts soon."""
     if meter is None:
         return False
     before, meter.measured = meter.measured, meter.produced.total + meter.mutations.total
@@ -85,23 +86,23 @@ def _may_have_changed(meter: Meter | None) -> bool:
 
 
 class KeyCounts:
-    """Counts groups or transactional ids. `shards` gives the stored names that each machine has."""
+    """Counts groups or transactional ids by namespace. `shards` gives each local shard's stored names."""
 
     def __init__(
         self, quota: str, shards: Callable[[], Iterable[Iterable[str]]], meters: Meters, meter: MeterOf
     ) -> None:
         self._quota, self._shards, self._meters, self._meter = quota, shards, meters, meter
         self._admitted: set[str] = set()
-        """The names that were let in since the last count began."""
+        """The names that were admitted since the last count began."""
         self._rounds_left = 0
 
     def role_changed(self, partition: Partition) -> None:
-        """A shard that has moved must not be counted here any longer than at its new coordinator."""
+        """Forces a recount when a coordinator shard moves, so that two nodes do not both count it."""
         if partition.topic_name in (GROUP_TOPIC, TRANSACTION_TOPIC):
             self._rounds_left = 0
 
     def admit(self, stored: str) -> None:
-        """Count a name that is about to be made. Raises POLICY_VIOLATION beyond a quota."""
+        """Counts a name that is about to be created. Raises POLICY_VIOLATION beyond the quota."""
         if stored not in self._admitted and (meter := self._meter(realm_of(stored))) is not None:
             self._rounds_left = 0
             meter.take(self._quota)
@@ -125,7 +126,7 @@ class KeyCounts:
 
 
 class ConnectionCounts:
-    """Implements `identity.admission.TenantConnections`."""
+    """Enforces namespaces' connection quotas. Implements `identity.admission.TenantConnections`."""
 
     def __init__(self, limits_of: Callable[[str], RealmLimits | None], clock: Clock) -> None:
         self._limits_of, self._clock = limits_of, clock
@@ -134,7 +135,7 @@ class ConnectionCounts:
     def take(self, connection: Hashable, realm: str, host: str) -> str | None:
         if connection in self._meters or (limits := self._limits_of(realm)) is None:
             return None
-        # The namespace is known only at the login, so its quotas of addresses cannot hold any earlier.
+        # The namespace is known only after the login, so its per-address quota cannot be enforced earlier.
         if limits.quotas.use_connection(host, self._clock.monotonic()):
             return f"the quota {CONNECTIONS} of address {host} is used up"
         try:
