@@ -1,1 +1,1 @@
-"""Enforces rules on data for the topic handle. A broker imports this package only once a topic has a rule."""
+"""Data rules: masks, validation and PII detection. A broker loads the engine only once a topic has a rule."""

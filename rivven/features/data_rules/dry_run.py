@@ -1,7 +1,7 @@
-"""Shows what rules would do to a few records. Nothing is stored, counted or changed.
+"""A dry run: shows what data rules would do to a few records. Nothing is stored, counted or changed.
 
-Stored records are fetched in the caller's name, under the rules in force. A trial therefore begins with what
-the caller may read anyway, and weaker rules cannot show more.
+Stored records are fetched as the caller, under the data rules in force. A dry run therefore starts from what
+the caller may read anyway, and weaker candidate rules cannot reveal more.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from rivven.types import Operation, ResourceType
 
 
 class RuleTrial:
-    """One request. `explainer` is that of the caller's namespace."""
+    """Serves one dry-run request. `explainer` evaluates permissions in the caller's namespace."""
 
     def __init__(
         self,
@@ -57,7 +57,8 @@ class RuleTrial:
     async def run(self, candidate: Sequence[DataRule] | None) -> RulesTried:
         call, body = self._call, self._body
         call.require(Operation.READ, ResourceType.TOPIC, self._stored)
-        if body.records is not None:  # Only who may write can try guesses against tokens.
+        # Supplied records let a caller guess what a mask token hides, so need Write.
+        if body.records is not None:
             call.require(Operation.WRITE, ResourceType.TOPIC, self._stored)
         image = self._kafka.metadata.image
         topic = image.topics.get(self._stored)
@@ -94,13 +95,13 @@ class RuleTrial:
         )
 
     async def _of_import(self) -> RulesTried:
-        """All readers of an import have the same masks, so the caller's fetch shows what any of them gets.
+        """Dry-runs an imported topic. All its readers have the same masks, so the caller's fetch shows them.
 
-        The answer names no rule, because those are another namespace's.
+        The response names no data rule, because the rules belong to the exporting namespace.
         """
         if self._body.records is not None:
             raise Problem(422, "an imported topic takes no writes, so only its stored records can be tried")
-        self._masks_of_reader(())  # It notes a reader who may not read at all.
+        self._masks_of_reader(())  # Adds a note if the reader may not read the topic at all.
         self._notes.append(
             f"{self._body.topic} is imported, so all readers here get it under the exporter's masks alone"
         )
@@ -111,7 +112,7 @@ class RuleTrial:
         return RulesTried(rules=[], masked_by=[], records=records, notes=self._notes)
 
     def _masks_of_reader(self, masks: tuple[DataRule, ...]) -> tuple[DataRule, ...]:
-        """Without a reader, nobody's right lifts any."""
+        """Returns the masks that the reader named in `as` may not lift, or all without a reader."""
         if (member := self._body.as_) is None:
             return masks
 
@@ -130,7 +131,7 @@ class RuleTrial:
     def _not_yet_applied(
         self, masks: tuple[DataRule, ...], in_force: Sequence[DataRule]
     ) -> tuple[DataRule, ...]:
-        """The caller's fetch applies the caller's masks. A second pass would make tokens of their tokens."""
+        """Returns the masks that the caller's own fetch has not applied; a second pass would mask tokens."""
         own = self._rules_for(self._stored, in_force).masks_for(self._call.access, audited=False)
         self._notes += [
             f"you may not unmask {each.name}, so the records were masked by it first" for each in own
@@ -141,7 +142,7 @@ class RuleTrial:
     async def _of_stored(
         self, rules: TopicRules, masks: tuple[DataRule, ...], partition: int, record: Record
     ) -> TrialRecord:
-        """Rules on write do not reach what is stored, so the reader's view is made without them."""
+        """Dry-runs a stored record. The reader's view skips on-write rules: they never alter stored data."""
         result = await _read(rules, masks, record)
         result.partition, result.offset = partition, record.offset
         result.on_write = (await _written(rules, record))[0]
@@ -161,7 +162,7 @@ class RuleTrial:
 
 
 async def _written(rules: TopicRules, record: Record) -> tuple[WriteShown | None, Record | None]:
-    """What a write of the record would lead to, and what it would store."""
+    """Returns the outcome of writing the record under the on-write rules, and the record as stored."""
     if not rules.on_write:
         return None, record
     written = await rules.trial_write(_batch_of(record))
@@ -200,7 +201,7 @@ def _shown(record: Record | None) -> RecordShown | None:
 
 
 def _text(name: str, data: bytes | None) -> dict[str, str | None]:
-    """Under `name`, or under `name_base64` if it is not UTF-8 or begins with a schema's id."""
+    """Returns the data as text under `name`, or under `name_base64` if binary or schema-framed."""
     if data is None:
         return {name: None}
     try:

@@ -1,4 +1,4 @@
-"""Runs the engine: on the event loop for small uncompressed batches, and else in worker processes."""
+"""Runs the data rule engine: on the event loop for small uncompressed batches, otherwise in workers."""
 
 from __future__ import annotations
 
@@ -29,29 +29,30 @@ if TYPE_CHECKING:
 _log = logging.getLogger("rivven.rules")
 
 PLANS_MAX: Final = 1_024
-"""One plan serves the writers of a topic, or its readers with the same masks."""
+"""The most cached plans. One plan serves a topic's producers, or its consumers that have the same masks."""
 
 SHAPES_BYTES_MAX: Final = 32 << 20
 
 SUPPLY_BYTES_MAX: Final = 2 << 20
-"""The shapes that go to a worker with one job."""
+"""The most bytes of schema shapes that are sent to a worker with one job."""
 
 PREPARE_SECONDS_MAX: Final = 10.0
-"""One call spends so long on shapes, or waits so long for the quorum. The next call has what it has made."""
+"""How long one call spends on building schema shapes, or waits for the quorum. Built shapes stay cached."""
 
 UNKNOWN_IDS_MAX: Final = 256
-"""Each few unknown ids cost another attempt, so a read that meets more masks only its first batch."""
+"""Unknown schema ids cost further attempts, so a read that meets more than this masks only its first batch.
+"""
 
 LOOP_BYTES_MAX: Final = 32 << 10
 LOOP_SECONDS_MAX: Final = 0.01
-"""A plan that took this much processor time on the loop runs in workers from then on."""
+"""A plan that once takes this much CPU time on the event loop runs in worker processes from then on."""
 
 _COMPLAINT_SECONDS: Final = 60
 _DATA_FAULTS: Final = (ErrorCode.CORRUPT_MESSAGE, ErrorCode.INVALID_RECORD, ErrorCode.MESSAGE_TOO_LARGE)
 
 
 class _Prepared:
-    """A plan, and its engine on the event loop if it has one."""
+    """A cached plan, with its engine for the event loop if it may run there."""
 
     def __init__(self, plan: TopicPlan) -> None:
         self.plan = plan
@@ -62,7 +63,7 @@ class _Prepared:
 
 
 class Enforcer:
-    """Belongs to the event loop."""
+    """Applies data rules to batches, and caches plans and schema shapes. Runs on the event loop."""
 
     def __init__(
         self, metadata: MetadataService, workers: WorkerPool, secret: AgreedSecret, reports: Reports
@@ -75,18 +76,19 @@ class Enforcer:
         self._numbers = count()
         self._plans: dict[tuple[object, ...], _Prepared] = {}
         self._shapes: dict[str, bytes] = {}
-        """By namespace and digest, because a bridge's source may lie about a digest. In both caches, what was
-        used last is the last."""
+        """Schema shapes by namespace and digest, because a bridge's source may lie about a digest. This cache
+        and `_plans` are in LRU order.
+        """
         self._shapes_bytes = 0
         self._preparing = asyncio.Lock()
         self._quiet_until = 0.0
 
     async def apply(self, topic: str, rules: tuple[DataRule, ...], work: str, data: Buffer) -> Any:
-        """The result of `PlanRunner.run`. What is not the data's fault raises an error that clients retry."""
+        """Returns the result of `PlanRunner.run`. Failures not caused by the data raise a retriable error."""
         try:
             prepared = await self._prepared(topic, rules)
             result, unknown = await self._run(topic, prepared, work, data)
-            # This node may not have heard of a schema yet, or of a subject's new version.
+            # This node's metadata may still lack a schema, or a subject's new version.
             if unknown or (work != "scan" and result[1]) or (work == "write" and result[2]):
                 await self._catch_up.wait(PREPARE_SECONDS_MAX)
                 this_turn().again()
@@ -101,7 +103,7 @@ class Enforcer:
         return result
 
     def _unavailable(self, topic: str, reason: str) -> RivvenError:
-        """Every client retries this code, for Produce, Fetch and ShareFetch alike."""
+        """Logs a failure, and returns an error that all clients retry on Produce, Fetch and ShareFetch."""
         if (now := asyncio.get_running_loop().time()) >= self._quiet_until:
             self._quiet_until = now + _COMPLAINT_SECONDS
             _log.warning("the rules of %s cannot be applied, so its clients must retry: %s", topic, reason)
@@ -114,7 +116,7 @@ class Enforcer:
         if any(map(needs_tokens, rules)) and not (secret := self._secret.ready):
             async with asyncio.timeout(PREPARE_SECONDS_MAX):
                 secret = await self._secret.get()
-        # A plan keeps its rules alive, so no other rule gets their ids.
+        # A plan holds references to its rules, so their `id()` cannot be reused.
         image, key = self._metadata.image, (topic, *map(id, rules))
         found = self._plans.pop(key, None)
         if found is None or found.plan.stamp != (subjects_of(image, topic).version, secret):
@@ -125,7 +127,7 @@ class Enforcer:
         return found
 
     async def _run(self, topic: str, prepared: _Prepared, work: str, data: Buffer) -> tuple[Any, bool]:
-        """The result, and whether a record names a schema that this node does not know."""
+        """Runs the plan. Returns the result, and whether a record names a schema unknown to this node."""
         plan, turn, now = prepared.plan, this_turn(), asyncio.get_running_loop().time
         deadline = now() + PREPARE_SECONDS_MAX
         on_loop = work != "scan" and _is_small(data)
@@ -152,7 +154,7 @@ class Enforcer:
                 raise TimeoutError
 
     async def _make_runner(self, prepared: _Prepared, work: str) -> None:
-        """The engine is imported, and its patterns are compiled, on a thread."""
+        """Builds the engine for the event loop. Imports and pattern compilation run on a thread."""
 
         def make() -> tuple[PlanRunner, int]:
             jobs = import_module("rivven.features.data_rules.jobs")
@@ -175,7 +177,7 @@ class Enforcer:
         if runner is None or len(data) > prepared.loop_bytes:
             return "heavy", None
         began = time.thread_time()
-        prepared.runner = None  # After an error its state is unknown.
+        prepared.runner = None  # After an error the engine's state is unknown.
         outcome = runner.run(supplies, work, data, prepared.loop_bytes)
         if time.thread_time() - began < LOOP_SECONDS_MAX:
             prepared.runner = runner
@@ -184,7 +186,7 @@ class Enforcer:
     async def _supplies(
         self, topic: str, plan: TopicPlan, lacking: list[int | bytes], unknown: list[Supply], deadline: float
     ) -> list[Supply]:
-        """The shapes for the next attempt. The schemas that do not exist are added to `unknown`."""
+        """Returns the schema shapes for the next attempt, and adds nonexistent schemas to `unknown`."""
         supplies: list[Supply] = []
         size, turn = 0, this_turn()
         for asked in lacking:

@@ -1,4 +1,4 @@
-"""What detection has found at this node lately, for the console. The audit trail has the whole history."""
+"""This node's recent PII findings, for the console. The audit trail has the whole history."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ KEPT_MS: Final = 24 * 3_600_000
 
 
 class RecentFindings:
-    """Belongs to the event loop. A writer who has no room left pushes out its own oldest finding."""
+    """Keeps a day of PII findings, on the event loop. A producer over its share evicts its own oldest."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._shares = Ledger()
         self._by_writer: dict[Principal, dict[tuple[str, Finding], tuple[int, int]]] = {}
-        """The count and the last time. Each writer's newest is its last."""
+        """By producer, then by (topic, finding): the count and the last time, oldest first."""
         self._swept_ms = 0
 
     def add(self, writer: Principal, topic: str, findings: Mapping[Finding, int]) -> None:
@@ -44,7 +44,7 @@ class RecentFindings:
             self._by_writer[writer] = own
 
     def of(self, prefix: str) -> list[dict[str, object]]:
-        """Those in the topics of the namespace with this prefix, or of the root, under their stored names."""
+        """Returns the findings in the namespace with this prefix, or in the root, with stored topic names."""
         self._sweep(self._clock.now_ms())
         return [
             dict(

@@ -1,4 +1,4 @@
-"""One call of the engine with plain values, which is the same on the event loop and in a worker process."""
+"""Calls the data rule engine with plain values, in the same way on the event loop and in a worker process."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ from rivven.schemas.schema import InvalidSchema, MissingExtra, SchemaSource
 from rivven.schemas.shaping import shape_with_metadata
 
 LOOP_BYTES: Final = 32 << 10 if COMPILED else 4 << 10
-"""What the engine walks in about a millisecond."""
+"""The most bytes that the engine processes on the event loop, which takes about a millisecond."""
 
 STEP_BYTES: Final = 8 << 20 if COMPILED else 1 << 20
-"""One read masks batches until it has inflated so much, so that other principals soon get the worker."""
+"""The decompressed bytes after which a masked read ends, so that other principals soon get the worker."""
 
 STEP_SECONDS: Final = 1.0
-"""The same in processor time. Masking bytes can be a thousand times slower than usual."""
+"""The CPU time after which a masked read ends. Some data masks a thousand times slower than usual."""
 
 BATCH_SECONDS_MAX: Final = 15.0
-"""The processor time of a job. A batch that outlasts its readers' patience would stop them for good."""
+"""A job's CPU time limit. A batch that takes longer than consumers' timeouts would block them for ever."""
 
 KEPT_BYTES_MAX: Final = 16 << 20
-"""The plans and shapes whose engines one worker keeps."""
+"""The size limit of one worker's cache of engines, counted by their plans and schema shapes."""
 
 _ENGINE_BYTES: Final = 16 << 10
 
 Supply = tuple[int | bytes, int, bytes | None, tuple[Any, ...]]
-"""The id or GUID that the engine has asked for, the schema's id, its shape or None, and its `Relatives`."""
+"""A schema for the engine: (requested id or GUID, schema id, shape or None, `Relatives`)."""
 
 
 class PlanRunner:
@@ -47,7 +47,7 @@ class PlanRunner:
         self.size = _ENGINE_BYTES + len(plan)
 
     def warm_up(self, work: str) -> None:
-        """Do the imports and compile the patterns that the first call would."""
+        """Imports modules and compiles patterns in advance, so that the first real call is fast."""
         for name in ("walk_avro", "walk_protobuf"):
             import_module(f"rivven.rules.{name}")
         self.run((), work, build_batch([Record(0, 0, None, b'{"a":"a@b.example"}', [])]), LOOP_BYTES)
@@ -55,7 +55,7 @@ class PlanRunner:
     def run(
         self, supplies: Sequence[Supply], work: str, data: Any, work_max: int | None = None
     ) -> tuple[str, Any]:
-        """Gives `done` and the result, `lacking` and ids or GUIDs, or `heavy` for more than `work_max`."""
+        """Returns ("done", result), ("lacking", schema ids or GUIDs), or ("heavy", None) above `work_max`."""
         try:
             for asked, schema_id, shape, relatives in supplies:
                 self._engine.supply(asked, schema_id, None if shape is None else unframe(shape), relatives)
@@ -75,7 +75,7 @@ class PlanRunner:
         except Exception as error:  # noqa: BLE001 - its text may quote a record, and must reach no log
             raise _failed(error) from None
         finally:
-            self._engine.forget_unknown()  # The next call may come after their registration.
+            self._engine.forget_unknown()  # Unknown schemas may be registered before the next call.
 
     def _result(self, work: str, data: Any, work_max: int | None) -> tuple[Any, ...]:
         if work.startswith("read"):
@@ -97,16 +97,16 @@ def _plain(findings: dict[Any, int]) -> list[tuple[tuple[str, ...], int]]:
 
 
 _runners: dict[int, PlanRunner] = {}
-"""Those of this worker by the number of their plan. The one that was used last is the last."""
+"""This worker's cached engines by plan number, least recently used first."""
 
 
 def apply_rules(number: int, plan: bytes, supplies: list[Supply], work: str, data: bytes) -> tuple[str, Any]:
-    """The job of a worker. See `PlanRunner.run`."""
+    """The worker job: calls `PlanRunner.run` on a cached engine, under a CPU time limit."""
     known = _runners.pop(number, None)
     runner = known or PlanRunner(plan)
     with _timer() as rang:
         outcome = runner.run(supplies, work, data)
-    if rang:  # The engine was interrupted, so its state is unknown.
+    if rang:  # The engine was interrupted, so its state is unknown and it is not cached.
         return outcome
     if supplies or known is None:
         kept = runner.size + sum(each.size for each in _runners.values())
@@ -118,7 +118,7 @@ def apply_rules(number: int, plan: bytes, supplies: list[Supply], work: str, dat
 
 @contextmanager
 def _timer() -> Iterator[list[bool]]:
-    """Raises OutOfTime in what runs within, each time that has had its processor time."""
+    """Raises OutOfTime inside the block after every `BATCH_SECONDS_MAX` of CPU time."""
     rang: list[bool] = []
 
     def ring(*_: object) -> None:
@@ -134,7 +134,7 @@ def _timer() -> Iterator[list[bool]]:
 
 
 def _failed(error: Exception) -> RivvenError:
-    """Names the type of an unexpected error and where it was raised, but not its text."""
+    """Wraps an unexpected error with its type and location, but not its text, which may quote a record."""
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
@@ -143,7 +143,7 @@ def _failed(error: Exception) -> RivvenError:
 
 
 def schema_shape(source: tuple[Any, ...], metadata: str = "") -> bytes:
-    """The job that turns a schema and its metadata into what a `Supply` holds."""
+    """The worker job that compiles a schema and its metadata into the encoded shape of a `Supply`."""
     try:
         shape = shape_with_metadata(SchemaSource(*source), metadata)
     except (InvalidSchema, MissingExtra) as error:

@@ -1,6 +1,6 @@
-"""Warns of the fields and tags of masks that match nothing in their topics' schemas and newest records.
+"""Warns of a mask's fields and tags that match nothing in its topics' schemas and newest records.
 
-It uses only the topics and schemas that the caller may describe, and the records that it may read.
+The review uses only topics and schemas that the caller may describe, and records that the caller may read.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ from rivven.types import WILDCARD, Operation, ResourceType
 RulesFor = Callable[[str, Sequence[DataRule]], TopicRules]
 
 TOPICS_MAX: Final = 100
-"""The topics that one review compares with their masks. Those that a rule names in full come first."""
+"""The most topics that one review compares with their masks. Explicitly named topics come first."""
 
 SECONDS_MAX: Final = 10.0
-"""A mask must not wait longer for its review, whatever node is away."""
+"""The time limit of a review, so that an unreachable node cannot delay a new mask."""
 
 SAMPLE_RECORDS: Final = 100
 SCHEMAS_BYTES_MAX: Final = 8 << 20
@@ -60,14 +60,14 @@ _SAID: Final = {
 class _Result(NamedTuple):
     topic: str
     basis: str
-    """What the mask was compared with. It is empty for a topic without schemas and records."""
+    """Describes what the mask was compared with. Empty for a topic without schemas and records."""
     verdict: MaskVerdict
     failure: str = ""
-    """Says that the mask withholds or refuses sampled records, and why."""
+    """A warning that the mask withholds or refuses sampled records, with the reason; or ""."""
 
 
 class MaskReview:
-    """One request. With `rules_for`, it also warns of sampled records that a mask would withhold."""
+    """Reviews masks for one request. With `rules_for`, also warns of records that a mask would withhold."""
 
     def __init__(
         self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, rules_for: RulesFor | None = None
@@ -78,8 +78,8 @@ class MaskReview:
         """The subjects of TopicRecordNameStrategy, by their topic."""
 
     async def warnings(self, rules: Sequence[DataRule], given: Sequence[Record] = ()) -> list[str]:
-        """`given` are records that count beside the stored ones."""
-        # A mirror's own and inherited rules may have one name.
+        """Returns the warnings about these rules' masks. `given` records count along with stored ones."""
+        # Keyed by identity, because a mirror's own and inherited data rules may share a name.
         reviews = {id(rule): _MaskFindings(rule) for rule in rules if _names_fields(rule)}
         masks = [review.rule for review in reviews.values()]
         cover, clock = TopicCover(masks), asyncio.get_running_loop().time
@@ -111,7 +111,7 @@ class MaskReview:
         ]
 
     async def _topics(self, masks: Sequence[DataRule], cover: TopicCover, has_records: bool) -> list[str]:
-        """Also those that have only a subject so far."""
+        """Returns the masked topics that the caller may describe, even if only their subject exists."""
         call, image = self._call, self._kafka.metadata.image
         names = dict.fromkeys(topic for rule in masks for topic in rule.topics)
         subjects: set[str] = set()
@@ -139,7 +139,7 @@ class MaskReview:
         return self._call.access.sees(operation, ResourceType.TOPIC, stored_topic(self._call, topic))
 
     async def _compare(self, topic: str, rules: Sequence[DataRule], given: Sequence[Record]) -> list[_Result]:
-        """Reads records only if the schemas leave a doubt or a mask may withhold some. Raises RivvenError."""
+        """Compares masks with a topic's schemas, and if in doubt with its records. Raises RivvenError."""
         results = await self._compared(topic, rules, given)
         doubt = any(miss.kind != "tag" for each in results for miss in each.verdict.misses)
         exists = stored_topic(self._call, topic) in self._kafka.metadata.image.topics
@@ -164,14 +164,14 @@ class MaskReview:
         ]
 
     def _may_withhold(self, topic: str, rules: Sequence[DataRule]) -> bool:
-        """`tags` takes only schemas of the rule's subjects, and not every type of a key has tokens."""
+        """Whether a mask could withhold records: it selects by tags, or the topic's keys have a schema."""
         masks = [_mask(rule) for rule in rules]
         subjects = [f"{topic}-key", *(each for mask in masks for each in mask.subjects)]
         typed = any(each.endswith("-key") and self._view.own.ids_of(each) for each in subjects)
         return self._rules_for is not None and (typed or any(mask.tags for mask in masks))
 
     async def _failures(self, topic: str, rules: Sequence[DataRule], records: list[Record]) -> dict[str, str]:
-        """By rule, a warning if the engine withholds or refuses any of the records. Raises RivvenError."""
+        """Returns a warning for each data rule that withholds or refuses a record. Raises RivvenError."""
         if self._rules_for is None or not records:
             return {}
         engine = self._rules_for(stored_topic(self._call, topic), rules)
@@ -221,7 +221,7 @@ class MaskReview:
         ]
 
     async def _add_schemas(self, comparison: Comparison, plan: TopicPlan, others: set[int]) -> None:
-        """The masks' own schemas, `others`, and the relatives of both. Raises RivvenError."""
+        """Adds the masks' schemas, `others` and their relatives to `comparison`. Raises RivvenError."""
         registry, size = self._view.own, 0
         own = {each for _, ids in comparison.masks for each in ids}
         first, siblings, referenced = sorted(own | others), set(others), set[int]()
@@ -266,7 +266,7 @@ def _mask(rule: DataRule) -> MaskField:
 
 
 def _framing(record: Record) -> tuple[int | bytes | None, bytes | None]:
-    """The id or GUID of a value's schema, if it names one, and all that follows it."""
+    """Splits a record's value into its schema id or GUID (None without one) and its payload."""
     if record.value is None:
         return None, None
     data = (dict(record.headers).get(_VALUE_ID) or b"") + record.value
@@ -275,7 +275,7 @@ def _framing(record: Record) -> tuple[int | bytes | None, bytes | None]:
 
 
 class _MaskFindings:
-    """What the topics of one mask have shown."""
+    """Collects one mask's comparison results across its topics."""
 
     def __init__(self, rule: DataRule) -> None:
         self.rule = rule
@@ -287,14 +287,14 @@ class _MaskFindings:
             self._skipped[topic] = reason
 
     def warnings(self) -> Iterator[str]:
-        """A rule may list the fields of several topics, so an entry need not match in each of them."""
+        """Yields the mask's warnings. A rule may cover several topics, so a field need not match in each."""
         misses: dict[tuple[str, str], list[tuple[_Result, Miss]]] = {}
         for result in self.results:
             for miss in result.verdict.misses:
                 misses.setdefault((miss.kind, miss.entry), []).append((result, miss))
         unproven = not self.results
         for (kind, _), missed in misses.items():
-            # Without a schema, a tag certainly selects nothing. A field may come with the first record.
+            # Without a schema, a tag certainly selects nothing, but a field may appear in the first record.
             certain = [each for each in missed if each[0].basis or kind == "tag"]
             if len(missed) == len(self.results):
                 unproven = True

@@ -1,4 +1,4 @@
-"""Turns the rules of a topic, its namespace's subjects and the secret of tokens into a plan. Pure."""
+"""Builds the engine's plan from a topic's data rules, its namespace's subjects and the token secret."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from rivven.records.cache_entries import EXPIRY_HEADER, TOPIC_PREFIX
 from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
 
 LIGHT_BYTES: Final = 16 << 10
-"""A plan that is larger, with its shapes, takes too long to prepare for the event loop."""
+"""The largest plan, or sum of its schema shapes, that may run on the event loop. More takes too long."""
 
 
 def owner_of(image: MetadataImage, topic: str) -> str:
-    """The namespace whose rules and registry hold for a stored topic. It is empty for the root."""
+    """Returns the namespace whose data rules and registry apply to a stored topic, or "" for the root."""
     return realm_of(topic) if image.realms.last_number else ""
 
 
 def subjects_of(image: MetadataImage, topic: str) -> Subjects:
-    """The registry of a topic's owner. Raises RivvenError if the owner is gone."""
+    """Returns the schema registry of a topic's namespace. Raises RivvenError if that was deleted."""
     if not (owner := owner_of(image, topic)):
         return image.of(Subjects)
     if owner not in image.realms.images:
@@ -42,7 +42,7 @@ def needs_tokens(rule: DataRule) -> bool:
 
 
 class TopicPlan:
-    """`number` names it to the workers. It holds while `stamp` is that of the topic's registry and secret."""
+    """A topic's encoded plan, which workers cache by `number`. `stamp` tells whether it is outdated."""
 
     def __init__(
         self, number: int, image: MetadataImage, topic: str, rules: tuple[DataRule, ...], secret: bytes
@@ -62,10 +62,10 @@ class TopicPlan:
         planned = tuple(map(_keeping_expiry, rules)) if name.startswith(TOPIC_PREFIX) else rules
         self.encoded = msgpack.encode(RulePlan(name, planned, key, subjects))
         self.light = len(self.encoded) < LIGHT_BYTES and not any(map(_has_own_regex, rules))
-        """Whether the event loop may run it on small batches."""
+        """Whether the plan may run on the event loop, for small batches."""
 
     def schema(self, registry: Subjects, asked: int | bytes) -> StoredSchema | None:
-        """The schema behind a record's id or GUID. An id names no context, so the plan's subjects say it."""
+        """Resolves a record's schema id or GUID. An id has no context, so the plan's subjects decide it."""
         if isinstance(asked, bytes):
             found = registry.with_guid(asked)
             meant = [schema for schema in found if self.schema(registry, schema.id) is schema]
@@ -75,7 +75,7 @@ class TopicPlan:
         return registry.by_id(asked, next(contexts, ""))
 
     def relatives(self, registry: Subjects, schema: StoredSchema) -> Relatives:
-        """A mask walks any schema that a record names, so it follows renames in that schema's subjects."""
+        """Returns the ids of a schema's other versions and references, in which masks follow renames."""
         masks = (rule.config for rule in self.rules if isinstance(rule.config, MaskField))
         if not any(config.fields or config.tags for config in masks):
             return Relatives()
@@ -85,12 +85,12 @@ class TopicPlan:
             users = {subject for subject in users if not subject.endswith(("-value", "-key"))}
         needed = {version.subject for _, version in registry.needs(schema.context, schema.references)}
         siblings = self._versions(registry, users - self._ids.keys())
-        if own and len(siblings) > RELATIVES_MAX:  # A stranger's subject must not stop the topic's readers.
+        if own and len(siblings) > RELATIVES_MAX:  # An unrelated subject must not block consumers.
             siblings = ()
         return Relatives(siblings, self._versions(registry, needed))
 
     def _versions(self, registry: Subjects, subjects: set[str]) -> tuple[int, ...]:
-        """At most one more than RELATIVES_MAX. An id that the plan takes for another context is left out."""
+        """Returns the subjects' schema ids, at most RELATIVES_MAX + 1, except those of another context."""
         ids: set[int] = set()
         for version in (each for subject in sorted(subjects) for each in registry.versions(subject)):
             if self.schema(registry, version.id) is registry.schema_of(version):
@@ -101,7 +101,7 @@ class TopicPlan:
 
 
 def _keeping_expiry(rule: DataRule) -> DataRule:
-    """A mask on write drops headers, and an entry of a cache would outlive its time."""
+    """Makes an on-write mask keep the expiry header, or a cache entry would outlive its TTL."""
     config = rule.config
     if not isinstance(config, MaskField) or config.when != "write":
         return rule
@@ -109,5 +109,5 @@ def _keeping_expiry(rule: DataRule) -> DataRule:
 
 
 def _has_own_regex(rule: DataRule) -> bool:
-    """Its time is linear, but by a factor that only its author knows."""
+    """Whether the rule has a custom regex, which runs in linear time but with an unknown factor."""
     return not isinstance(rule.config, Validate) and any(each.regex for each in rule.config.patterns)

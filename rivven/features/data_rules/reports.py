@@ -1,4 +1,4 @@
-"""Counts what rules do, for the metrics and the audit trail. No report holds any part of a value."""
+"""Counts what data rules do, for the metrics and the audit trail. No report holds any part of a value."""
 
 from __future__ import annotations
 
@@ -31,11 +31,12 @@ from rivven.telemetry.metrics import OTHER_RULES
 PERIOD_SECONDS: Final = 60
 
 KINDS_MAX: Final = 2_000
-"""Different reports in one period. Producers choose the names of fields, so further ones lose the details."""
+"""The most distinct reports per period. Producers choose field names, so further reports lose their details.
+"""
 
 
 class Reports:
-    """The first report of a kind is audited at once, and the others together when the period ends."""
+    """Aggregates data rule events: audits the first of a kind at once, and the rest at the period's end."""
 
     def __init__(self, trail: AuditTrail, metrics: Metrics, clock: Clock) -> None:
         self.recent = RecentFindings(clock)
@@ -46,7 +47,7 @@ class Reports:
         self._timer: asyncio.TimerHandle | None = None
 
     def matched(self, topic: str, counts: RuleCounts) -> None:
-        """Everybody who reads metrics sees these, so they name neither a tenant's topics nor its rules."""
+        """Counts matches in the metrics, whose labels never name a tenant's topics or data rules."""
         tenants = bool(realm_of(topic))
         for rule, matches in counts.matched.items():
             labels = OTHER_RULES if tenants else (topic, rule)
@@ -55,7 +56,7 @@ class Reports:
     def withheld(
         self, subject: Subject, topic: str, counts: Mapping[str, int], first: Sequence[RecordRefusal] = ()
     ) -> None:
-        """A report's reason is that of the first record. A damaged batch has none."""
+        """Reports withheld records by data rule, with the first record's reason; a corrupt batch has none."""
         for rule, count in counts.items():
             why = next((f"{each.field}: {each.problem}" for each in first if each.rule == rule), "")
             event = _event(subject, topic, "withhold", DENIED, rule=rule)
@@ -70,7 +71,7 @@ class Reports:
     def warned(
         self, subject: Subject, topic: str, counts: Mapping[str, int], first: Sequence[RecordRefusal]
     ) -> None:
-        """A report names the field and the problem of the first record that has broken its rule."""
+        """Reports warnings by data rule, with the field and problem of the first offending record."""
         for rule, count in counts.items():
             field, problem = next((each[2:] for each in first if each.rule == rule), ("", ""))
             self._metrics.rule_applied("warned", count)
@@ -82,7 +83,7 @@ class Reports:
         if findings:
             self.recent.add(subject.principal, topic, findings)
         for (rule, field, pattern, severity, action), count in findings.items():
-            # Tenants name patterns too, and a label must not grow with them.
+            # Tenants name their own patterns, and the label's cardinality must stay bounded.
             self._metrics.pii_found(pattern if pattern in BUILTIN_PATTERNS else "custom", action, count)
             details = {
                 "rule": rule,
@@ -94,7 +95,7 @@ class Reports:
             self.count(_event(subject, topic, "detect", SUCCESS, **details), count)
 
     def unmasked_by_export(self, subject: Subject, topic: str, rule: str) -> None:
-        """No chain decides this, so no chain audits it."""
+        """Audits an unmasking that an export permits. No authorizer decides it, so none audits it."""
         self.count(_event(subject, topic, "unmask", ALLOWED, rule=rule), 1)
 
     def count(self, event: AuditEvent, count: int) -> None:
@@ -113,7 +114,7 @@ class Reports:
             self._timer = asyncio.get_running_loop().call_later(PERIOD_SECONDS, self.flush)
 
     def flush(self) -> None:
-        """End the period."""
+        """Ends the period, and audits the counts that have accumulated in it."""
         if self._timer is not None:
             self._timer.cancel()
         counts, self._counts, self._shares, self._timer = self._counts, {}, Ledger(), None
@@ -126,7 +127,7 @@ class Reports:
 
 
 def _event(subject: Subject, topic: str, action: str, result: str, **details: Fact) -> AuditEvent:
-    """It goes to the trail of the topic's owner, who learns of an importer only the namespace."""
+    """Builds an event for the trail of the topic's owner, who sees only an importer's namespace."""
     owner, realm = realm_of(topic), subject.principal.realm
     event = AuditEvent(DATA_RULE, action, f"topic:{topic}", result, f"namespace:{realm}", details=details)
     if not realm or f"{owner}/".startswith(f"{realm}/"):

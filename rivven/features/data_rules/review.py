@@ -1,4 +1,4 @@
-"""Looks at rules on data before they are applied. It refuses what cannot run, and warns of mistakes."""
+"""Validates data rules before they are applied: refuses those that cannot run, and warns of mistakes."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ from rivven.types import WILDCARD, Operation, ResourceType
 
 WARNINGS_MAX = 100
 SCHEMAS_MAX = 100
-"""The JSON Schemas that one change compares with its masks."""
+"""The most JSON Schemas that one change of data rules compares with its masks."""
 
 PATTERN_SETS_MAX = 2_000
-"""Different patterns, and different sets of them on one topic. Each is compiled once before rules change."""
+"""The most distinct patterns and per-topic pattern sets. Each is test-compiled before data rules change."""
 
 
 class RuleReview:
-    """Belongs to the event loop."""
+    """Parses, compiles and reviews proposed data rules. Runs on the event loop."""
 
     def __init__(self, kafka: Kafka, workers: WorkerPool, rules_for: RulesFor) -> None:
         self._kafka, self._workers, self._rules_for = kafka, workers, rules_for
 
     async def compiled(self, documents: Sequence[Mapping[str, Any]]) -> tuple[DataRule, ...]:
-        """The rules, if all of them can run. Raises the 422 problem, which says where the fault is."""
+        """Returns the parsed data rules if all can run. Otherwise raises a 422 that locates the fault."""
         try:
             rules = tuple(
                 [rule async for some in this_turn().slices(parse_rules(documents), 10) for rule in some]
@@ -57,7 +57,7 @@ class RuleReview:
         return rules
 
     async def _compile_patterns(self, rules: Sequence[DataRule]) -> None:
-        """Each pattern alone, so that a fault has its place, and then those of each topic together."""
+        """Compiles each pattern alone, to locate a fault, and then each topic's patterns together."""
         places = {rule.name: place for place, rule in enumerate(rules) if patterns_of(rule)}
         searching = [rules[place] for place in places.values()]
         sets: dict[tuple[TextPattern, ...], str] = {}
@@ -84,7 +84,7 @@ class RuleReview:
     async def warnings(
         self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule], *, trial: bool = False
     ) -> list[str]:
-        """They name only topics that the caller may describe. A trial compares masks with its own topic."""
+        """Returns warnings on topics that the caller may describe. A dry run reviews its masks itself."""
         found: list[str] = []
         root, realm = (
             (metadata.root, metadata.realm) if isinstance(metadata, RealmMetadata) else (metadata, "")
@@ -113,7 +113,7 @@ class RuleReview:
     async def _broken_schemas(
         self, call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]
     ) -> list[str]:
-        """A consumer that validates by JSON Schema would fail on these masks."""
+        """Warns of masks whose output would fail a consumer's JSON Schema validation."""
         masks = [(rule, rule.config) for rule in rules if isinstance(rule.config, MaskField)]
         cover, registry = TopicCover([rule for rule, _ in masks]), metadata.image.of(Subjects)
         named: dict[str, list[DataRule]] = {}
@@ -134,7 +134,7 @@ class RuleReview:
         for subject, *job in jobs[:SCHEMAS_MAX]:
             try:
                 broken = await self._workers.run("masks_against_schemas", *job)
-            except RivvenError as error:  # A mask must not wait for the mending of a schema.
+            except RivvenError as error:  # A broken schema must not block a new mask.
                 return [*found, f"the masks could not be compared with {subject}: {error.message}"]
             found += (f"rule {name}: in {subject}, {warning}" for name, warning in broken)
         return list(dict.fromkeys(found))
@@ -143,14 +143,14 @@ class RuleReview:
 async def _plain_in_the_bucket(
     call: AdminRequest, metadata: MetadataService, rules: Sequence[DataRule]
 ) -> list[str]:
-    """Whoever reads the bucket gets such a topic's records without its masks on read."""
+    """Warns of masked topics that are tiered unencrypted: on-read masks do not protect the bucket."""
     masks = [rule for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
     cover, topics, found = TopicCover(masks), metadata.image.topics, list[str]()
     tiered: set[str] = set()
     async for some in this_turn().slices(list(topics.values()) if masks else (), 200):
         tiered |= {local(each.name) for each in some if each.configs.get("remote.storage.enable") == "true"}
     async for names in this_turn().slices(sorted(tiered), 50):
-        for name in names:  # Each is looked up as the caller's own topic of that name.
+        for name in names:  # Each name is looked up in the caller's own namespace.
             topic = topics.get(stored := stored_topic(call, name))
             if topic is None or is_imported(call, stored) or not _sees(call, stored):
                 continue

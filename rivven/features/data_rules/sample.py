@@ -1,6 +1,6 @@
-"""Reads the newest records of a topic for the review and the trial of rules.
+"""Reads the newest records of a topic, for the review and the dry run of data rules.
 
-They are fetched in the caller's name, under the rules in force, so they hold only what it may read anyway.
+Records are fetched as the caller, under the data rules in force, so they show only what the caller may read.
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ from rivven.protocol.api import ApiKey
 from rivven.records.record import Record
 
 SAMPLE_BYTES_MAX = 1 << 20
-"""The keys, values and headers of all records of one sample."""
+"""The size limit of one sample, counting the keys, values and headers of all its records."""
 
 FETCHES_MAX = 32
-"""A sample looks no further for records, however many partitions the topic has."""
+"""The most partitions that one sample fetches from."""
 
 
 class RecordSample:
-    """`notes` says what was left out."""
+    """Samples a topic's newest records as the caller. `notes` collects what had to be left out."""
 
     def __init__(self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: str) -> None:
         self._kafka, self._workers, self._call, self._topic = kafka, workers, call, topic
         self.notes: list[str] = []
 
     async def newest(self, limit: int, *, spread: bool = False) -> list[tuple[int, Record]]:
-        """The last records of the first partitions that have any, or with `spread` some of each partition."""
+        """Returns the newest records of the first non-empty partitions, or with `spread` some of each."""
         kafka, call = self._kafka, self._call
         places = places_of(kafka.topic(call, self._topic))
         ends = await kafka.offsets(call, places, LATEST, READ_COMMITTED)
@@ -43,7 +43,7 @@ class RecordSample:
         for done, place in enumerate(filled):
             if not (wanted := (limit - len(found)) // (len(filled) - done if spread else 1)):
                 break
-            # Markers of transactions take offsets too.
+            # Go back twice as far, because transaction markers take offsets too.
             data, aborted = await self._fetch(place[1], max(starts[place], ends[place] - 2 * wanted))
             records, room, skipped = await self._workers.run("newest_records", data, aborted, wanted, room)
             if skipped:
@@ -68,5 +68,5 @@ class RecordSample:
         aborted = [
             (each.first_offset, each.producer_id) for each in checked(entry).aborted_transactions or ()
         ]
-        assert not isinstance(entry.records, list)  # Only a writer makes lists.
+        assert not isinstance(entry.records, list)  # Only a response being encoded holds a list.
         return bytes(entry.records or b""), aborted

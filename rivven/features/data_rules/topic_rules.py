@@ -1,4 +1,4 @@
-"""The rules of one topic, as its handle applies them to writers and readers."""
+"""The data rules of one topic, as the topic handle applies them to producers and consumers."""
 
 from __future__ import annotations
 
@@ -24,12 +24,13 @@ READ_BYTES_MAX: Final = 1 << 20
 """The stored bytes that one masked read takes from a partition, unless its first batch is larger."""
 
 READ_SECONDS_MAX: Final = 0.5
-"""An answer that has records takes no further masked ones after this time, or its client would time out."""
+"""After this much masking time, a non-empty response takes no more masked records, lest the client time out.
+"""
 
 
 class TopicRules:
     def __init__(self, enforcer: Enforcer, topic: str, rules: Sequence[DataRule]) -> None:
-        """`topic` is the stored name."""
+        """`topic` is the stored name, with its namespace's prefix."""
         self._enforcer = enforcer
         self._topic = topic
         self.masks = tuple(rule for rule in rules if _masks_on_read(rule))
@@ -38,7 +39,7 @@ class TopicRules:
     # -- writing ---------------------------------------------------------------------------------------------
 
     async def write(self, subject: Subject, records: memoryview, max_bytes: int) -> memoryview:
-        """What to append in place of a batch that has passed the usual checks. Raises RivvenError."""
+        """Applies the on-write rules to a valid batch; returns the batch to append. Raises RivvenError."""
         written = await self.trial_write(records)
         self.report(subject, written)
         if written.refusals:
@@ -62,7 +63,7 @@ class TopicRules:
             reports.warned(subject, topic, written.warned, written.warnings)
 
     async def trial_write(self, records: Buffer) -> Written:
-        """What the rules on write make of a batch. Reports nothing."""
+        """Applies the on-write rules to a batch, without metrics or audit events."""
         result = await self._enforcer.apply(self._topic, self.on_write, "write", records)
         batch, refusals, warnings, findings, warned, counts = result
         refusals, warnings = (
@@ -72,7 +73,7 @@ class TopicRules:
         return Written(batch, refusals, warnings, _findings(findings), warned, RuleCounts(*counts))
 
     async def scan(self, buffers: Sequence[Buffer]) -> Scanned:
-        """What detection finds in stored batches. Reports nothing."""
+        """Runs PII detection over stored batches, without metrics or audit events."""
         data = b"".join(buffers)
         records, findings, unread = await self._enforcer.apply(self._topic, self.on_write, "scan", data)
         return Scanned(records, _findings(findings), unread)
@@ -80,14 +81,14 @@ class TopicRules:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def masks_for(self, access: Access, *, audited: bool) -> tuple[DataRule, ...]:
-        """Those that a reader in the topic's own namespace may not lift. Being masked is no denial."""
+        """Returns the masks that a reader in the topic's namespace may not lift. No denial is audited."""
         may = access.probe if audited else access.sees
         return tuple([rule for rule in self.masks if not may(Operation.UNMASK, ResourceType.RULE, rule.name)])
 
     def masks_through(
         self, export: TopicExport | None, reader: Subject | None = None
     ) -> tuple[DataRule, ...]:
-        """Those that hold in an importing namespace. With a `reader`, the use of the others is audited."""
+        """Returns the masks that an export does not lift. With a `reader`, audits each lifted mask."""
         lifted = () if export is None else export.unmask
         for rule in self.masks:
             if reader is not None and rule.name in lifted:
@@ -95,7 +96,7 @@ class TopicRules:
         return tuple(rule for rule in self.masks if rule.name not in lifted)
 
     async def trial_read(self, masks: tuple[DataRule, ...], data: Buffer, mark: str = "") -> Masked:
-        """What masks make of the first batches of `data`, at least one. Reports nothing."""
+        """Masks the leading batches of `data`, at least one, without metrics or audit events."""
         result = await self._enforcer.apply(self._topic, masks, f"read{mark}", data)
         batches, withheld, complete, counts, reasons = result
         return Masked(
@@ -103,12 +104,12 @@ class TopicRules:
         )
 
     async def mask(self, masks: tuple[DataRule, ...], data: Buffer) -> tuple[bytes, dict[str, int]]:
-        """The batches of `trial_read`, and how many records each rule withheld."""
+        """Returns the masked batches of `trial_read`, and how many records each data rule withheld."""
         return (await self.trial_read(masks, data))[:2]
 
     @staticmethod
     def stored_bytes_max(context: RequestContext, bytes_max: int, *, at_least_one: bool) -> int:
-        """The stored bytes that a masked read should take."""
+        """Returns how many stored bytes a masked read may take; 0 once the request's time is used up."""
         return min(bytes_max, READ_BYTES_MAX) if at_least_one or context.masking_s < READ_SECONDS_MAX else 0
 
     async def answer(
@@ -121,7 +122,7 @@ class TopicRules:
         *,
         at_least_one: bool,
     ) -> bytes:
-        """What a masked reader gets for stored batches. Masks can be longer than what they hide."""
+        """Masks stored batches for a consumer, and cuts them to `bytes_max`: masking can enlarge them."""
         now = asyncio.get_running_loop().time
         began, data = now(), b"".join(stored)
         if records_max is not None:
@@ -145,7 +146,7 @@ class TopicRules:
 
 
 async def _first_batches(data: bytes, records: int) -> bytes:
-    """Those that hold so many records. Masking the rest would be in vain."""
+    """Returns the leading batches that hold `records` records, so that the rest need not be masked."""
     async for some in this_turn().slices(iterate_batches(data)):
         for at, header in some:
             if (records := records - header.record_count) <= 0:
