@@ -1,6 +1,6 @@
-"""Where the keys of caches are. A partition's leader reads them from its log when somebody first asks.
+"""The index from cache keys to offsets. A partition's leader builds it from the log at the first lookup.
 
-An index gives out only offsets. The record itself is fetched in the caller's name, like any other.
+An index returns only offsets. The record itself is fetched as the caller, like any other record.
 """
 
 from __future__ import annotations
@@ -24,34 +24,34 @@ from rivven.records.cache_entries import TOPIC_PREFIX, cache_keys, digest_of, is
 from rivven.rights.authorizer import Subject
 
 KEY_BYTES = 160
-"""What one key costs in an index, whatever its length."""
+"""The memory that one key takes in an index, whatever the key's length."""
 
 IDLE_SECONDS = 600
-"""An index that nobody has asked for so long is dropped."""
+"""An index without a lookup for this long is dropped."""
 
 RETRY_SECONDS = 60
-"""An index that lacks keys is made anew after this time, because there may be room by then."""
+"""The age after which an index that evicted keys is rebuilt on a miss, because memory may be free by then."""
 
 
 def ttl_of(config: TopicConfig) -> int | None:
-    """How long the entries of a cache live at most."""
+    """Returns a cache topic's maximum TTL in ms, which is its retention, or None if unlimited."""
     return config.retention_ms if "delete" in config.cleanup_policy and config.retention_ms >= 0 else None
 
 
 class _Index:
-    """The keys of one partition below the offset `end`, oldest first."""
+    """The keys of one partition's records below the offset `end`, oldest first."""
 
     def __init__(self, owner: Hashable, made_for: tuple[int, int | None], now_ms: int) -> None:
         self.owner = owner
         self.made_for = made_for
-        """The leader's epoch and the time to live. In another epoch the log may have been cut."""
+        """The leader epoch and TTL for which the index is valid. A new epoch may have truncated the log."""
         self.made_ms = now_ms
         self.end = 0
         self.places: dict[bytes, int] = {}
-        """For each digest, the offset and the expiry in one number, which is smaller than a pair."""
+        """By key digest: offset and expiry packed into one integer, which takes less memory than a tuple."""
         self.charged = 0
         self.lacks_until_ms = 0
-        """The last expiry among the keys that had no room."""
+        """The latest expiry among the keys that were evicted for lack of memory."""
         self.lacking = ""
 
 
@@ -64,7 +64,7 @@ class _Slot:
 
 
 class CacheIndexes:
-    """Belongs to the event loop. The indexes of one tenant, or of one cache in the root, have one share."""
+    """This node's cache indexes, on the event loop. Each tenant or root cache has a share of the memory."""
 
     def __init__(
         self, handles: TopicHandles, metadata: MetadataService, clock: Clock, bytes_max: int
@@ -77,7 +77,7 @@ class CacheIndexes:
         self._slots: dict[Partition, _Slot] = {}
 
     async def offset(self, subject: Subject, topic: str, index: int, key: bytes) -> int:
-        """The offset of a key's record, or -1 if it has none that lives. Raises RivvenError."""
+        """Returns the offset of a key's record, or -1 if missing or expired. Raises RivvenError."""
         handle = TopicHandle(self._handles, subject, topic, 0, None)
         loop, partition = asyncio.get_running_loop(), handle.leader(index)
         await partition.confirm()
@@ -96,7 +96,7 @@ class CacheIndexes:
             slot.idle = loop.call_later(IDLE_SECONDS, self._drop, partition)
 
     def _drop_stale(self) -> None:
-        """Give back the memory of partitions that were deleted, or are led by another node."""
+        """Frees the indexes of partitions that were deleted, or are led by another node."""
         for partition in list(self._slots):
             try:
                 led = self._handles.replicas.leader(partition.topic_name, partition.index)
@@ -171,7 +171,7 @@ class CacheIndexes:
         if (quota := self._quota(topic)) is not None and quota < room:
             room, bound = quota, "the quota cache_memory"
         if len(places) * KEY_BYTES > room:
-            # A fiftieth more goes, because finding the oldest key of a dict passes all that went before.
+            # Evict 2% extra, because finding a dict's oldest key skips over all earlier deleted entries.
             surplus = len(places) - room // KEY_BYTES + room // KEY_BYTES // 50
             async for oldest in turn.slices(list(islice(places, surplus))):
                 expiries = [places.pop(digest) % (1 << 63) for digest in oldest]
@@ -181,8 +181,9 @@ class CacheIndexes:
 
 
 class CacheQuotas:
-    """Divides the quota `cache_memory` evenly among the partitions of a realm's caches. The nodes then stay
-    below it together without hearing of each other."""
+    """Divides the quota `cache_memory` evenly among the partitions of a realm's caches, so that the nodes
+    together stay below it without coordination.
+    """
 
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
@@ -190,7 +191,7 @@ class CacheQuotas:
         self._partitions: dict[str, int] = {}
 
     def __call__(self, topic: str) -> int | None:
-        """The bytes for each partition of a topic, or None without a quota."""
+        """Returns the index memory allowed for each partition of a topic, or None without a quota."""
         realms, namespace = self._metadata.image.realms, realm_of(topic)
         shares = [
             int(found.quotas["cache_memory"]) // max(1, self._partitions_of(realm))
