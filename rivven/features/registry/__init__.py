@@ -1,1 +1,1 @@
-"""The schema registry's HTTP interface, which is that of Confluent's. It is imported at its first request."""
+"""The schema registry's HTTP API, compatible with Confluent's. A broker imports it at the first request."""

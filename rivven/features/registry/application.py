@@ -1,6 +1,6 @@
-"""The registry as an ASGI application: routing, media types, and the shape of its errors.
+"""The schema registry as an ASGI application: routing, media types, and the format of its errors.
 
-Its requests pass the dispatch of the Admin API, so logins, realms and the audit trail are the same.
+Requests go through the Admin API's dispatch, so logins, realms and the audit trail work the same way.
 """
 
 from __future__ import annotations
@@ -51,13 +51,13 @@ _CODES: Mapping[int | str | None, int] = {
     ErrorCode.POLICY_VIOLATION.name: 42209,
     ErrorCode.UNSUPPORTED_VERSION.name: 42205,
 }
-"""The registry's code for a problem of the Admin API, by its Kafka error or else by its status."""
+"""Maps an Admin API problem to a registry error code, by Kafka error name or else by HTTP status."""
 
 
 def build_registry(
     dispatch: AdminDispatch, backend: RegistryBackend, names: Collection[str]
 ) -> AsgiApplication:
-    """It serves callers that use one of the host `names`, under `/registry` and at the root path."""
+    """Builds the registry's application, served under `/registry` and `/` for the host `names`."""
     return Hygiene(RegistryApplication(dispatch, backend), names, (), _send_error)
 
 
@@ -96,7 +96,7 @@ class RegistryApplication:
         return answer, call.request_id
 
     def _find(self, method: str, path: str) -> tuple[RegistryRoute, Route, dict[str, str], str | None]:
-        """The route, its parameters, and the context if the path names one."""
+        """Returns the matching route, its path parameters, and the schema context if the path names one."""
         path, context = re.sub("//+", "/", path), None
         if f"{path}/".startswith(f"{REGISTRY_ROOT}/"):
             path = path.removeprefix(REGISTRY_ROOT)
@@ -116,7 +116,7 @@ class RegistryApplication:
 
 
 def _context(written: str) -> str:
-    """The name of a context, which clients write with or without its dot and colons."""
+    """Normalizes a schema context's name, which clients write with or without its dot and colons."""
     name = written.strip(":").removeprefix(".")
     return name and f".{name}"
 
@@ -139,7 +139,7 @@ def _for_the_gate(row: RegistryRoute) -> Route:
 
 
 def _target(row: RegistryRoute, request: RegistryRequest) -> str:
-    """Settings belong to an alias itself. Everything else is about the subject for which it stands."""
+    """Returns the subject to authorize: the alias itself for config and mode, otherwise its target."""
     return request.named if row.path.startswith(("/config", "/mode")) else request.subject
 
 
@@ -162,7 +162,10 @@ async def _handle(row: RegistryRoute, call: AdminRequest) -> Raw:
 
 
 async def _on_the_newest_state(row: RegistryRoute, request: RegistryRequest) -> Any:
-    """An id never changes its meaning, so only a miss waits. Without a quorum, nothing is called missing."""
+    """Runs a handler after a metadata catch-up; lookups by id catch up only on a miss, as ids never change.
+
+    Without a quorum, a miss is a 50003 error instead of "not found".
+    """
     backend, by_id = request.backend, row.path.endswith(("{id}", "{id}/schema", "{guid}"))
     current = not by_id and await backend.try_to_catch_up()
     _authorize(row, request)  # An alias may have changed meanwhile.
@@ -184,7 +187,7 @@ def _decoded(text: str) -> str:
 
 
 def _acceptable(accept: Sequence[str]) -> str:
-    """The media type that the caller likes best."""
+    """Returns the supported media type that the `Accept` header prefers. Raises a 406 if none fits."""
     liked = []
     for entry in (",".join(accept) or "*/*").lower().split(","):
         kind, _, parameters = (part.strip() for part in entry.partition(";"))
@@ -198,14 +201,14 @@ def _acceptable(accept: Sequence[str]) -> str:
 
 
 def _check_type(types: Sequence[str], codings: Sequence[str]) -> None:
-    """A form of another site can send none of these types."""
+    """Raises a 415 for other content types. That prevents CSRF: HTML forms cannot send the accepted ones."""
     kinds = {kind.partition(";")[0].strip().lower() for kind in types}
     if codings or not kinds <= {*MEDIA_TYPES, "application/octet-stream"}:
         raise Problem(415, "HTTP 415 Unsupported Media Type")
 
 
 def _as_utf8(body: bytes, types: Sequence[str]) -> bytes:
-    """Only the character sets of JSON and of old HTTP clients are known. Other codecs can be very slow."""
+    """Converts a UTF-16, UTF-32 or Latin-1 body to UTF-8. Other codecs can be very slow, so are ignored."""
     named = re.search(r'charset="?(utf-16(?:[bl]e)?|utf-32(?:[bl]e)?|iso-8859-1)\b', "".join(types).lower())
     try:
         return body.decode(named[1]).encode() if named else body

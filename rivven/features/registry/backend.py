@@ -1,4 +1,4 @@
-"""What the registry's requests wait for: the worker processes, and the other nodes."""
+"""The schema registry's slow dependencies: its worker processes, and metadata catch-up with other nodes."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ if TYPE_CHECKING:
     from rivven.cluster.links import Membership
 
 SCHEMA_PROCESSES_MAX = 2
-"""Worker processes that parse and compare schemas. One principal occupies one of them."""
+"""The worker processes that parse and compare schemas. One principal can occupy only one of them."""
 
 SCHEMA_SECONDS_MAX = 15.0
-"""The time for parsing one schema, or for comparing two."""
+"""The time limit for parsing one schema, or for comparing two."""
 
 PATIENCE_SECONDS = 2.0
-"""How long a read waits for the newest state, before it looks at what this node has."""
+"""How long a read waits for a metadata catch-up before it uses this node's possibly stale state."""
 
 _ELECTION_SECONDS = 10.0
 
 
 class RegistryBackend:
-    """Belongs to the event loop, but may be made on a thread. A single node has no `membership`."""
+    """Used on the event loop, but may be constructed on a thread. `membership` is None on a single node."""
 
     def __init__(
         self, metadata: MetadataService, membership: Membership | None, start_failed: Callable[[], None]
@@ -45,7 +45,7 @@ class RegistryBackend:
         await self._workers.close()
 
     async def work(self, job: str, *arguments: Any) -> Any:
-        """The value of one of `schemas.jobs`. Raises RegistryRefusal."""
+        """Runs a job of `schemas.jobs` in a worker, and returns its result. Raises RegistryRefusal."""
         try:
             code, value = await self._workers.run(job, *arguments)
         except JobTooLong:
@@ -59,7 +59,7 @@ class RegistryBackend:
         return value
 
     async def try_to_catch_up(self, seconds: float = PATIENCE_SECONDS) -> bool:
-        """Whether this node soon has all that was committed before the call."""
+        """Waits up to `seconds` for all earlier metadata commits. Returns whether this node has them."""
         if self._membership is not None and self._membership.cut_off:
             return False
         try:
@@ -69,7 +69,7 @@ class RegistryBackend:
         return True
 
     async def catch_up(self) -> None:
-        """As `try_to_catch_up`, but it waits for an election. Raises RegistryRefusal."""
+        """Like `try_to_catch_up`, but waits out a controller election. Raises RegistryRefusal."""
         if not await self.try_to_catch_up(_ELECTION_SECONDS):
             raise RegistryRefusal(
                 50003, "This node has no quorum, and may have missed changes; ask another node"

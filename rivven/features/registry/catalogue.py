@@ -1,4 +1,4 @@
-"""Every route of the registry on one page, with the right that it needs on its subject's topic."""
+"""The table of all schema registry routes, each with the permission that it needs on its subject's topic."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ _VERSION = "/subjects/{subject}/versions/{version}"
 
 
 class RegistryRoute(NamedTuple):
-    """Without `needs`, the handler shows only what the caller may read. All but Describe are changes.
+    """One registry route. `needs` is the required operation; without it, the handler filters by permission.
 
-    The settings of a context or of everything need the right on the cluster, and every user may read them.
+    Changing global or context settings needs the permission on the cluster, and every user may read them.
     """
 
     method: Method

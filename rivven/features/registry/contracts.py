@@ -10,7 +10,7 @@ from msgspec import Struct, to_builtins
 from rivven.cluster.metadata.registry.records import RegistryRefusal
 
 VERSION_PROPERTY = "confluent:version"
-"""The registry writes a version's number here, which makes its schema differ from all others."""
+"""The metadata property that holds a version's number, which makes that version's schema unique."""
 
 
 class Metadata(Struct, omit_defaults=True):
@@ -36,7 +36,7 @@ class RuleSet(Struct, omit_defaults=True, rename="camel"):
 
 
 def merged(*layers: Metadata | RuleSet | dict[str, Any] | None) -> str:
-    """The JSON of all layers together, or the empty text. A later key or rule replaces one of its name."""
+    """Merges metadata or rule sets into JSON, or "" if empty. Later keys and rules override by name."""
     whole: dict[str, Any] = {}
     for layer in layers:
         for member, value in to_builtins(layer or {}).items():
@@ -60,7 +60,7 @@ def property_of(metadata: str, name: str) -> str | None:
 
 
 def with_version(metadata: str, number: int | None) -> str:
-    """The metadata with this number as its version, or with None without any."""
+    """Returns the metadata JSON with its version property set to `number`, or removed if None."""
     whole = json.loads(metadata or "{}")
     whole.setdefault("properties", {}).pop(VERSION_PROPERTY, None)
     return merged(whole, None if number is None else {"properties": {VERSION_PROPERTY: str(number)}})

@@ -1,7 +1,7 @@
-"""The part of another namespace's registry that an imported topic brings along. Pure.
+"""The schemas of another namespace that an imported topic makes visible. No I/O.
 
-It is a registry of its own, so its ids never meet those of the importer. It has the topic's two subjects
-under the alias. The versions that they refer to are in contexts whose names lead back to the import.
+They form a separate registry, so their ids never collide with the importer's. It has the topic's key and
+value subjects under the alias. Referenced versions are in contexts named after the import.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import SubjectVersion, in_context, split_subject
 
 IMPORTED = ".imported."
-"""What the contexts of imports begin with. The alias follows, and for references `~` and their context."""
+"""The prefix of an import's schema contexts. The alias follows, and for references `~` and their context."""
 
 PARTS = ("key", "value")
 
 
 def imported_index(exporter: SubjectIndex, topic: str, alias: str) -> SubjectIndex:
-    """`topic` is the name that the exporter has for it."""
+    """Builds the registry of an imported topic. `topic` is the topic's name in the exporting namespace."""
     index, waiting = SubjectIndex(), list[tuple[SubjectVersion, str]]()
     for part in PARTS:
         waiting += [(version, f"{alias}-{part}") for version in exporter.versions(f"{topic}-{part}")]

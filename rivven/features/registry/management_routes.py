@@ -1,4 +1,4 @@
-"""The registry's routes that delete versions, and those of settings and modes."""
+"""The schema registry's routes that delete versions, and that read and change settings and modes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from rivven.http.admin.routes import Raw
 from rivven.types import Operation, ResourceType
 
 SETTINGS_BYTES_MAX = 64 << 10
-"""The body of one change of settings."""
+"""The size limit of the request body of a settings change."""
 
 LEVELS = ("NONE", *(way + far for far in ("", "_TRANSITIVE") for way in ("BACKWARD", "FORWARD", "FULL")))
 
@@ -57,7 +57,7 @@ async def delete(request: RegistryRequest) -> Any:
 
 
 async def delete_context(request: RegistryRequest) -> Any:
-    """Removes the settings and mode of an empty context. Its counter stays, so that no id is used again."""
+    """Removes an empty context's settings and mode. Its id counter stays, so that no id is reused."""
     request.check_name(request.named, scope=True)
     if not request.context:
         raise RegistryRefusal(42208, "The default context cannot be deleted")
@@ -117,7 +117,7 @@ async def put_config(request: RegistryRequest) -> Any:
 
 
 async def delete_config(request: RegistryRequest) -> Any:
-    """The answer is what was in force."""
+    """Deletes a subject's or the global settings, and returns those that were in force."""
     level = request.own.config(request.named)["compatibilityLevel"]
     before = await request.submit(ConfigureSubject(request.named, None))
     if request.named and not before:
@@ -146,7 +146,7 @@ async def put_mode(request: RegistryRequest) -> Any:
 
 
 async def delete_mode(request: RegistryRequest) -> Any:
-    """The answer is the mode that was in force. With `recursive`, a context's subjects lose theirs too."""
+    """Deletes a mode, and returns the former one. `recursive` also clears a context's subjects' modes."""
     inherited, (context, name) = request.own.mode(request.named), split_subject(request.named)
     below = [
         scope

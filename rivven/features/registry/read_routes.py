@@ -24,13 +24,13 @@ from rivven.schemas.schema import AVRO, SCHEMA_TYPES
 from rivven.types import Operation
 
 LISTING_BYTES_MAX = 16 << 20
-"""The texts in one answer of `GET /schemas`. A larger list has to be read in pages."""
+"""The size limit of the schemas in one `GET /schemas` response. A larger list must be read in pages."""
 
 _EVERY_CONTEXT = ":*:"
 
 
 def schema_members(schema: StoredSchema) -> dict[str, Any]:
-    """What is empty is left out, and so is the type of an Avro schema."""
+    """Returns a schema's JSON members for a response, omitting empty ones and the default type Avro."""
     references = [{"name": r.name, "subject": r.subject, "version": r.version} for r in schema.references]
     members = {
         "guid": str(schema.guid),
@@ -67,19 +67,19 @@ async def nothing(request: RegistryRequest) -> Any:
 
 
 async def no_associations(request: RegistryRequest) -> Any:
-    """Serializers ask for them first, and name the subject after the topic if there are none."""
+    """Returns no associations, so that serializers fall back to naming the subject after the topic."""
     return []
 
 
 async def cluster_id(request: RegistryRequest) -> Any:
-    """The registry is part of the cluster, so both have the id that Kafka's clients see."""
+    """Returns the cluster id that Kafka clients see, as the id of both the cluster and the registry."""
     shown = shown_cluster_id(request.backend.metadata.image.cluster_id, request.call.translation)
     clusters = {"kafka-cluster": shown, "schema-registry-cluster": shown}
     return {"id": "", "scope": {"path": [], "clusters": clusters}}
 
 
 async def server_version(request: RegistryRequest) -> Any:
-    """A build does not record its commit."""
+    """Returns the server's version. The commit id is "unknown", because a build does not record it."""
     return {"version": __version__, "commitId": "unknown"}
 
 
@@ -94,7 +94,7 @@ def _chosen(request: RegistryRequest, index: SubjectIndex, subject: str) -> list
 
 
 async def _subjects(request: RegistryRequest) -> list[str]:
-    """The readable subjects that begin with `subjectPrefix`."""
+    """Returns the readable subjects that begin with the query parameter `subjectPrefix`."""
     prefix = request.text("subjectPrefix", _EVERY_CONTEXT if request.context is None else "")
     everywhere = prefix.startswith(_EVERY_CONTEXT)
     context, begin = split_subject(in_context(request.context or "", prefix.removeprefix(_EVERY_CONTEXT)))
@@ -147,7 +147,7 @@ async def list_versions(request: RegistryRequest) -> Any:
 
 
 async def _version(request: RegistryRequest) -> tuple[SubjectIndex, SubjectVersion]:
-    """A version is also readable through a subject that refers to it, because its readers need it."""
+    """Finds the requested version. Readers of a subject that references it may read it too."""
     number, named = request.version, request.subject
     there = request.own.subjects.get(named, {}).get(number)
     if there is None or request.sees(named) or not await request.reaches([there]):
@@ -193,7 +193,7 @@ async def _readable(request: RegistryRequest, uses: Sequence[SubjectVersion]) ->
 async def _first_readable(
     request: RegistryRequest, schemas: Sequence[StoredSchema], imports: Sequence[SubjectIndex], name: object
 ) -> tuple[SubjectIndex, StoredSchema]:
-    """One of the caller's own `schemas`, or else the one on which all `imports` agree. `name` finds it."""
+    """Returns the first readable of `schemas`, or else the one imported schema with id or GUID `name`."""
     own = request.own
     for schema in schemas:
         if await request.reaches(own.uses(schema)):
@@ -208,13 +208,13 @@ async def _first_readable(
         advice = f"name the subject, or end the registry's URL with /contexts/{IMPORTED}TOPIC"
         raise RegistryRefusal(40403, f"Schema {name} differs between imported topics: {advice}")
     for use in [use for schema in schemas for use in own.uses(schema)][:1]:
-        request.require(Operation.DESCRIBE, use.subject)  # The audit trail hears of the denial.
+        request.require(Operation.DESCRIBE, use.subject)  # Audits the denial.
         raise denied()
     raise RegistryRefusal(40403, f"Schema {name} not found")
 
 
 async def _by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:
-    """The parameter `subject` chooses the context, or the import, whose id it is."""
+    """Finds the schema with the path's id, in the context or import that the `subject` parameter names."""
     if (number := number_in(request.call.path["id"])) is None:
         raise RegistryRefusal(404, "HTTP 404 Not Found")
     named = request.unaliased(in_context(request.context or "", request.text("subject")))
@@ -258,7 +258,7 @@ async def get_by_guid(request: RegistryRequest) -> Any:
 
 
 async def ids_of_guid(request: RegistryRequest) -> Any:
-    """The id in each context where the caller may read the schema. An import counts as a context."""
+    """Returns a schema's id in each context where the caller may read it. An import counts as a context."""
     guid, own = (await _by_guid(request))[1].guid.bytes, request.own
     found = {
         (each.context or ".", each.id)

@@ -1,4 +1,4 @@
-"""Shows the messages that a search finds by their schemas, and encodes new ones. It runs in workers."""
+"""Decodes the records of a console search by their schemas, and encodes new records. Runs in workers."""
 
 from __future__ import annotations
 
@@ -13,29 +13,30 @@ from rivven.schemas.schema import JSON, InvalidSchema, InvalidValue, MissingExtr
 from rivven.schemas.written import payload_of
 
 DECODING_SECONDS_MAX = 4.0
-"""What one step of a search spends on decoding, and again on what it shows. The rest stays raw."""
+"""The decoding time of one search step, once for matching and once for display. Further records stay raw."""
 
 _LAST_BATCH_SECONDS = 0.5
 _LACKING_MAX = 100
-"""Ids that one step asks for, of keys and of values each. Any bytes that begin with 0 look like an id."""
+"""The most key and value schema ids, each, that one step looks up. Any leading zero byte looks like an id."""
 
 _ID_HEADERS = (b"__key_schema_id", b"__value_schema_id")
 
 KnownSchemas = dict[int | bytes, tuple[tuple[Any, ...], dict[str, Any]] | None]
-"""The source and the description of each id or GUID. None if the caller may read no such schema."""
+"""By schema id or GUID: the schema's source and description, or None if the caller may read no such schema.
+"""
 
 
 def search_decoded(
     data: bytes, start: int, aborted: list[tuple[int, int]], wanted: tuple[Any, ...], schemas: KnownSchemas
 ) -> tuple[Any, ...]:
-    """The result of `search_batches`, the ids that it has lacked, and the messages that it searched raw."""
+    """Returns the result of `search_batches`, the missing schema ids, and the count of undecoded records."""
     decoder = _SchemaDecoder(schemas)
     found = search_batches(data, start, aborted, wanted, decoder)
     return found, [*decoder.lacking[1], *decoder.lacking[0]], decoder.undecoded
 
 
 def encode_part(source: tuple[Any, ...], text: str, part: str) -> bytes:
-    """The payload of a key or a value that is written as JSON."""
+    """Encodes a key or value, given as JSON text, by its schema. Raises InvalidRequest."""
     try:
         return payload_of(SchemaSource(*source), text.strip())
     except json.JSONDecodeError as error:
@@ -87,7 +88,7 @@ class _SchemaDecoder:
     def _split(
         self, fields: list[bytes | None], part: int
     ) -> tuple[SchemaSource, dict[str, Any], bytes] | None:
-        """As in the clients, an id in a header goes before one in the prefix."""
+        """Returns a key's or value's schema and payload, or None. A header's schema id beats a prefix."""
         content = fields[part]
         if content is None:
             return None
@@ -108,7 +109,7 @@ class _SchemaDecoder:
 
 
 def _decoded(source: SchemaSource, payload: bytes) -> tuple[bytes, str]:
-    """The payload as JSON, or why that is impossible. JSON keeps its own spelling of numbers."""
+    """Returns (the payload as JSON, "") or (b"", the error). A JSON payload is returned unchanged."""
     if len(payload) > WHOLE_BYTES_MAX:
         return b"", f"it has more than {WHOLE_BYTES_MAX >> 20} MiB"
     try:

@@ -39,18 +39,18 @@ from rivven.schemas.schema import AVRO, PROTOBUF, REFERENCES_MAX, SCHEMA_BYTES_M
 from rivven.types import Operation, ResourceType
 
 NEEDED_SCHEMAS_MAX = 1_000
-"""The schemas that one schema refers to, also through others."""
+"""The most schemas that one schema may reference, directly or transitively."""
 
 NEEDED_BYTES_MAX = 8 << 20
-"""Their texts together."""
+"""The size limit of all schemas that one schema references."""
 
 TRIES_MAX = 100
-"""How often a registration starts again, because another one has changed the subject."""
+"""The most attempts of a registration while concurrent registrations keep changing the subject."""
 
 _REASONS_SHOWN = 50
 _OLD_SCHEMA_SHOWN = 2_000
 _VERSION_CHARACTERS = 60
-"""What the version's property can add to the metadata."""
+"""The most characters that the `confluent:version` property adds to a schema's metadata."""
 _CONTRACT_SETTINGS = frozenset(("defaultMetadata", "overrideMetadata", "defaultRuleSet", "overrideRuleSet"))
 _SIDE = re.compile(r"\b([Tt]he) (reader|writer)(?:'s schema| schema)?\b")
 
@@ -70,7 +70,7 @@ class OfferedSchema(Struct, rename="camel"):
 
 
 class CandidateSchema:
-    """The schema of a request. It keeps what workers have found out, so that a second try is cheap."""
+    """The schema in a request's body. Caches the workers' results, so that a retry is cheap."""
 
     def __init__(self, request: RegistryRequest) -> None:
         self._request = request
@@ -84,7 +84,7 @@ class CandidateSchema:
         self.source = SchemaSource(AVRO, "")
 
     async def forms(self, index: SubjectIndex, subject: str) -> tuple[StoredSchema, StoredSchema]:
-        """The schema as it was given, and with the metadata and rules that a new version would get."""
+        """Returns the schema as given, and with the metadata and rule set that a new version would get."""
         offered, config, context = self.offered, index.config(subject), split_subject(subject)[0]
         latest = next((index.schema_of(version) for version in index.live(subject)[-1:]), None)
         if not offered.schema and latest and (offered.metadata is not None or offered.rule_set is not None):
@@ -102,7 +102,7 @@ class CandidateSchema:
         text, identity, flaw = await self._once(
             (normalize, given, needed), "parse_schema", tuple(source), normalize
         )
-        # Producers go on sending a flawed schema after it has been imported.
+        # A flawed schema that is already registered is accepted, since producers keep sending imported ones.
         texts = (index.schema_of(version).text for version in index.live(subject))
         strict = index.mode(subject) != IMPORT and config.get("validateNewSchemas", True)
         if flaw and strict and text not in texts:
@@ -123,13 +123,13 @@ class CandidateSchema:
         return replace(schema, digest=digest.hexdigest(), guid=UUID(bytes=digest.digest()[:16]))
 
     def numbered(self, form: StoredSchema, number: int | None) -> StoredSchema:
-        """One of the `forms` with this version in its metadata, or with None without any."""
+        """Returns `form` with its version property set to `number`, or removed if None."""
         return self._identified(replace(form, metadata=with_version(form.metadata, number)))
 
     def having(
         self, index: SubjectIndex, versions: Sequence[SubjectVersion], form: StoredSchema
     ) -> list[SubjectVersion]:
-        """The versions with this form, the newest first. Then those that differ only by their own number."""
+        """Returns the versions equal to `form`, newest first, or else those equal but for their number."""
         stored = [(version, index.schema_of(version)) for version in reversed(versions)]
         if same := [version for version, schema in stored if schema.digest == form.digest]:
             return same
@@ -146,7 +146,7 @@ class CandidateSchema:
     async def resolving_to(
         self, index: SubjectIndex, versions: Sequence[SubjectVersion], *forms: StoredSchema
     ) -> list[SubjectVersion]:
-        """The newest version that has this Avro schema in parts. Generated classes send it in one piece."""
+        """Finds the newest version that equals this Avro schema once its references are inlined."""
         if forms[0].type != AVRO or forms[0].references:
             return []
         contracts = [(form.metadata, form.rule_set) for form in forms]
@@ -158,7 +158,7 @@ class CandidateSchema:
         return []
 
     async def _references(self, index: SubjectIndex, subject: str) -> tuple[SchemaReference, ...]:
-        """A reference that the caller may not read counts as missing, or its text would become readable."""
+        """Resolves the request's references. An unreadable one counts as missing, or its text would leak."""
         offered, context, found = self.offered.references or [], split_subject(subject)[0], []
         if len(offered) > REFERENCES_MAX:
             raise RegistryRefusal(42209, f"A schema has at most {REFERENCES_MAX} references")
@@ -188,7 +188,7 @@ class CandidateSchema:
     async def incompatibilities(
         self, index: SubjectIndex, subject: str, schema: StoredSchema, versions: Sequence[SubjectVersion]
     ) -> list[str]:
-        """What the subject's level has against the schema. It ends at the newest version that objects."""
+        """Returns why the schema breaks the compatibility level, against the newest conflicting version."""
         config = index.config(subject)
         level, lenient = config["compatibilityLevel"], config.get("compatibilityPolicy") == "LENIENT"
         earlier = [(version, index.schema_of(version)) for version in versions if level != "NONE"]
@@ -222,7 +222,7 @@ class CandidateSchema:
     async def _against_reserved(
         self, index: SubjectIndex, schema: StoredSchema, versions: Sequence[SubjectVersion]
     ) -> list[str]:
-        """A name that the metadata reserves stays reserved, and no field at the top may have it."""
+        """Returns the violations of reserved names: one was unreserved, or a top-level field uses one."""
         reserved = reserved_fields(schema.metadata)
         before = reserved_fields(index.schema_of(versions[-1]).metadata) if versions else set()
         fields = await self._once(self.source, "field_names", tuple(self.source)) if reserved else ()
@@ -237,7 +237,7 @@ class CandidateSchema:
 
 
 def _by_age(reason: str, reader: str, writer: str) -> str:
-    """The formats speak of reader and writer, and people of the new schema and the old."""
+    """Replaces "reader" and "writer" in an incompatibility message with "new" and "old" schema."""
     return _SIDE.sub(lambda found: f"{found[1]} {reader if found[2] == 'reader' else writer} schema", reason)
 
 
@@ -247,7 +247,7 @@ def _check_size(schema: StoredSchema) -> None:
 
 
 def _digests_needed(index: SubjectIndex, schema: StoredSchema) -> tuple[str, ...]:
-    """The digests of all that a schema refers to. Raises RegistryRefusal if that is too much."""
+    """Returns the digests of all referenced schemas. Raises RegistryRefusal if they exceed the limits."""
     digests: dict[str, str] = {}
     size = 0
     for count, (name, version) in enumerate(index.needs(schema.context, schema.references), 1):
@@ -262,7 +262,7 @@ def _digests_needed(index: SubjectIndex, schema: StoredSchema) -> tuple[str, ...
 def _with_contract(
     given: StoredSchema, offered: OfferedSchema, latest: StoredSchema | None, config: dict[str, Any]
 ) -> StoredSchema:
-    """Metadata and rules that a request leaves out are those of the latest version."""
+    """Returns the schema with its effective metadata and rule set; omitted ones come from `latest`."""
     metadata = latest.metadata if latest and offered.metadata is None else given.metadata
     rules = latest.rule_set if latest and offered.rule_set is None else given.rule_set
     return replace(
@@ -279,7 +279,7 @@ def _with_contract(
 async def _registered(
     candidate: CandidateSchema, own: SubjectIndex, subject: str, given: StoredSchema, full: StoredSchema
 ) -> list[SubjectVersion]:
-    """The versions that make a registration needless."""
+    """Returns the existing versions that already match the schema, so that no new one is needed."""
     offered, live = candidate.offered, own.live(subject)
     if offered.id is not None and offered.id >= 0:
         return candidate.having(own, live, given) or candidate.having(own, live, full)
@@ -309,7 +309,8 @@ async def register(request: RegistryRequest) -> Any:
         else:
             request.call.outcome = {"id": version.id, "version": version.version}
             answer = {"id": version.id, "version": version.version} | schema_members(schema)
-            # Clients cache this under the id, and those that send a descriptor cannot read a text.
+            # Echo Protobuf as sent: clients cache it by id, and those that send a descriptor cannot parse
+            # text.
             sent = candidate.offered.schema if schema.type == PROTOBUF else None
             return answer | ({"schema": sent} if sent else {})
     raise RegistryRefusal(50002, f"Subject {subject} is being changed by others; try again")
@@ -355,13 +356,13 @@ async def look_up(request: RegistryRequest) -> Any:
     first, second = (given, full) if _CONTRACT_SETTINGS.isdisjoint(index.config(subject)) else (full, given)
     found = candidate.having(index, versions, first) or candidate.having(index, versions, second)
     for version in found or await candidate.resolving_to(index, versions, given, full):
-        if index.subjects.get(subject, {}).get(version.version) == version:  # It may have gone meanwhile.
+        if index.subjects.get(subject, {}).get(version.version) == version:  # It may be deleted by now.
             return await describe(request, index, version)
     raise RegistryRefusal(40403, "Schema not found")
 
 
 async def check_compatibility(request: RegistryRequest) -> Any:
-    """Everything is compatible with the latest version of a subject that has none."""
+    """Tests a schema's compatibility. Any valid schema is compatible with a subject without versions."""
     (index, subject), verbose = request.locate(request.subject), request.flag("verbose")
     number = request.version if "version" in request.call.path else None
     if number not in (None, -1) and all(version.version != number for version in index.live(subject)):

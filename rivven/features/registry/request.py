@@ -21,7 +21,7 @@ from rivven.features.registry.view import RegistryView
 from rivven.http.admin.routes import AdminRequest
 
 SUBJECT_BYTES_MAX = 512
-"""A subject's name with its context."""
+"""The size limit of a subject's name, including its context."""
 
 _CONTEXT = re.compile(r"(\.[A-Za-z0-9._~-]+)?")
 _NUMBER = re.compile(r"-?[0-9]{1,10}")
@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class RegistryRequest(RegistryView):
-    """`context` is the one that the path names, and `named` the subject or scope as the caller gave it."""
+    """One registry request. `context` is the path's schema context; `named` is the subject as given."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class RegistryRequest(RegistryView):
 
     @property
     def version(self) -> int:
-        """The version in the path. The latest is -1."""
+        """The version number in the path, or -1 for "latest"."""
         text = self.call.path["version"].strip()
         number = -1 if text.lower() == "latest" else number_in(text)
         if number is None or not (number == -1 or 0 < number <= NUMBER_MAX):
@@ -78,7 +78,7 @@ class RegistryRequest(RegistryView):
         return number
 
     def document(self, shape: type[T], code: int) -> T:
-        """The body, whose unknown members are ignored. `code` is for JSON of another shape."""
+        """Decodes the JSON body, ignoring unknown members. A wrong shape raises the error `code`."""
         try:
             return json.decode(self.body or b"null", type=shape, strict=False)
         except ValidationError as error:
@@ -90,7 +90,7 @@ class RegistryRequest(RegistryView):
 
     @property
     def subject(self) -> str:
-        """The subject in the path, or the one for which it is an alias."""
+        """The subject in the path, or its target if that subject is an alias."""
         return self.unaliased(self.named)
 
     def unaliased(self, subject: str) -> str:
@@ -99,9 +99,10 @@ class RegistryRequest(RegistryView):
         return in_context(context, alias) if alias and self.import_of(subject) is None else subject
 
     def namesakes(self, subject: str) -> list[str]:
-        """A client that names no context finds its subject in the others, if the default one lacks it.
+        """Returns the same-named subjects in other contexts, if no context was named and the default lacks
+        it.
 
-        They have the same rights, which are those of the topic.
+        All of them need the same permissions, which are those of the topic.
         """
         own, (context, name) = self.own, split_subject(subject)
         if context or self.context is not None or subject in own.subjects or self.import_of(subject):
@@ -109,11 +110,11 @@ class RegistryRequest(RegistryView):
         return sorted(other for each in own.last_ids if (other := in_context(each, name)) in own.subjects)
 
     def locate_anywhere(self) -> tuple[SubjectIndex, str]:
-        """As `locate`, for the subject in the path or the first of its `namesakes`."""
+        """Like `locate`, for the subject in the path or the first of its `namesakes` that has versions."""
         return self.locate(next(filter(self.own.live, self.namesakes(self.subject)), self.subject))
 
     def check_name(self, subject: str, *, scope: bool = False) -> None:
-        """Raises RegistryRefusal unless something may be stored under this name. A scope may be a context."""
+        """Raises RegistryRefusal for an invalid subject name. With `scope`, a bare context is valid too."""
         context, name = split_subject(subject)
         legal = subject.isprintable() and _CONTEXT.fullmatch(context) and not context.startswith(IMPORTED)
         # These names stand for all subjects, in listings, settings and the audit trail.

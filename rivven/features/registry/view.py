@@ -1,4 +1,4 @@
-"""The subjects that a caller reaches, its own and imported ones, and its rights on them."""
+"""A caller's view of the schema registry: its own and imported subjects, and its permissions on them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from rivven.types import Operation, ResourceType
 
 
 class RegistryView:
-    """`root` is the metadata of the cluster, and `metadata` that of the caller's namespace."""
+    """One caller's view of the registry. `root` is the cluster's metadata, `metadata` its namespace's."""
 
     def __init__(self, call: AdminRequest, root: MetadataService) -> None:
         self.call, self._root = call, root
@@ -31,11 +31,11 @@ class RegistryView:
 
     @property
     def own(self) -> Subjects:
-        """The registry of the caller's namespace. A snapshot replaces it, so get it again after a wait."""
+        """The registry of the caller's namespace. Read it again after an await: a snapshot may replace it."""
         return self.metadata.image.of(Subjects)
 
     def import_of(self, subject: str) -> str | None:
-        """The alias of the imported topic to which a subject belongs, if it does."""
+        """Returns the alias of the imported topic that a subject belongs to, or None."""
         context, name = split_subject(subject)
         if context.startswith(IMPORTED):
             alias = context.removeprefix(IMPORTED).partition("~")[0]
@@ -45,14 +45,14 @@ class RegistryView:
         return alias if names is not None and names.stored_topic(alias) in names.aliases else None
 
     def locate(self, subject: str) -> tuple[SubjectIndex, str]:
-        """The registry that holds a subject, and its name there. That of an import needs Describe on it."""
+        """Returns the registry that holds a subject, and its name there. An import requires Describe."""
         if (alias := self.import_of(subject)) is None:
             return self.own, subject
         self.require(Operation.DESCRIBE, subject)
         return self._imported(alias), subject.removeprefix(f":{IMPORTED}{alias}:")
 
     def imports_with(self, schema_id: int = -1, guid: bytes = b"") -> Iterator[SubjectIndex]:
-        """The registry of each readable import whose subjects have this id or GUID."""
+        """Yields the registry of each readable imported topic whose subjects have this id or GUID."""
         for stored, alias in self.call.translation.aliases.items() if self.call.translation else ():
             if (exporter := self._exporter(stored)) is None:
                 continue
@@ -72,7 +72,7 @@ class RegistryView:
         stored = self._stored(alias)
         if (exporter := self._exporter(stored)) is None or self.call.realm is None:
             raise denied()
-        # The exporter is the key, so that a registry which is erased or replaced takes its copies along.
+        # Weakly keyed by the exporter's registry, so that erasing or replacing that drops the cached copies.
         kept = self.call.realm.parts.setdefault("imported schemas", weakref.WeakKeyDictionary())
         by_topic = kept.setdefault(exporter, {})
         if by_topic.get(stored, (None,))[0] != (exporter.version, alias):
@@ -106,7 +106,7 @@ class RegistryView:
                 await turn.next()
 
     async def reaches(self, versions: Iterable[SubjectVersion]) -> bool:
-        """Whether the caller may read one of these own versions, or a version that refers to one."""
+        """Whether the caller may read one of these local versions, or a version that references one."""
         index, turn, waiting, seen = self.own, this_turn(), list(versions), set[StoredSchema]()
         while waiting:
             version = waiting.pop()
