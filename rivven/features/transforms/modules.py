@@ -1,6 +1,6 @@
-"""Verifies and imports Wasm modules, and signs with the cluster's key. It never compiles a module.
+"""Verifies and imports Wasm modules, and countersigns them with the cluster's key. Never compiles a module.
 
-The cluster signs when it answers and stores no signature, so a rotation leaves nothing to sign again.
+The cluster signs each time it serves a module and stores no signature, so a key rotation needs no re-signing.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from rivven.protocol.namespaces import tenant_of
 from rivven_keys import wasm_signatures as signatures
 
 IMPORTS_MAX = 4
-"""Imports that hold their file in memory at one node. The root and each tenant have one of them at most."""
+"""The most concurrent module imports on a node, each held in memory. A tenant or the root gets only one."""
 
 CATCH_UP_SECONDS = 2.0
 
 
 class WasmService:
-    """Belongs to the event loop. Its calls raise RivvenError."""
+    """Imports, signs and serves Wasm modules, on the event loop. The methods raise RivvenError."""
 
     def __init__(self, metadata: MetadataService, secret: AgreedSecret) -> None:
         self._metadata = metadata
@@ -57,7 +57,7 @@ class WasmService:
         return [each.statement for each in self._metadata.image.of(WasmModules).successions]
 
     async def public_key(self) -> tuple[str, str]:
-        """The id and the PEM of the cluster's key."""
+        """Returns the id and the PEM of the cluster's public signing key."""
         key = signatures.public_of(await self._private())
         return signatures.key_id(key), signatures.public_pem(key)
 
@@ -70,14 +70,14 @@ class WasmService:
         return WasmVendor(signatures.key_id(key), key, name, now_ms)
 
     async def catch_up(self) -> None:
-        """Learn of what was just done at another node. Without a quorum, this node's copy has to do."""
+        """Waits briefly for recent metadata commits. Without a quorum, this node's state is used as it is."""
         with suppress(TimeoutError, RivvenError):
             await self._catching_up.wait(CATCH_UP_SECONDS)
 
     async def piece(
         self, metadata: MetadataService, realm: str, name: str, version: int, number: int
     ) -> bytes:
-        """A piece of the countersigned module. The last one ends with both signatures."""
+        """Returns one chunk of a module. The last ends with the vendor's and the cluster's signatures."""
         private = await self._private()
         if not number:
             await self.catch_up()
@@ -91,10 +91,10 @@ class WasmService:
         return pieces[number].data + signatures.countersignature(private, *signed, cluster_id, realm)
 
     async def import_module(self, metadata: MetadataService, realm: str, call: AdminRequest) -> WasmModule:
-        """Read the body of the request, verify it, and store it. Raises Problem too."""
+        """Verifies and stores the module in the request's body. Raises RivvenError or Problem."""
         async with self._importing.setdefault(tenant_of(realm), asyncio.Lock()), self._imports:
             data = await _file(call.body)
-            await self._private()  # A cluster that cannot countersign takes no module.
+            await self._private()  # Fails early if the cluster cannot countersign.
             await self.catch_up()
             vendors = [vendor.key for vendor in metadata.image.of(WasmModules).vendors.values()]
             place = {"cluster": metadata.image.cluster_id, "realm": realm}
@@ -119,7 +119,7 @@ async def _file(read: Callable[[], Awaitable[bytes]]) -> bytes:
 def _verified(
     data: bytes, vendors: list[bytes], place: dict[str, str]
 ) -> tuple[signatures.SignedModule, str]:
-    """A countersignature in the file grants nothing, so it is read unverified and only to refuse."""
+    """Verifies the vendor's signature. A countersignature grants nothing; a foreign one is refused."""
     try:
         parts = signatures.split(data)
         signed = signatures.verify_vendor(parts, vendors)

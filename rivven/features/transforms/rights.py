@@ -1,6 +1,6 @@
-"""Says what a transform may do: what its deployer may do at this moment, within the deployment (ADR 0028).
+"""A transform's permissions: its deployer's current ones, limited to the deployment's resources (ADR 0028).
 
-A runner gets an API token that the deployer owns, so the usual rules decide about each request. Its scope is
+A runner gets an API token that the deployer owns, so the usual authorizers decide each request. Its scope is
 the deployment's topics, group and transactional ids, as far as the deployer's token has them. Its origin
 names the deployment, and `TransformRights.judge` is asked at each login and each recheck of sessions.
 """
@@ -32,12 +32,12 @@ from rivven.types import WILDCARD, Operation, PatternType, Principal, ResourceTy
 
 
 def group_of(name: str) -> str:
-    """A transform's name has no dot, so the ids that begin with this and a dot are its own."""
+    """Returns a transform's group id. Names have no dot, so the prefix `GROUP.` is unique to it."""
     return f"transform.{name}"
 
 
 def needs_of(deployment: Deployment) -> Iterator[Grant]:
-    """The rights without which a deployment cannot run."""
+    """Yields the permissions that a deployment needs to run."""
     group, literal = group_of(deployment.name), PatternType.LITERAL
     yield Grant(Operation.READ, Pattern(ResourceType.TOPIC, deployment.input, literal))
     for topic in filter(None, (*deployment.outputs, deployment.dead_letter)):
@@ -47,7 +47,7 @@ def needs_of(deployment: Deployment) -> Iterator[Grant]:
 
 
 class TransformRights(Struct, frozen=True):
-    """The parts of the root, or of one namespace. All names are local."""
+    """Evaluates transforms' permissions in the root or in one namespace. All names are local to it."""
 
     realm: str
     metadata: MetadataService
@@ -69,11 +69,11 @@ class TransformRights(Struct, frozen=True):
         wanted = rights_of((*needs_of(deployment), unmask), implied=True)
         if ceiling is not None:
             wanted = common(wanted, rights_of_scope(ceiling, self.roles))
-        # If there are too many entries, some rules stay masked.
+        # Unmask entries sort last, so if the scope is cut off, some masks stay in force.
         return tuple(sorted(scope_of(wanted), key=lambda each: each.startswith("rule:")))[:SCOPE_ENTRIES_MAX]
 
     def token_of(self, deployed: Deployed) -> Token | str:
-        """The token that a deployment depends on, or why its deployer cannot act."""
+        """Returns the deployer's API token, or a text that says why the deployer cannot act."""
         token, logins = self.tokens.find(deployed.token_id), self.authentication.tokens
         if token is None or logins is None:
             return "the deployer's API token is gone"
@@ -88,14 +88,14 @@ class TransformRights(Struct, frozen=True):
         )
 
     def problem(self, deployed: Deployed) -> str:
-        """Why a deployment may not run now. The text is empty if it may."""
+        """Returns why a deployment may not run now, or ""."""
         token = self.token_of(deployed)
         return module_refusal(deployed, self.metadata.image) or (token if isinstance(token, str) else "")
 
     def origin(self, name: str, runner: str) -> Credential | str:
-        """What a runner's token must name as its origin to count now, or why none counts.
+        """Returns the origin that a valid runner token must name now, or a text that says why none is valid.
 
-        A role in the scope of the deployer's token can shrink, so the origin has a digest of the scope.
+        A role in the scope of the deployer's token can shrink, so the origin includes a digest of the scope.
         """
         transform = self.transforms.by_name.get(name)
         if transform is None or transform.state == "stopped":
@@ -114,7 +114,7 @@ class TransformRights(Struct, frozen=True):
         return None if wanted.serial == origin.serial else "its deployment or its scope has changed"
 
     def masks(self, topic: str) -> dict[str, str]:
-        """The names of a topic's masks on read, by digest. A rule that is edited gets another digest."""
+        """Returns the names of a topic's on-read masks by digest. Editing a data rule changes its digest."""
         image = self.metadata.image
         rules, namespace = image.of(DataRules).covering(topic), image.realms.namespaces.get(self.realm)
         if found := image.topics.get((namespace.prefix if namespace else "") + topic):
@@ -123,7 +123,7 @@ class TransformRights(Struct, frozen=True):
         return {_digest(rule): rule.name for rule in masks}
 
     def still_masked(self, deployed: Deployed, runner: Subject) -> tuple[str, ...]:
-        """Those of `Deployed.masked` that hold for the transform now, on this runner's host."""
+        """Returns the digests in `Deployed.masked` whose masks still apply to this runner's host."""
         if not deployed.masked or isinstance(token := self.token_of(deployed), str):
             return deployed.masked
         user = self.authentication.users.find(token.owner.name) if token.local_owner else None
