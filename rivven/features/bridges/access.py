@@ -32,7 +32,7 @@ class SourceAccess(Struct):
 
 
 async def access_of(source: SourceCluster) -> SourceAccess:
-    """Returns the source's ACLs and quotas. Raises RivvenError if the source refuses to list either."""
+    """Returns the source's ACLs and quotas. Raises RivvenError rather than silently omit a refused list."""
     found = SourceAccess()
     every = DescribeAclsRequest(
         resource_type_filter=ResourceType.ANY,

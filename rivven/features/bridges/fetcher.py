@@ -293,7 +293,9 @@ class BridgeFetching:
         return False
 
     async def _ask_for_bounds(self, node: int, copies: list[PartitionCopy]) -> None:
-        """Checks the source's log bounds by ListOffsets, which unlike Fetch is never too low (KIP-207)."""
+        """Checks the source's log bounds by ListOffsets. A new leader's end offset may be too low in a Fetch
+        response, but never in ListOffsets (KIP-207).
+        """
         assert self._source is not None
         led = self._led[node]
         epochs, positions = {copy.place: led[copy] for copy in copies}, [copy.position() for copy in copies]

@@ -448,7 +448,9 @@ class PartitionCopy:
         return max(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
 
     def _check_outdated(self, offset: int) -> None:
-        """Raises CannotMirror if a compacted mirror lagged so long that it may have missed tombstones."""
+        """Raises CannotMirror if a compacted mirror has lagged for longer than delete.retention.ms, because
+        the source may then have removed tombstones or markers that the mirror lacks.
+        """
         config = self.partition.log.config
         behind_ms = self._context.clock.now_ms() - max(self._level_ms, self._saved_level_ms)
         allowed_ms = max(config.delete_retention_ms, 0 if self._interrupted else TRAILING_MS)

@@ -57,7 +57,7 @@ class RuleTrial:
     async def run(self, candidate: Sequence[DataRule] | None) -> RulesTried:
         call, body = self._call, self._body
         call.require(Operation.READ, ResourceType.TOPIC, self._stored)
-        # Supplied records let a caller guess what a mask token hides, so need Write.
+        # Only a producer may test guesses against a mask's tokens.
         if body.records is not None:
             call.require(Operation.WRITE, ResourceType.TOPIC, self._stored)
         image = self._kafka.metadata.image

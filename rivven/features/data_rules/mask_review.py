@@ -164,7 +164,9 @@ class MaskReview:
         ]
 
     def _may_withhold(self, topic: str, rules: Sequence[DataRule]) -> bool:
-        """Whether a mask could withhold records: it selects by tags, or the topic's keys have a schema."""
+        """Whether a mask could withhold records: `tags` accepts only schemas of the rule's subjects, and not
+        every type in a key schema can be replaced by a token.
+        """
         masks = [_mask(rule) for rule in rules]
         subjects = [f"{topic}-key", *(each for mask in masks for each in mask.subjects)]
         typed = any(each.endswith("-key") and self._view.own.ids_of(each) for each in subjects)

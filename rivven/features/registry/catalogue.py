@@ -17,7 +17,8 @@ _VERSION = "/subjects/{subject}/versions/{version}"
 class RegistryRoute(NamedTuple):
     """One registry route. `needs` is the required operation; without it, the handler filters by permission.
 
-    Changing global or context settings needs the permission on the cluster, and every user may read them.
+    Any operation but Describe marks a change. Changing global or context settings needs the permission on the
+    cluster, and every user may read them.
     """
 
     method: Method

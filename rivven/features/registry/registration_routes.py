@@ -146,7 +146,9 @@ class CandidateSchema:
     async def resolving_to(
         self, index: SubjectIndex, versions: Sequence[SubjectVersion], *forms: StoredSchema
     ) -> list[SubjectVersion]:
-        """Finds the newest version that equals this Avro schema once its references are inlined."""
+        """Finds the newest version that equals this Avro schema once the version's references are inlined.
+        Generated Avro classes send their schema in that inlined form.
+        """
         if forms[0].type != AVRO or forms[0].references:
             return []
         contracts = [(form.metadata, form.rule_set) for form in forms]

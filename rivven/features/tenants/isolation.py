@@ -76,7 +76,9 @@ class TenantIsolation:
         return tuple.__new__(Action, (operation, kind, name))
 
     def _keeps(self, subject: Subject) -> bool:
-        """Whether the subject may use internal topics. A scoped token must also reach the tenant's users."""
+        """Whether the subject may use internal topics. A token's scope names no realm, so its Alter may be
+        only the namespace's; a right on users, which belong to the tenant, proves more.
+        """
         needed = (_ALTER_CLUSTER, _REACH_USERS) if self._realm and subject.scope else (_ALTER_CLUSTER,)
         return all(self._keeper.decide(subject, action).allowed for action in needed)
 

@@ -119,7 +119,7 @@ class TenantRules:
         return self._change(realm, dict.fromkeys(chosen, GrantRole(role, (member,))))
 
     def unassign(self, realm: str, role: str, member: str) -> ChangeRules:
-        """Returns the command that revokes a role from `member` in the realm and its namespaces."""
+        """Returns the command that revokes a role from `member` (``User:bob``) in a realm and below."""
         self._require_within(realm)
         bound = [each for each in self._with_rules(realm) if member in self._roles(each).members_of(role)]
         for each in bound or [realm]:

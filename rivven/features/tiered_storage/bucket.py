@@ -38,7 +38,9 @@ def open_bucket(s: Services) -> OpenedBucket:
 
 
 def _check_location(s: Services, declared: str, location: str) -> None:
-    """Raises WrongRegion unless the bucket is in the declared region; boto3 would follow a redirect."""
+    """Raises WrongRegion unless the bucket is in the declared region. All other residency checks trust that
+    declaration, and boto3 would silently follow a redirect.
+    """
     if location != declared:
         reason = f"the bucket says that it lies in {location[:64]}, and storage.remote.region is {declared}"
         raise WrongRegion(s.regions.refuse("", "bucket", reason).message)

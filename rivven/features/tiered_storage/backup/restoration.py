@@ -95,7 +95,7 @@ class Restoration:
         return not archive.folder.startswith(topic_folder(topic.topic_id, self.era(topic)))
 
     async def survey(self) -> None:
-        """Reads every manifest and footer, and tests every data key. Skips the transaction state topic."""
+        """Reads every manifest and footer, and tests every data key. Transaction state is not restored."""
         topics = [topic for topic in self.topics if topic.name != TRANSACTION_TOPIC]
 
         async def open_keys(topic: Topic) -> None:
