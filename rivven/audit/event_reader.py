@@ -1,6 +1,6 @@
 """Reads and filters audit events from files that may still be growing.
 
-It trusts what it reads. The module `verify` checks whether the lines are genuine.
+This module trusts the lines that it reads. The module `verify` checks whether they are genuine.
 """
 
 from __future__ import annotations
@@ -18,16 +18,17 @@ from rivven.log.files import Files
 from rivven.protocol.namespaces import realm_of
 
 NEWEST_BYTES = 4 << 20
-"""The bytes that a running broker searches at the end of its own file: about 8,000 events, parsed in 50 ms
-beside the loop. Whole logs are searched by `rivven audit search`, in a process of its own."""
+"""The bytes at the end of its audit file that a running broker searches: about 8,000 events, parsed in 50 ms
+off the event loop. `rivven audit search` searches whole logs, in its own process.
+"""
 
 Event = Mapping[str, Any]
 
 
 class EventFilter(Struct, frozen=True):
-    """Which events: each condition that is not empty must hold. Texts may use ``*`` and ``?``.
+    """Selects audit events: every non-empty condition must hold. Texts may use ``*`` and ``?``.
 
-    `since` and `until` are timestamps as in the lines; RFC 3339 in UTC compares as text.
+    `since` and `until` are timestamps as in the audit lines; RFC 3339 in UTC compares as text.
     """
 
     event_type: str = ""
@@ -38,11 +39,11 @@ class EventFilter(Struct, frozen=True):
     since: str = ""
     until: str = ""
     after: int = -1
-    """Only events with a greater number."""
+    """Selects only events with a greater sequence number."""
     root_only: bool = False
-    """No event of a tenant, or about one."""
+    """Excludes the events of tenants, and the events about their resources."""
     notable: bool = False
-    """Only the results of changes, denials and failed logins."""
+    """Selects only the results of changes, denials and failed logins."""
 
     def matches(self, event: Event) -> bool:
         if self.notable and not is_notable(event):

@@ -1,4 +1,4 @@
-"""Reads a partition for a share group, and describes to its coordinator what can be delivered."""
+"""Reads a partition for a share group, and offers the deliverable batches to the group's coordinator."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from rivven.records.batch import iterate_batches
 
 READ_BYTES_MAX = 1 << 20
 BATCHES_MAX = 500
-"""The bounds of one read, which keep its work on the event loop near a millisecond."""
+"""The byte and batch limits of one read, which keep its work on the event loop near a millisecond."""
 
 
 class Found(NamedTuple):
@@ -30,7 +30,7 @@ class Found(NamedTuple):
     partition: Partition | None = None
 
     def holding(self, runs: Sequence[Run]) -> bytes:
-        """The batches that have records of these runs."""
+        """Returns the batches that contain records of these acquired offset ranges."""
         ends = [run.end for run in runs]
         return b"".join(
             batch
@@ -39,7 +39,7 @@ class Found(NamedTuple):
         )
 
     def split(self, runs: Sequence[Run], records: int) -> list[Run]:
-        """The runs, cut where a batch begins after at least so many records."""
+        """Splits the offset ranges at batch boundaries, into parts of at least `records` records."""
         starts, parts = [span.first for span in self.offer.batches], []
         for run in runs:
             for start in starts[bisect_right(starts, run.first) : bisect_right(starts, run.end - 1)]:
@@ -51,7 +51,7 @@ class Found(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """How one request of a group reads."""
+    """The settings with which one share group request reads partitions."""
 
     handles: TopicHandles
     context: RequestContext
@@ -62,7 +62,7 @@ class Reading(NamedTuple):
         return partition.last_stable_offset if self.committed_only else partition.high_watermark
 
     async def adjustment(self, partition: Partition, position: SharePosition) -> Offer | None:
-        """An offer without records, if the window must first begin, or follow a new leader or log start."""
+        """Returns an empty offer if the share window must start, or follow a new epoch or log start."""
         (offset, known), epoch, start = position, partition.leader_epoch, partition.log_start_offset
         if known is None:
             first = await self._beginning(partition)
@@ -90,7 +90,7 @@ class Reading(NamedTuple):
         records_max: int,
         at_least_one: bool,
     ) -> Found | None:
-        """Markers and aborted batches are left out, because share consumers do not filter."""
+        """Reads deliverable batches, without markers and aborted ones: share consumers do not filter."""
         offset, bound = position.offset, self.bound(partition)
         if offset is None or offset >= bound or position.leader_epoch not in (-1, partition.leader_epoch):
             return None

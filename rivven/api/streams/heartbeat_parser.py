@@ -1,4 +1,4 @@
-"""Turns a StreamsGroupHeartbeat request into a command, and refuses one that is too large to keep."""
+"""Turns a StreamsGroupHeartbeat request into a command, and refuses one that exceeds the size limits."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from rivven.protocol import messages as m
 SUBTOPOLOGIES_MAX = 500
 
 ENTRIES_MAX = 10_000
-"""How often a topology may name a topic, a setting of a topic, or a group of copartitioned topics."""
+"""The most topics, topic settings and copartition groups that one topology may list in total."""
 
 TEXT_BYTES_MAX = 255
-"""The limit for ids, hosts, tags and settings. A group's id is part of each of its records."""
+"""The size limit of ids, hosts, tags and settings. A group's id is repeated in each of its stored records."""
 
 TAGS_MAX = 32
 
@@ -61,7 +61,7 @@ def read_heartbeat(context: RequestContext, request: _Beat) -> Steps[StreamsHear
 
 
 def _topology(sent: _Beat.Topology) -> Steps[StreamsTopology]:
-    """Everything is sorted, so that equal topologies compare as equal."""
+    """Validates and converts a topology. All parts are sorted, so equal topologies compare equal."""
     if len(sent.subtopologies) > SUBTOPOLOGIES_MAX:
         raise invalid(f"it has more than {SUBTOPOLOGIES_MAX} subtopologies")
     parts, entries = {}, 0

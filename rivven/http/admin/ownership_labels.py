@@ -1,4 +1,4 @@
-"""Routes with which `rivven apply` keeps in the cluster what each named set has made."""
+"""Routes for ownership labels ("marks"): which resources each named set of `rivven apply` has created."""
 
 from __future__ import annotations
 
@@ -20,11 +20,12 @@ from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.types import Operation
 
 MarkName = Annotated[str, Field(max_length=2_300, pattern=r"^[a-z]+:[a-z0-9/-]*:")]
-"""The longest is that of an ACL, with a principal and a resource of 1,024 characters each."""
+"""The name of an ownership label. An ACL's is longest, with a principal and a resource of 1,024 characters.
+"""
 
 
 class MarkInfo(BaseModel):
-    """One thing that a set has made, or was about to make."""
+    """An ownership label: a resource that a named set has created, or was about to create."""
 
     name: str = Field(description="KIND:REALM:NAME, such as topic::orders.")
     set: str
@@ -33,7 +34,7 @@ class MarkInfo(BaseModel):
 
 
 class MarkStepRequest(Input):
-    """One step of an apply."""
+    """One step of `rivven apply`: the ownership labels that change in a named set."""
 
     set: str = Field(pattern=r"^[A-Za-z0-9._-]{1,100}$")
     after: int = Field(
@@ -67,7 +68,7 @@ def routes(metadata: MetadataService) -> list[Route]:
         command = MarkStep(body.set, body.after, body.marks, tuple(body.held))
         return MarkStepDone(revision=await metadata.submit(command))
 
-    # Marks name topics and tenants, which Describe on the cluster does not show.
+    # Listing needs Alter too: labels name topics and tenants, which Describe on the cluster does not show.
     reach, alter = Reach.NAMESPACE, Permission(Operation.ALTER)
     summary = "What the named sets of rivven apply have made"
     return [
