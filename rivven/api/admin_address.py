@@ -1,6 +1,8 @@
 """Tells a Kafka client where the Admin API is, as the settings of a name that no topic can have.
 
 Like the addresses in Metadata, this needs a login and no right.
+
+`rivven profile create` asks this way, so that no password is sent to a guessed port.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ turns together, and the tenant with the most attempts loses one first.
 
 A password that was correct before goes first, and needs no derivation for a minute. It is remembered as a
 keyed hash that only this process can compute, and that stops matching when the credential changes.
+
+The rotation is not by tenant, because anybody can claim a tenant's name before a login.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A tenant's erasure has ``tenant:NAME`` in place of a topic name. Topic names cannot contain a colon, so
 listings and completions can treat both kinds alike.
+
+The erasure goes by the key's name, so it needs no plan of each topic and lists no segments. The topics are
+deleted before the KEKs are destroyed, so their deletion never waits for a provider.
 """
 
 from __future__ import annotations

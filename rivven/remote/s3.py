@@ -2,6 +2,8 @@
 
 Uploads, clients' reads and all other calls have separate thread pools, so that no kind blocks another. These
 threads only copy bytes to and from a socket, without holding the interpreter lock.
+
+A process for each call would take gigabytes. A stop kills both processes without waiting.
 """
 
 from __future__ import annotations

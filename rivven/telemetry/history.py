@@ -1,6 +1,8 @@
 """The last hour of a few figures, for the console's charts. It is pure: the caller measures.
 
 A row is kept only if something has changed, so whatever is idle costs one row.
+
+There are no figures for single topics, so the node and each active namespace need at most 7 KB.
 """
 
 from __future__ import annotations

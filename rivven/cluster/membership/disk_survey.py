@@ -1,4 +1,7 @@
-"""Collects replica sizes and free disk space from the live nodes, and reports this node's to them."""
+"""Collects replica sizes and free disk space from the live nodes, and reports this node's to them.
+
+Sizes are collected for each plan, because heartbeats go to all voters several times a second.
+"""
 
 from __future__ import annotations
 

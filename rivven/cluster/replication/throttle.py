@@ -2,6 +2,8 @@
 
 Only the leader applies the rates, so followers never delay an acknowledgement. The leaders that have data for
 one follower share its rate equally.
+
+The rate of Rivven's own moves is in the partition state, so it ends with the move, also after a crash.
 """
 
 from __future__ import annotations

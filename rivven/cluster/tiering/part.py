@@ -3,6 +3,9 @@
 Invariant: a tiered log's local start offset never exceeds the remote end offset. The leader reads that offset
 from the head (the partition's manifest in the bucket), and sends it to followers. A replica that does not
 know it deletes nothing.
+
+A leader shows a new start only after its own log has followed the head. Otherwise a search by time could find
+records below that start while the disk is full.
 """
 
 from __future__ import annotations

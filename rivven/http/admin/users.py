@@ -2,6 +2,9 @@
 
 A password arrives only over TLS, is turned into verifiers at once, and is never stored. Users from the users
 file are shown, but can be changed only in that file.
+
+`rivven apply` compares a password through a route. A stored digest would miss a change by hand, and a trial
+login would count as a failure.
 """
 
 from __future__ import annotations

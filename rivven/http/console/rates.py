@@ -1,4 +1,7 @@
-"""How many messages a topic gets each second, from the end offsets that the console's requests have seen."""
+"""How many messages a topic gets each second, from the end offsets that the console's requests have seen.
+
+The viewer may list those offsets anyway, so this holds in a namespace and needs no call between nodes.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 A label is named `KIND:REALM:NAME`, and is kept in the realm of the login that applied. It is removed in the
 same commit as its resource (see `cleanup`), so a resource that is created again under that name belongs to no
 set.
+
+A later apply of a set fences an earlier one, because a lock would outlive a Job that was killed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Counts the resources that a realm's events add, and defines the limits for a whole tenant. Pure."""
+"""Counts the resources that a realm's events add, and defines the limits for a whole tenant. Pure.
+
+The quota `rules` omits role memberships, so that a tenant's first administrator uses none of it.
+"""
 
 from __future__ import annotations
 
