@@ -1,4 +1,8 @@
-"""The controller's calls to other nodes for a bridge: collect mirror reports, and store group offsets."""
+"""The controller's calls to other nodes for a bridge: collect mirror reports, and store group offsets.
+
+A copied offset is stored under the principal `Bridge:NAME`. Only such an offset may move back, so it can
+follow a reset at the source.
+"""
 
 from __future__ import annotations
 

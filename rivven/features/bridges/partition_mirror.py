@@ -2,6 +2,9 @@
 
 Mirroring resumes at the log end offset. After a restart, a leader change on either side or another
 interruption, the newest records are first fetched again and compared, to detect divergence (ADR 0029).
+
+Records count as purged by Kafka Streams only with both a repartition topic's name and its application's
+commit, because a name alone would excuse a real loss.
 """
 
 from __future__ import annotations

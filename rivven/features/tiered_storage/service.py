@@ -1,6 +1,9 @@
 """Runs tiered storage for the partitions that this node leads: manifest takeover, uploads and retention.
 
 A partition has a task only while it has work, so a bucket outage blocks nothing but those tasks.
+
+A backup follows its log's start and applies no retention of its own. It may hold records that compaction has
+dropped, which would count against `retention.bytes`.
 """
 
 from __future__ import annotations

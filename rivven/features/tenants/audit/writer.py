@@ -2,6 +2,8 @@
 
 Auditing here never fails a request. An administrative change waits briefly for its lines, unless the tenant's
 trail is failing. Events beyond the queue limits are dropped and counted, and a later line reports the count.
+
+A tenant's trail does not depend on the operator's topic output.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Times are fractions of a second. Request timings exclude socket work, so the tenants' times are scaled up to
 the loop's total busy time.
+
+Busy tenants get the shares that quiet ones leave, or a hundred idle tenants would hold one to a hundredth.
 """
 
 from __future__ import annotations

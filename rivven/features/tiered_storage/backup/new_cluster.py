@@ -2,6 +2,8 @@
 
 One node, the founder, starts with every partition. The other nodes count as replaced, and each partition is
 being reassigned to its old replicas. So the founder serves at once, and joining nodes restore replication.
+
+`__transaction_state` is restored empty, so that no producer continues in a log that lacks its batches.
 """
 
 from __future__ import annotations

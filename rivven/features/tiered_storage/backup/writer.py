@@ -1,6 +1,9 @@
 """Uploads a node's key store, the metadata and a heartbeat to the bucket. `Tiering` uploads the records.
 
 Each generation writes its own folder, so an old cluster that has not noticed a restore harms nothing.
+
+A key store is not uploaded if it lacks the only copy of a remote key that its backup has. It lies on its own
+disk, which the fencing token does not cover.
 """
 
 from __future__ import annotations
