@@ -9,13 +9,14 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import IntEnum
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec import structs
 
 from rivven.api.admin_address import ADMIN_RESOURCE, admin_entries
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
+from rivven.api.hooks import BridgeAdmission
 from rivven.api.listing import matching_names
 from rivven.api.rules import DENIED, Each, Require
 from rivven.api.tenant_settings import (
@@ -54,9 +55,6 @@ from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import local
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
-
-if TYPE_CHECKING:
-    from rivven.features.bridges.serving.readers import BridgeReaders
 
 BRIDGE_RESOURCE = "rivven:bridge"
 """A bridge asks for the settings of this name, which no topic can have, whether it is welcome."""
@@ -146,7 +144,7 @@ class ConfigHandlers:
     `explicit` are the broker settings the configuration file set, `facts` those that cannot be set at all.
     """
 
-    bridges: Callable[[], BridgeReaders]
+    bridges: Callable[[], BridgeAdmission]
 
     def __init__(
         self,

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from rivven.api.context import RequestContext
 from rivven.api.fetch_sessions import NO_SESSION, TOPIC_IDS_SINCE, Asked, FetchSessions, TopicKey, asked_for
+from rivven.api.hooks import BridgeAdmission
 from rivven.api.idle_fetch import PARTITIONS_MAX, WAIT_MS_MAX, IdleFetch
 from rivven.api.memory import Lease, MemoryBudget
 from rivven.api.rules import READ_TOPIC
@@ -38,9 +38,6 @@ from rivven.protocol import messages as m
 from rivven.records.memory import uncleared
 from rivven.telemetry import Metrics
 from rivven.types import Operation, ResourceType
-
-if TYPE_CHECKING:
-    from rivven.features.bridges.serving.readers import BridgeReaders
 
 _Data = m.FetchResponse.PartitionData
 _Topic = m.FetchResponse.FetchableTopicResponse
@@ -150,7 +147,7 @@ class _Wanted:
 class FetchHandler:
     """Handles Fetch 4-18. A single node has no `topology`."""
 
-    bridges: Callable[[], BridgeReaders]
+    bridges: Callable[[], BridgeAdmission]
 
     def __init__(
         self,

@@ -12,10 +12,10 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from rivven.api.context import RequestContext
+from rivven.api.hooks import TopicDataRules
 from rivven.api.names import Names
 from rivven.api.producer_shares import ProducerShares
 from rivven.api.sequence_gaps import SequenceGaps
@@ -57,9 +57,6 @@ from rivven.records.validation import (
 from rivven.rights.authorizer import Subject
 from rivven.rules.rule import DataRule
 
-if TYPE_CHECKING:
-    from rivven.features.data_rules.topic_rules import TopicRules
-
 HANDLES_MAX = 64
 """The handles that one connection keeps: some 20 KB. For further topics, they are made again and again."""
 
@@ -97,7 +94,7 @@ class TopicHandles:
         self.gaps = SequenceGaps()
         self.producers = ProducerShares(replicas)
         self.room = memoryview(bytearray(INLINE_INFLATED_MAX))
-        self.rules_of: Callable[[str], TopicRules | None] = lambda _topic: None
+        self.rules_of: Callable[[str], TopicDataRules | None] = lambda _topic: None
         """The rules on data of a stored topic, or None if it has none."""
         self.commits = 0
 

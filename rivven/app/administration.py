@@ -21,9 +21,8 @@ from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed, address_failure
 from rivven.core.private_files import PrivateFileError
 from rivven.core.registry_extra import has_registry_extra
-from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.server import AdminServer
-from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView, TenantServices
+from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM
 from rivven.identity.bootstrap import DEV_ADMIN
 from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, write_admin_file
@@ -34,13 +33,13 @@ from rivven.tls.trust import PeerChain
 from rivven_keys.extras import how_to_install
 
 if TYPE_CHECKING:
+    from rivven.app.broker import Features
     from rivven.cluster.change_feed import ChangeFeed
-    from rivven.features.registry.backend import RegistryBackend
-    from rivven.features.tiered_storage.backup.inspection import RemoteInspection
-    from rivven.features.transforms.modules import WasmService
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
     from rivven.http.admin.hygiene import AsgiApplication
+    from rivven.http.admin.routes import Route
+    from rivven.http.console.application import Console
 
 _log = logging.getLogger("rivven.http")
 
@@ -48,8 +47,8 @@ _log = logging.getLogger("rivven.http")
 class Administration:
     """Belongs to the event loop. Does nothing where the configuration wants no Admin API."""
 
-    def __init__(self, s: Services) -> None:
-        self._services = s
+    def __init__(self, s: Services, features: Features) -> None:
+        self._services, self._features = s, features
         self._config = config = s.config
         self._clock = s.clock
         self._metrics = s.metrics
@@ -58,7 +57,6 @@ class Administration:
         self._server: AdminServer | None = None
         self._console: ConsoleParts | None = None
         self._registry_server: AdminServer | None = None
-        self._backends: list[RegistryBackend] = []
         self.registry_address = ""
         """The real address of ``schema_registry.bind``, if there is one and schemas can be parsed."""
         self.address = ""
@@ -99,10 +97,10 @@ class Administration:
             return []
         return console_lines(self._config.data_dir / DEV_DIRECTORY, self.console_url, DEV_ADMIN)
 
-    def open(self, tenant_care: Callable[[], TenantServices]) -> None:
+    def open(self) -> None:
         """Give the routes their services. Raises StartFailed for unusable certificates."""
         s = self._services
-        console = self._console = ConsoleParts(s, s.membership if self._stops else None)
+        console = self._console = ConsoleParts(s)
         if self._config.dev:
             self._tell_clients()
         if self._registry_server is not None:
@@ -132,7 +130,6 @@ class Administration:
             chain=s.chain,
             roles=s.roles,
             realms=s.realms,
-            usage_of=lambda realms: s.usage_of(realms),
             sessions=s.sessions,
             transactions=s.transactions,
             groups=s.groups,
@@ -144,23 +141,13 @@ class Administration:
             entropy=os.urandom,
             audit_signing=s.audit_signing,
             changes=self._changes(s.metadata),
-            cache_entry=console.cache_entry,
-            pii_search=console.pii_search,
-            protect_masks=self._config.data_governance.protect_masks,
-            rule_review=console.rule_review,
-            rule_trial=console.rule_trial,
-            relays=console.relays,
-            ids_like_stored_names=console.ids_like_stored_names,
-            tenant_care=tenant_care,
-            wasm=lambda: self._wasm,
-            bridges=s.bridges,
-            region=self._config.region,
+            kafka=lambda: s.relay.kafka,
+            nodes=lambda: s.relay.nodes,
+            source_board=console.source_board,
             regions=lambda: s.regions,
-            remote=self._inspect_remote,
             membership=s.membership,
             keys=s.keys,
             broker_secrets=s.secret_rotation,
-            tenant_jwts=lambda: s.tenant_jwts,
             issuer_networks=self._config.tenants.issuer_networks,
             insecure=self._config.insecure,
         )
@@ -190,10 +177,10 @@ class Administration:
         """Stop accepting, finish, close."""
         for server in filter(None, (self._server, self._registry_server)):
             await server.stop()
-        for backend in self._backends:
-            await backend.close()
+        await self._features.registry.close()
         if self._console is not None:
-            await self._console.close()
+            self._console.close()
+        await self._services.relay.close()
 
     def _changes(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
         """A single node keeps changes only once somebody asks. In a cluster, a watch may move here."""
@@ -251,40 +238,24 @@ class Administration:
         from rivven.http.admin.mounts import REGISTRY_ROOT, LateMount
 
         document, names = OpenApiDocument(), self._config.admin_names
-        authentication, dispatch = self._entrance
-        rows = all_routes(services, document)
-        console = None
-        if self._console is not None and self.console_url:
-            console = partial(self._console.build, rows, services, authentication, dispatch)
-        api = build_application(rows, dispatch, document, names, __version__, console)
+        rows = all_routes(services, self._features, document)
+        console = partial(self._build_console, rows, services) if self.console_url else None
+        api = build_application(rows, self._entrance[1], document, names, __version__, console)
         return LateMount(api, REGISTRY_ROOT, partial(self._build_registry, names))
 
+    def _build_console(self, admin_rows: Sequence[Route], services: AdminServices) -> Console:
+        from rivven.app.routes import all_console_routes
+
+        assert self._console is not None
+        days = self._config.storage.encryption.key_rotation_days
+        rows = all_console_routes(admin_rows, services, self._features, days)
+        return self._console.build(rows, services, *self._entrance)
+
     def _build_registry(self, names: Collection[str]) -> AsgiApplication:
-        """Call it on a thread. If both ports come here at once, both get the first backend that was made."""
-        from rivven.features.registry.application import build_registry
-        from rivven.features.registry.backend import RegistryBackend
-
-        s = self._services
-        if not self._backends:
-            self._backends.append(RegistryBackend(s.metadata, s.membership, s.metrics.worker_start_failed))
-        return build_registry(self._entrance[1], self._backends[0], names)
-
-    def _inspect_remote(self) -> RemoteInspection:
-        if (remote := self._services.remote) is None:
-            raise RivvenError("this node has no storage.remote", ErrorCode.RESOURCE_NOT_FOUND)
-        from rivven.features.tiered_storage.backup.runtime import inspection_of
-
-        return inspection_of(self._services, remote.store, remote.tiering)
-
-    @cached_property
-    def _wasm(self) -> WasmService:
-        from rivven.features.transforms.modules import WasmService
-
-        return WasmService(self._services.metadata, self._services.wasm_secret)
+        return self._features.registry.application(self._entrance[1], names)
 
     @cached_property
     def _entrance(self) -> tuple[RequestAuthentication, AdminDispatch]:
-        from rivven.features.tenants.routes.invitations import InvitationLogin
         from rivven.http.admin.authentication import RequestAuthentication
         from rivven.http.admin.dispatch import AdminDispatch
         from rivven.http.admin.isolation import Isolation
@@ -298,7 +269,7 @@ class Administration:
             s.clock,
             Isolation(s.membership, stops=self._stops),
             s.realms,
-            login(bearer=InvitationLogin(s.metadata)),
+            login(bearer=self._features.tenants.invitation_login()),
             lambda: s.sessions.drawn_id(),
         )
         return authentication, dispatch

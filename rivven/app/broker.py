@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from functools import cache, cached_property
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,22 +23,37 @@ from rivven.app.processes.role import ProcessRole
 from rivven.app.regions import claim_region
 from rivven.app.services import Services, Stage
 from rivven.app.upkeep import start_checking, start_compaction, start_retention, watch_stored
-from rivven.cluster.links import Call
-from rivven.cluster.metadata.mirrors.bridges import Bridges
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.failures import StartFailed, address_failure
+from rivven.features.bridges.start import BridgesFeature
+from rivven.features.caches.start import CachesFeature
+from rivven.features.data_rules.start import DataRulesFeature
+from rivven.features.registry.start import RegistryFeature
+from rivven.features.tenants.start import TenantsFeature
+from rivven.features.tiered_storage.start import TieredStorageFeature
+from rivven.features.transforms.start import TransformsFeature
 from rivven.http.metrics_server import MetricsServer
 from rivven.identity.session_audit import audit_sessions
 from rivven.rights.live_roles import open_roles
 
 if TYPE_CHECKING:
     from rivven.app.cluster_keys import NodeKeys
-    from rivven.features.bridges.runtime import LiveBridges
-    from rivven.features.tenants.runtime import TenantRuntime
-    from rivven.features.tenants.usage.reporter import NodeUsage
+
+
+class Features:
+    """Each feature's entry point. Building one starts nothing: `Broker.start` does that, in order."""
+
+    def __init__(self, s: Services) -> None:
+        self.tenants = TenantsFeature(s)
+        self.registry = RegistryFeature(s)
+        self.data_rules = DataRulesFeature(s)
+        self.tiered_storage = TieredStorageFeature(s)
+        self.transforms = TransformsFeature(s)
+        self.bridges = BridgesFeature(s, self.data_rules)
+        self.caches = CachesFeature(s, self.data_rules)
 
 
 class Broker:
@@ -48,8 +63,8 @@ class Broker:
         self.services = Services(config, config_path)
         self._metrics_server: MetricsServer | None = None
         self._metrics_address = ""
-        self._administration = Administration(self.services)
-        self._usage: NodeUsage | None = None
+        self.features = Features(self.services)
+        self._administration = Administration(self.services, self.features)
         self.role = ProcessRole()
         self.stopping = asyncio.Event()
         self.failure: StartFailed | None = None
@@ -61,7 +76,7 @@ class Broker:
 
     async def start(self) -> None:
         """Become ready. Raises StartFailed; then call `abort`."""
-        s = self.services
+        s, f = self.services, self.features
         s.network.bind()
         self._bind_metrics()
         self._administration.bind()
@@ -73,10 +88,7 @@ class Broker:
             from rivven.app.key_service import start_key_operations  # Only encryption needs these.
 
             await start_key_operations(s, s.storage.encryption, node_keys)
-        if s.config.storage.remote is not None:
-            from rivven.features.tiered_storage.runtime import start_remote
-
-            s.remote = start_remote(s)
+        f.tiered_storage.start()
         if s.cluster is not None:
             await s.cluster.replicate(s.metadata, s.replicas, s.metrics)
             await s.cluster.register(s.network.endpoints(), self._administration.address, s.sessions)
@@ -85,27 +97,23 @@ class Broker:
         await s.auditing.connect_topics(s.metadata, s.replicas, s.cluster.audit_relay if s.cluster else None)
         s.authentication.start(s.sessions, s.tasks)
         s.admission = build_admission(s.config)
-        start_tokens(s)
-        if s.remote is not None and s.replicas.backs_up:
-            from rivven.features.tiered_storage.backup.runtime import start_backup
-
-            s.remote.backup = start_backup(s, s.remote.store, s.remote.tiering)
+        start_tokens(s, (f.data_rules.secret, f.transforms.secret, f.bridges.secret), f.tiered_storage.secret)
+        f.tiered_storage.start_backup()
         users = s.authentication.users  # The token of a transform can depend on a role.
         s.roles = open_roles(
             s.config, s.metadata, users, s.tasks, s.metrics, lambda: s.sessions.recheck_soon("")
         )
-        open_realms(s)
+        f.tenants.open_policies()
+        open_realms(s, lambda: f.tenants.realm_builder, f.transforms.judge_token)
         s.chain = build_chain(s)
         s.realms.start()
-        self._care_for_tenants()
-        s.metadata.on_commit(self._care_for_tenants)
+        f.tenants.start()
         start_logins(s)
-        serve_kafka(s)
-        self._measure_tenants()
-        s.metadata.on_commit(lambda _events: self._measure_tenants())
-        self._await_bridges()
+        serve_kafka(s, f.data_rules.of, lambda: f.bridges.readers)
+        f.tenants.start_metering()
+        f.bridges.start()
         self._await_kept_topics()
-        self._administration.open(lambda: self._tenant_care)
+        self._administration.open()
         start_compaction(s)
         start_checking(s)
         watch_stored(s)
@@ -118,37 +126,6 @@ class Broker:
         self.start_lines += self._administration.start_lines()
         s.accepting = True
         s.auditing.ready(s.network.addresses())
-
-    @cached_property
-    def _tenant_care(self) -> TenantRuntime:
-        from rivven.features.tenants.runtime import TenantRuntime
-
-        return TenantRuntime(self.services)
-
-    def _care_for_tenants(self, _events: object = ()) -> None:
-        """Start the trails, keys and ends of tenants as soon as there is one."""
-        if self.services.metadata.image.realms.last_number:
-            _ = self._tenant_care
-
-    def _await_bridges(self) -> None:
-        """Their code is loaded with the first bridge, or when somebody asks for one."""
-        s = self.services
-
-        @cache
-        def bridges() -> LiveBridges:
-            from rivven.features.bridges.runtime import LiveBridges
-
-            return LiveBridges(s)
-
-        def committed(_events: object = ()) -> None:
-            if any(each.state != "promoted" for each in s.metadata.image.of(Bridges).by_name.values()):
-                bridges()
-
-        s.bridges = lambda: bridges().service
-        committed()
-        s.metadata.on_commit(committed)
-        if s.links is not None:
-            s.links.serve(Call.BRIDGES, lambda peer, request: bridges().nodes.answer(peer, request))
 
     def _await_kept_topics(self) -> None:
         """Another node may have a grace period, or this one may have had it before."""
@@ -166,15 +143,6 @@ class Broker:
 
         committed()
         s.metadata.on_commit(committed)
-
-    def _measure_tenants(self) -> None:
-        s = self.services
-        if self._usage is None and s.metadata.image.realms.tenants:
-            from rivven.features.tenants.usage.reporter import NodeUsage  # Only tenants need this.
-
-            self._usage = NodeUsage(s)
-        if self._usage is not None:
-            self._usage.follow()
 
     def _bind_metrics(self) -> None:
         s, settings = self.services, self.services.config.metrics
@@ -280,13 +248,10 @@ class Broker:
         s = self.services
         s.accepting = False
         if s.cluster is not None and s.cluster.membership is not None:
-            if s.remote is not None and s.remote.backup is not None:
-                from rivven.features.tiered_storage.backup.runtime import flush_backup
-
-                # The next leader may be stopping too, and a new key needs the quorum.
-                began = s.clock.monotonic()
-                await flush_backup(s, s.remote.tiering)
-                deadline_s -= s.clock.monotonic() - began
+            # Upload first: the next leader may be stopping too, and a new key needs the quorum.
+            began = s.clock.monotonic()
+            await self.features.tiered_storage.flush_backup()
+            deadline_s -= s.clock.monotonic() - began
             await s.cluster.membership.leave()
         listeners = s.network.listeners
         for listener in listeners:

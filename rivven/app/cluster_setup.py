@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from rivven import __version__
 from rivven.app.first_start import require_founder
 from rivven.app.metadata import make_metadata, new_machine, offline_storage, open_metadata
-from rivven.app.secrets import bridge_secret, decoy_key, mask_secret, signing_secret, token_key, wasm_secret
+from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
 from rivven.cluster.links import Links
@@ -113,14 +113,9 @@ def _take_over_security(
         image.apply(AuditHeadKept(head.sequence, head.hash, node.member))
     image.apply(sealed_secret(TOKEN_HASH, token_key(storage.secrets), links))
     image.apply(sealed_secret(SCRAM_DECOY, decoy_key(storage.secrets), links))
-    if secret := signing_secret(storage.secrets):
-        image.apply(sealed_secret(TOKEN_SIGNING, secret, links))
-    if secret := mask_secret(storage.secrets):
-        image.apply(sealed_secret(MASK_TOKEN, secret, links))
-    if secret := wasm_secret(storage.secrets):
-        image.apply(sealed_secret(WASM_SIGNING, secret, links))
-    if secret := bridge_secret(storage.secrets):
-        image.apply(sealed_secret(BRIDGE_SEALING, secret, links))
+    for name in (TOKEN_SIGNING, MASK_TOKEN, WASM_SIGNING, BRIDGE_SEALING):
+        if secret := optional_secret(storage.secrets, name):
+            image.apply(sealed_secret(name, secret, links))
     if (encryption := storage.encryption) is not None:
         keks = {claim_of(encryption.provider.name, kek) for kek in encryption.topic_keys.kek_ids()}
         image.apply(MemberKeys(node.member, tuple(sorted(keks))))

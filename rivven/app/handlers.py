@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from functools import cache, partial
 from typing import TYPE_CHECKING
 from uuid import uuid4
@@ -24,6 +25,7 @@ from rivven.api.fetch_sessions import FetchSessions
 from rivven.api.gate import Gate
 from rivven.api.group_offsets import GroupOffsetHandlers
 from rivven.api.groups import FindCoordinatorHandler, GroupAdminHandlers, GroupHandlers
+from rivven.api.hooks import BridgeAdmission, TopicDataRules
 from rivven.api.memory import MemoryBudget
 from rivven.api.metadata import AutoCreate, MetadataHandler
 from rivven.api.offsets import OffsetHandlers
@@ -53,18 +55,17 @@ from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.data_rules.start import LiveDataRules
 from rivven.identity.service import load_mechanisms
 from rivven.identity.token_service import TokenService
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
     from rivven.api.topic_readers import TopicReaders
-    from rivven.features.bridges.serving.readers import BridgeReaders
-    from rivven.features.data_rules.enforcer import Enforcer
 
 
-def serve_kafka(s: Services) -> None:
+def serve_kafka(
+    s: Services, rules_of: Callable[[str], TopicDataRules | None], bridges: Callable[[], BridgeAdmission]
+) -> None:
     """Build the table of APIs, and accept connections. Raises StartFailed."""
     requests = MemoryBudget(s.config.limits.request_memory_bytes)
     responses = MemoryBudget(s.config.limits.response_memory_bytes)
@@ -78,11 +79,10 @@ def serve_kafka(s: Services) -> None:
         record_limits(s.config),
         clustered=s.membership is not None,
     )
-    s.data_rules = LiveDataRules(s.metadata, s.config.data_governance.pii_detection, partial(_enforcer, s))
-    handles.rules_of = s.data_rules.of
+    handles.rules_of = rules_of
     s.metadata.on_commit(lambda _events: handles.outdate())
     handlers = s.handlers = build_handlers(s, handles, responses)
-    handlers.fetch.bridges = handlers.configs.bridges = cache(partial(_bridge_readers, s))
+    handlers.fetch.bridges = handlers.configs.bridges = bridges
     s.kafka = Dispatch(
         s.tracing.traced(build_table(handlers), s.metadata),
         Gate(s.chain, s.trail, lambda: s.metadata.image),
@@ -106,24 +106,6 @@ def serve_kafka(s: Services) -> None:
         clock=s.clock,
         metrics=s.metrics,
     )
-
-
-def _bridge_readers(s: Services) -> BridgeReaders:
-    from rivven.features.bridges.serving.readers import BridgeReaders
-
-    readers = BridgeReaders(s.metadata, s.handles, s.regions, s.trail)
-    s.tasks.spawn(readers.audit_each_minute(), "audit of bridged reads")
-    s.on_stop(Stage.WORK, readers.flush)
-    return readers
-
-
-def _enforcer(s: Services) -> Enforcer:
-    from rivven.features.data_rules.enforcer import Enforcer
-    from rivven.features.data_rules.reports import Reports
-
-    reports = Reports(s.trail, s.metrics, s.clock)
-    s.on_stop(Stage.WORK, reports.flush)
-    return Enforcer(s.metadata, s.client_workers, s.mask_secret, reports)
 
 
 def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) -> HandlerSet:

@@ -9,19 +9,10 @@ from functools import partial
 from rivven.api.authentication import CertificateIdentities
 from rivven.api.realms import LiveRealms, Realm, RealmSource
 from rivven.app.network import asks_for_certificates
-from rivven.app.secrets import (
-    backup_secret,
-    bridge_secret,
-    decoy_key,
-    mask_secret,
-    signing_secret,
-    token_key,
-    wasm_secret,
-)
+from rivven.app.secrets import decoy_key, optional_secret, token_key
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.token_records import Token
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.cluster.metadata.wasm import ChangeWasm, WasmSuccession
 from rivven.identity.authenticator import TRANSFORM, Credential
 from rivven.identity.oidc_service import start_oidc
 from rivven.identity.service import Authentication
@@ -30,8 +21,7 @@ from rivven.identity.token_text import TokenHashKeys
 from rivven.identity.token_upkeep import open_tokens
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secret_rotation import SecretRotation, SigningSecret
-from rivven.keys.secrets import BACKUP_SEALING, BRIDGE_SEALING, MASK_TOKEN, WASM_SIGNING
-from rivven.rights.live_policies import open_tenant_policies
+from rivven.keys.secrets import TOKEN_SIGNING
 from rivven.tls.trust import ClientTrust
 
 
@@ -41,24 +31,17 @@ def open_users(s: Services) -> None:
     s.on_stop(Stage.REQUESTS, s.authentication.close)
 
 
-def start_tokens(s: Services) -> None:
+def start_tokens(s: Services, rotated: tuple[AgreedSecret, ...], permanent: AgreedSecret) -> None:
+    """Starts API tokens, and shares the broker's and the features' secrets with the other nodes."""
     keys = s.token_keys = TokenHashKeys(token_key(s.storage.secrets))
     tokens = open_tokens(keys, s.authentication, s.metadata, s.sessions, s.clock, s.tasks)
     s.on_stop(Stage.DATA, tokens.close)
     s.tokens = tokens.service
-    signing = s.signing_secret = SigningSecret(signing_secret(s.storage.secrets))
-    secret = partial(AgreedSecret, s.storage.secrets, s.metadata, os.urandom)
-    s.mask_secret = secret(MASK_TOKEN, "make tokens", mask_secret(s.storage.secrets))
-    s.wasm_secret = secret(WASM_SIGNING, "sign", wasm_secret(s.storage.secrets), partial(_hand_over, s))
-    sealing = bridge_secret(s.storage.secrets)
-    s.bridge_secret = secret(BRIDGE_SEALING, "log in for bridges", sealing, partial(_seal_again, s))
-    agreed = s.mask_secret, s.wasm_secret, s.bridge_secret
-    # This one is never rotated, so that every key store in the bucket opens every snapshot.
-    s.backup_secret = secret(BACKUP_SEALING, "back up the metadata", backup_secret(s.storage.secrets))
+    signing = s.signing_secret = SigningSecret(optional_secret(s.storage.secrets, TOKEN_SIGNING))
     sharing = None
     if s.cluster:
         sharing = s.cluster.share_identity(
-            s.metadata, s.authentication, keys, tokens, signing, (*agreed, s.backup_secret)
+            s.metadata, s.authentication, keys, tokens, signing, (*rotated, permanent)
         )
     s.secret_rotation = SecretRotation(
         s.storage.secrets,
@@ -69,21 +52,8 @@ def start_tokens(s: Services) -> None:
         os.urandom,
         sharing,
         signing,
-        agreed,
+        rotated,
     )
-
-
-async def _hand_over(s: Services, old: bytes, new: bytes) -> None:
-    """The old key names the new one, so that runners which have pinned the old key go on."""
-    from rivven_keys.wasm_signatures import public_of, succession
-
-    await s.metadata.submit(ChangeWasm(WasmSuccession(succession(old, public_of(new)))))
-
-
-async def _seal_again(s: Services, old: bytes, new: bytes) -> None:
-    from rivven.features.bridges.credentials import seal_again
-
-    await seal_again(s.metadata, old, new, os.urandom)
 
 
 def _all_tokens(s: Services) -> Iterator[Token]:
@@ -93,38 +63,22 @@ def _all_tokens(s: Services) -> Iterator[Token]:
         yield from each.of(Tokens)
 
 
-def open_realms(s: Services) -> None:
-    """Raises StartFailed for policies that cannot be used, even while there is no tenant."""
-    policies = open_tenant_policies(s.config.tenants.policy_dir, s.metrics, s.clock)
-    if policies is not None:
-        s.tasks.spawn(policies.watch(), "policies of tenants")
+def open_realms(
+    s: Services,
+    source: Callable[[], RealmSource],
+    judge_transform: Callable[[Realm | None, Credential], str | None],
+) -> None:
+    """A transform's token is valid only while its deployment is, and a bridge's only within its regions."""
 
-    def source() -> RealmSource:
-        from rivven.features.tenants.realm_builder import RealmBuilder  # Only tenants need it.
-
-        return RealmBuilder(s, policies)
+    def check_tokens(realm: Realm | None) -> None:
+        tokens = s.authentication.services.tokens if realm is None else realm.authentication.tokens
+        if tokens is not None and (realm is None or realm.tenant is realm):
+            tokens.origins[TRANSFORM] = partial(judge_transform, realm)
+            tokens.consents = lambda realm, consent: s.regions.consent_problem(realm, consent)
 
     s.realms = LiveRealms(s.metadata, s.authentication.services, source)
-    _judge_tokens(s, None)
-    s.realms.on_built.append(partial(_judge_tokens, s))
-
-
-def _judge_tokens(s: Services, realm: Realm | None) -> None:
-    """A transform's token counts only while its deployment does, and a consent only within its regions."""
-
-    def judge(origin: Credential) -> str | None:
-        from rivven.features.transforms.rights import TransformRights  # Only transforms need it.
-
-        if realm is None:
-            root = TransformRights("", s.metadata, s.chain, s.roles, s.tokens, s.authentication.services)
-            return root.judge(origin)
-        namespace = s.realms.of(origin.issuer)
-        return "its namespace is gone" if namespace is None else TransformRights.of(namespace).judge(origin)
-
-    tokens = s.authentication.services.tokens if realm is None else realm.authentication.tokens
-    if tokens is not None and (realm is None or realm.tenant is realm):
-        tokens.origins[TRANSFORM] = judge
-        tokens.consents = lambda realm, consent: s.regions.consent_problem(realm, consent)
+    check_tokens(None)
+    s.realms.on_built.append(check_tokens)
 
 
 def start_logins(s: Services) -> None:

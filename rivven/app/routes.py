@@ -5,14 +5,14 @@ A route that is not in this list is not served; a test asks each row for its per
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from rivven.api.realms import Realm
 from rivven.features.bridges import routes as bridges
 from rivven.features.bridges.serving import routes as bridge_consents
 from rivven.features.caches import routes as caches
-from rivven.features.data_rules.routes import dry_run as rule_trials
-from rivven.features.data_rules.routes import pii
+from rivven.features.data_rules.routes import dry_run, pii
 from rivven.features.data_rules.routes import rules as data_rules
 from rivven.features.tenants.routes import (
     deletion,
@@ -57,8 +57,11 @@ from rivven.http.admin.routes import Route
 from rivven.http.admin.services import AdminServices
 from rivven.rights.explain import Explainer
 
+if TYPE_CHECKING:
+    from rivven.app.broker import Features
 
-def all_routes(services: AdminServices, document: OpenApiDocument) -> list[Route]:
+
+def all_routes(services: AdminServices, features: Features, document: OpenApiDocument) -> list[Route]:
     """The table. Raises ValueError when two rows have the same method and path."""
     users_known = services.authentication.users
     explainer = Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
@@ -71,33 +74,33 @@ def all_routes(services: AdminServices, document: OpenApiDocument) -> list[Route
         *sessions.routes(services.sessions),
         *transactions.routes(services.transactions),
         *streams_groups.routes(services.groups),
-        *caches.routes(services.cache_entry),
+        *caches.routes(features.caches.entry),
         *_security(services),
-        *audit.routes(services.audit, services.tenant_care),
+        *audit.routes(services.audit, features.tenants.trails),
         *authz.routes(explainer, services.realms),
         *rbac.routes(services.realms),
         *policies.routes(services.chain),
         *keys.routes(services.keys, services.audit_signing),
-        *remote.routes(services.remote),
+        *remote.routes(features.tiered_storage.inspection),
         *secrets.routes(services.broker_secrets),
-        *tenants.routes(services, explainer),
+        *tenants.routes(services, features.tenants, explainer),
         *invitations.routes(services),
         *namespaces.routes(services.metadata),
-        *usage.routes(services.metadata, services.usage_of),
+        *usage.routes(services.metadata, features.tenants.usage),
         *sharing.routes(),
         *bridge_consents.routes(services),
-        *data_rules.routes(services),
-        *tiers.routes(services),
+        *data_rules.routes(services.metadata, features.data_rules),
+        *tiers.routes(services.kafka),
         *deleted_topics.routes(services.metadata, explainer),
-        *pii.routes(services.pii_search),
-        *wasm.routes(services),
-        *rule_trials.routes(services, explainer),
-        *transforms.routes(services),
+        *pii.routes(features.data_rules.pii_search),
+        *wasm.routes(services.metadata, features.transforms),
+        *dry_run.routes(services.metadata, features.data_rules, explainer),
+        *transforms.routes(services, features.transforms),
         *sources.routes(services),
-        *bridges.routes(services.metadata, services.bridges, services.region or ""),
+        *bridges.routes(services.metadata, features.bridges.service, features.bridges.region),
         *idp_issuers.routes(services),
-        *token_exchange.routes(services),
-        *deletion.routes(services),
+        *token_exchange.routes(services, features.tenants),
+        *deletion.routes(services.metadata, features.tenants),
         *document.routes(),
     ]
     seen: set[tuple[str, str]] = set()
@@ -106,6 +109,17 @@ def all_routes(services: AdminServices, document: OpenApiDocument) -> list[Route
             raise ValueError(f"{row.method} {row.path} is in the table twice")
         seen.add((row.method, row.path))
     return rows
+
+
+def all_console_routes(
+    admin_rows: Sequence[Route], services: AdminServices, features: Features, key_rotation_days: int
+) -> list[Route]:
+    """The routes under /console/api. Only a broker whose console is opened imports them."""
+    from rivven.features.registry.console import RegistryPages
+    from rivven.http.console.catalogue import console_routes
+
+    schemas = RegistryPages(services.metadata)
+    return console_routes(admin_rows, services, schemas, features.tenants.trails, key_rotation_days)
 
 
 def _security(services: AdminServices) -> list[Route]:

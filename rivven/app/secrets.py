@@ -21,6 +21,15 @@ from rivven_keys.provider import KeyProviderError
 
 KEY_BYTES: Final = 32
 
+_RESTORE_OR_ROTATE: Final = "restore the file, or remove it and rotate the secret"
+_IF_UNREADABLE: Final = {
+    TOKEN_SIGNING: "restore the file, or remove it: tenants' exchanged tokens are then refused",
+    MASK_TOKEN: f"{_RESTORE_OR_ROTATE}: all tokens of masks then change",
+    WASM_SIGNING: f"{_RESTORE_OR_ROTATE}: all runners must then pin the new key",
+    BRIDGE_SEALING: f"{_RESTORE_OR_ROTATE}: bridges then need their credentials again",
+    BACKUP_SEALING: "restore the file from the key store's own backup",
+}
+
 
 def decoy_key(secrets: Secrets) -> bytes:
     """The key that makes answers about unknown users stable across restarts. Raises StartFailed."""
@@ -34,33 +43,9 @@ def token_key(secrets: Secrets) -> bytes:
     return _key(secrets, TOKEN_HASH, hint, HASH_KEYS_MAX)
 
 
-def signing_secret(secrets: Secrets) -> bytes:
-    """What tenants' signing keys are derived from. It is empty until one was needed. Raises StartFailed."""
-    hint = "restore the file, or remove it: tenants' exchanged tokens are then refused"
-    return _key(secrets, TOKEN_SIGNING, hint, create=False)
-
-
-def mask_secret(secrets: Secrets) -> bytes:
-    """What the tokens of masks are derived from. It is empty until one was needed. Raises StartFailed."""
-    hint = "restore the file, or remove it and rotate the secret: all tokens of masks then change"
-    return _key(secrets, MASK_TOKEN, hint, create=False)
-
-
-def wasm_secret(secrets: Secrets) -> bytes:
-    """The private key that countersigns modules. It is empty until one was needed. Raises StartFailed."""
-    hint = "restore the file, or remove it and rotate the secret: all runners must then pin the new key"
-    return _key(secrets, WASM_SIGNING, hint, create=False)
-
-
-def bridge_secret(secrets: Secrets) -> bytes:
-    """What seals the credentials of bridges. It is empty until one was needed. Raises StartFailed."""
-    hint = "restore the file, or remove it and rotate the secret: bridges then need their credentials again"
-    return _key(secrets, BRIDGE_SEALING, hint, create=False)
-
-
-def backup_secret(secrets: Secrets) -> bytes:
-    """What seals the metadata in the bucket. It is empty until one was needed. Raises StartFailed."""
-    return _key(secrets, BACKUP_SEALING, "restore the file from the key store's own backup", create=False)
+def optional_secret(secrets: Secrets, name: str) -> bytes:
+    """Loads a secret that is created at its first use. Returns no bytes before that. Raises StartFailed."""
+    return _key(secrets, name, _IF_UNREADABLE[name], create=False)
 
 
 def _key(secrets: Secrets, name: str, hint: str, keys_max: int = 1, *, create: bool = True) -> bytes:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
+import os
+from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum, auto
 from functools import cached_property, partial
 from pathlib import Path
@@ -16,6 +17,8 @@ from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
 from rivven.app.network import Network
+from rivven.app.relay import Relay
+from rivven.app.secrets import optional_secret
 from rivven.app.storage import Storage
 from rivven.app.tracing import Tracing
 from rivven.clock import SystemClock
@@ -29,6 +32,7 @@ from rivven.identity.service import Authentication
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
 from rivven.identity.token_text import TokenHashKeys
+from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import SecretService
 from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction.compactor import JOB_SECONDS_MAX, NICENESS
@@ -43,16 +47,10 @@ from rivven.transactions.service import Transactions
 if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
     from rivven.cluster.links import Links, Membership
-    from rivven.features.bridges.service import BridgeService
-    from rivven.features.data_rules.start import LiveDataRules
-    from rivven.features.tenants.jwt import TenantJwts
-    from rivven.features.tiered_storage.parts import Remote
     from rivven.identity.oidc_service import Oidc
-    from rivven.keys.agreed_secret import AgreedSecret
     from rivven.keys.operations import KeyService
     from rivven.keys.secret_rotation import SigningSecret
     from rivven.rights.meters import Meter
-    from rivven.rights.quota_allocator import ByRealm
     from rivven.rights.regions import RegionGuard
 
 Stop = Callable[[], Awaitable[None] | None]
@@ -88,21 +86,13 @@ class Services:
     tokens: TokenService
     secret_rotation: SecretService
     signing_secret: SigningSecret
-    mask_secret: AgreedSecret
-    wasm_secret: AgreedSecret
-    backup_secret: AgreedSecret
-    bridge_secret: AgreedSecret
     roles: RoleDirectory
     realms: LiveRealms
     chain: AuthorizerChain
     oidc: Oidc
     handlers: HandlerSet
     handles: TopicHandles
-    data_rules: LiveDataRules
     kafka: Dispatch
-    bridges: Callable[[], BridgeService]
-    usage_of: Callable[[Collection[int]], Awaitable[ByRealm]]
-    """It is set with the first tenant."""
 
     def __init__(self, config: Config, config_path: Path | None) -> None:
         self.config = config
@@ -127,10 +117,7 @@ class Services:
         self.tls = TlsMaterial(config, clock, metrics, self.trail)
         self.cluster: Cluster | None = None
         self.keys: KeyService | None = None
-        self.remote: Remote | None = None
-        """None without `storage.remote`."""
-        self.tenant_jwts: TenantJwts | None = None
-        """None until there is a tenant."""
+        self.relay = Relay(self)
         self.admin_url = ""
         """The Admin API for clients on this machine, once it is bound; empty without one."""
         self.meters: Mapping[int, Meter] = {}
@@ -157,6 +144,16 @@ class Services:
     @property
     def membership(self) -> Membership | None:
         return self.cluster.membership if self.cluster else None
+
+    def agreed_secret(
+        self,
+        name: str,
+        purpose: str,
+        before_rotation: Callable[[bytes, bytes], Awaitable[None]] | None = None,
+    ) -> AgreedSecret:
+        """Loads a feature's secret, which all nodes share. Raises StartFailed."""
+        stored = optional_secret(secrets := self.storage.secrets, name)
+        return AgreedSecret(secrets, self.metadata, os.urandom, name, purpose, stored, before_rotation)
 
     def on_stop(self, stage: Stage, stop: Stop) -> None:
         """Register a stop. A start that fails runs it too, so register it before the next step that can."""

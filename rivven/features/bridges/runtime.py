@@ -1,6 +1,6 @@
 """The bridges of one node: it copies the partitions that it leads, and as the controller follows sources.
 
-`Broker` imports this with the first bridge.
+`start` imports this with the first bridge.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ from rivven.features.bridges.policy_sync import SourceLifts, agree, client_id
 from rivven.features.bridges.rule_check import RuleCheck
 from rivven.features.bridges.service import BridgeService
 from rivven.features.bridges.source import SourceCluster
+from rivven.features.data_rules.start import DataRulesFeature
+from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import realm_of
 from rivven.rights.meters import Meter
 
@@ -32,8 +34,8 @@ _LOOK_SECONDS: Final = 1.0
 
 
 class LiveBridges:
-    def __init__(self, s: Services) -> None:
-        self._s = s
+    def __init__(self, s: Services, secret: AgreedSecret, data_rules: DataRulesFeature) -> None:
+        self._s, self._secret = s, secret
         audit = CopyAudit(s.trail, s.metrics.bridges)
         mirroring = Mirroring(
             s.metadata,
@@ -44,7 +46,7 @@ class LiveBridges:
             self._source_of,
             self._full,
             self._copied,
-            RuleCheck(s.metadata, s.client_workers, s.data_rules.own, s.data_rules.given),
+            RuleCheck(s.metadata, s.client_workers, data_rules.own, data_rules.given),
             audit.passed_gap,
         )
         self.nodes = BridgeNodes(s.metadata, s.groups, s.links, mirroring.reports)
@@ -60,7 +62,7 @@ class LiveBridges:
         )
         ports = [listener.info.advertised_port for listener in s.network.listeners]
         self.service = BridgeService(
-            self._parts, s.bridge_secret.get, self._connect, self._check_regions, ports, s.data_rules.own
+            self._parts, secret.get, self._connect, self._check_regions, ports, data_rules.own
         )
         self._changed = asyncio.Event()
         s.metadata.on_commit(self._committed)
@@ -75,7 +77,7 @@ class LiveBridges:
             raise InvalidRequest(f"the properties of the source: {error}") from None
 
     async def _source_of(self, bridge: Bridge) -> SourceCluster:
-        return self._connect(opened_properties(bridge, await self._s.bridge_secret.get()))
+        return self._connect(opened_properties(bridge, await self._secret.get()))
 
     def _meter(self, topic: str) -> Meter | None:
         namespace = self._s.metadata.image.realms.namespaces.get(realm_of(topic))

@@ -15,7 +15,7 @@ from rivven.features.caches.index import ttl_of
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, checked
-from rivven.http.relay.nodes import ConsoleNodes, FindCacheKey
+from rivven.http.relay.nodes import FindCacheKey, NodeRelay
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import realm_of
@@ -51,7 +51,7 @@ class CacheEntry:
     def __init__(
         self,
         kafka: Kafka,
-        nodes: ConsoleNodes,
+        nodes: NodeRelay,
         call: AdminRequest,
         key: bytes,
         rules_of: Callable[[str], TopicRules | None],

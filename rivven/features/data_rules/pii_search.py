@@ -21,7 +21,7 @@ from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.pages import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, checked, stored_topic
-from rivven.http.relay.nodes import ConsoleNodes, ListFindings
+from rivven.http.relay.nodes import ListFindings, NodeRelay
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import iterate_batches
@@ -124,7 +124,7 @@ class PiiSearch:
     def __init__(
         self,
         kafka: Kafka,
-        nodes: ConsoleNodes,
+        nodes: NodeRelay,
         rules_of: Callable[[str], TopicRules | None],
         given: Callable[[str, Sequence[DataRule]], TopicRules],
     ) -> None:

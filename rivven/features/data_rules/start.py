@@ -1,18 +1,25 @@
-"""Gives the topic handles their rules on data. What enforces them is imported with the first topic's rule."""
+"""Connects data rules to the broker. The enforcer is imported when a topic with a rule is first used."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from rivven.cluster.metadata.service import MetadataService
+from rivven.app.services import Services, Stage
 from rivven.config.governance import PiiDetectionConfig
+from rivven.keys.agreed_secret import AgreedSecret
+from rivven.keys.secrets import MASK_TOKEN
 from rivven.rules.rule import DataRule, DetectPii, SeverityAction, TextPattern
 
 if TYPE_CHECKING:
+    from rivven.features.data_rules.dry_run import RuleTrial
     from rivven.features.data_rules.enforcer import Enforcer
+    from rivven.features.data_rules.pii_search import PiiSearch
+    from rivven.features.data_rules.review import RuleReview
     from rivven.features.data_rules.topic_rules import TopicRules
+    from rivven.http.admin.routes import AdminRequest
+    from rivven.rights.explain import Explainer
 
 
 def _detecting_rule(config: PiiDetectionConfig) -> DataRule:
@@ -25,19 +32,25 @@ def _detecting_rule(config: PiiDetectionConfig) -> DataRule:
     return DataRule("config:pii_detection", ("*",), DetectPii(tuple(patterns), tuple(actions)))
 
 
-class LiveDataRules:
-    """The detection in this node's configuration covers every topic but the broker's own."""
+class DataRulesFeature:
+    """The PII detection in this node's configuration covers every topic but the internal ones."""
 
-    def __init__(
-        self, metadata: MetadataService, detection: PiiDetectionConfig, make_enforcer: Callable[[], Enforcer]
-    ) -> None:
-        self._metadata = metadata
-        self._make_enforcer = make_enforcer
-        self._local_rules = (_detecting_rule(detection),) if detection.enabled else ()
+    def __init__(self, s: Services) -> None:
+        self._s, settings = s, s.config.data_governance
+        self.protect_masks = settings.protect_masks
+        self._local_rules = (
+            (_detecting_rule(settings.pii_detection),) if settings.pii_detection.enabled else ()
+        )
+        s.relay.handlers["findings"] = lambda asked: self._findings(asked.prefix)
+
+    @cached_property
+    def secret(self) -> AgreedSecret:
+        """The secret from which masks derive their tokens."""
+        return self._s.agreed_secret(MASK_TOKEN, "make tokens")
 
     def of(self, topic: str) -> TopicRules | None:
-        """The rules of a stored topic as they are now, or None if it has none."""
-        image = self._metadata.image
+        """Returns the data rules that cover a topic now, by its stored name, or None if there are none."""
+        image = self._s.metadata.image
         rules = image.rules_covering(topic)
         if self._local_rules and (found := image.topics.get(topic)) is not None and not found.internal:
             rules += self._local_rules
@@ -45,22 +58,43 @@ class LiveDataRules:
 
     def own(self, topic: str) -> tuple[DataRule, ...]:
         """The rules of a mirror, also of a future one, without those that it has inherited."""
-        return (*self._metadata.image.own_rules_covering(topic), *self._local_rules)
+        return (*self._s.metadata.image.own_rules_covering(topic), *self._local_rules)
 
     def tried(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
-        """What would hold at this node if these were the topic's rules."""
+        """Returns candidate rules for a topic, together with this node's configured PII detection."""
         return self.given(topic, (*rules, *self._local_rules))
 
     def given(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
-        """Any rules for a stored topic, in order to try them."""
+        """Binds exactly these rules to a topic, by its stored name."""
         from rivven.features.data_rules.topic_rules import TopicRules
 
         return TopicRules(self.enforcer, topic, rules)
 
-    def findings(self, prefix: str) -> list[dict[str, Any]]:
-        """What detection has found lately in a namespace. Asking imports nothing where no rule has run."""
+    def review(self) -> RuleReview:
+        from rivven.features.data_rules.review import RuleReview
+
+        return RuleReview(self._s.relay.kafka, self._s.relay.nodes.workers, self.tried)
+
+    def dry_run(self, call: AdminRequest, explainer: Explainer) -> RuleTrial:
+        from rivven.features.data_rules.dry_run import RuleTrial
+
+        return RuleTrial(self._s.relay.kafka, self._s.relay.nodes.workers, self.tried, call, explainer)
+
+    def pii_search(self) -> PiiSearch:
+        from rivven.features.data_rules.pii_search import PiiSearch
+
+        return PiiSearch(self._s.relay.kafka, self._s.relay.nodes, self.of, self.given)
+
+    def _findings(self, prefix: str) -> list[dict[str, Any]]:
+        """The recent PII findings in a namespace. Where no rule has run, this does not load the enforcer."""
         return self.enforcer.reports.recent.of(prefix) if "enforcer" in vars(self) else []
 
     @cached_property
     def enforcer(self) -> Enforcer:
-        return self._make_enforcer()
+        from rivven.features.data_rules.enforcer import Enforcer
+        from rivven.features.data_rules.reports import Reports
+
+        s = self._s
+        reports = Reports(s.trail, s.metrics, s.clock)
+        s.on_stop(Stage.WORK, reports.flush)
+        return Enforcer(s.metadata, s.client_workers, self.secret, reports)

@@ -12,7 +12,7 @@ from pydantic import Field
 
 from rivven.api.rules import Filter, Reach
 from rivven.cluster.metadata.registry.index import SubjectIndex
-from rivven.cluster.metadata.registry.records import StoredSchema, SubjectVersion, in_context
+from rivven.cluster.metadata.registry.records import RegistryRefusal, StoredSchema, SubjectVersion, in_context
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.registry.view import RegistryView
 from rivven.http.admin.large_answers import JSON
@@ -147,13 +147,33 @@ async def _version(root: MetadataService, call: AdminRequest) -> Raw:
     )
 
 
-def routes(root: MetadataService) -> list[Route]:
-    rights = Filter("the rights of the subject's topic")
-    return [
-        Route("GET", path, Reach.DATA, rights, partial(handler, root), summary, JSON, query=query)
-        for path, handler, summary, query in (
-            ("/subjects", _list, "Subjects of the registry", ListQuery),
-            ("/subject", _subject, "The versions of a subject", SubjectQuery),
-            ("/subject/version", _version, "The schema of a version", SubjectVersionQuery),
-        )
-    ]
+class RegistryPages:
+    """Implements `http.console.schemas.ConsoleSchemas`."""
+
+    def __init__(self, root: MetadataService) -> None:
+        self._root = root
+
+    def for_search(self, call: AdminRequest, topic: str) -> MessageSchemas:
+        return MessageSchemas(self._root, call, topic)
+
+    def find(self, call: AdminRequest, subject: str, version: int) -> tuple[int, tuple[Any, ...]] | None:
+        """Returns the id and the source of a subject's version, or None if there is no such version."""
+        view, subject = RegistryView(call, self._root), in_context("", subject)
+        view.require(Operation.DESCRIBE, subject)
+        index, subject = view.locate(subject)
+        try:
+            schema = index.schema_of(index.find(subject, version))
+        except RegistryRefusal:
+            return None
+        return schema.id, tuple(index.source(schema))
+
+    def routes(self) -> list[Route]:
+        rights = Filter("the rights of the subject's topic")
+        return [
+            Route("GET", path, Reach.DATA, rights, partial(handler, self._root), summary, JSON, query=query)
+            for path, handler, summary, query in (
+                ("/subjects", _list, "Subjects of the registry", ListQuery),
+                ("/subject", _subject, "The versions of a subject", SubjectQuery),
+                ("/subject/version", _version, "The schema of a version", SubjectVersionQuery),
+            )
+        ]

@@ -9,11 +9,11 @@ from rivven.features.tenants.issuer_guard import IssuerGuard
 from rivven.features.tenants.jwt import TenantJwts
 
 
-def start_tenant_jwts(s: Services) -> None:
+def start_tenant_jwts(s: Services) -> TenantJwts:
     """Call it before the first realm is built."""
     guard = IssuerGuard(s.config.tenants.issuer_networks)
     s.on_stop(Stage.WORK, guard.close)
-    jwts = s.tenant_jwts = TenantJwts(
+    jwts = TenantJwts(
         s.realms,
         s.metadata,
         s.signing_secret,
@@ -27,3 +27,4 @@ def start_tenant_jwts(s: Services) -> None:
     s.realms.on_built.append(jwts.built)
     s.realms.verify_jwt = jwts.verify
     s.signing_secret.changed = lambda: s.sessions.recheck_soon("the token-signing secret changed")
+    return jwts

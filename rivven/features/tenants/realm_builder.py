@@ -37,6 +37,7 @@ from rivven.cluster.metadata.users import DynamicUsers, UserSettingsFamily
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.core.tasks import Tasks
 from rivven.features.tenants.isolation import IsolationObserver, TenantIsolation
+from rivven.features.tenants.jwt import TenantJwts
 from rivven.features.tenants.jwt_runtime import start_tenant_jwts
 from rivven.features.tenants.logins import RealmCredentials, RealmLogins, realm_problem
 from rivven.features.tenants.namespace_acls import NamespaceAcls
@@ -87,6 +88,7 @@ class RealmBuilder:
         self._s = s
         self._policies = policies
         self._live = s.realms
+        self.jwts: TenantJwts | None = None
         self._credentials = RealmCredentials(s.metadata, s.authentication, s.realms)
         self._closed_gate = Gate(s.chain, s.trail, lambda: s.metadata.image)
         self._observer = IsolationObserver(s.trail, s.trail)
@@ -99,7 +101,7 @@ class RealmBuilder:
         s.chain.observer = IsolationObserver(s.chain.observer, s.trail)
         s.sessions.realm_validators = [self._session_problem]
         s.on_stop(Stage.WORK, self._stop)
-        start_tenant_jwts(s)
+        self.jwts = start_tenant_jwts(s)
 
     def _is_internal(self, name: str) -> bool:
         """The audit topic may have any name."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
 
 class TenantRuntime:
-    """Implements `http.admin.services.TenantServices`."""
-
     def __init__(self, s: Services) -> None:
         self._encrypts = s.config.storage.encryption.enabled
         trails = TenantTrails(s)
@@ -29,6 +27,7 @@ class TenantRuntime:
             self._keys = TenantKeys(s.storage.encryption, s.metadata)
 
     async def key_for(self, tenant: str, asked: str | None) -> str | None:
+        """Returns the name of a new tenant's key, or None without encryption. Raises RivvenError."""
         if self._keys is not None and self._encrypts:
             return await self._keys.name_for(tenant, asked)
         if asked is not None:
@@ -36,4 +35,5 @@ class TenantRuntime:
         return None
 
     async def end(self, realm: str, number: int, principal: str, *, erase: bool) -> bytes | None:
+        """Deletes a realm, and waits until it is gone. An erasure returns its certificate."""
         return await self._endings.end(realm, number, principal, erase=erase)

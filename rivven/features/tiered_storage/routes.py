@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
 from pydantic import BaseModel, Field
 
 from rivven.api.offsets import EARLIEST_LOCAL
 from rivven.api.rules import Permission, Reach
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.http.admin.services import AdminServices
 from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.http.relay.kafka import Kafka
 
 
 class LocalStart(BaseModel):
@@ -20,9 +25,9 @@ class TopicTiers(BaseModel):
     partitions: list[LocalStart] = Field(description="Those without a leader that answers are left out.")
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(relay: Callable[[], Kafka]) -> list[Route]:
     async def tiers(call: AdminRequest) -> TopicTiers:
-        kafka, _ = services.relays()
+        kafka = relay()
         topic = kafka.topic(call, call.path["topic"])
         places = [(topic.name, index) for index in range(topic.partitions)]
         starts = sorted((await kafka.offsets(call, places, EARLIEST_LOCAL)).items())

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from msgspec import json
 from msgspec.structs import replace
@@ -21,12 +23,14 @@ from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.bucket import OpenedBucket, open_bucket
 from rivven.features.tiered_storage.fence import Fence
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
-from rivven.features.tiered_storage.parts import Remote
 from rivven.features.tiered_storage.service import Tiering
 from rivven.features.tiered_storage.sweeper import Sweeper, use_folder
 from rivven.remote.archive import Archive
 from rivven.remote.bucket import Altered, BucketError, Missing
 from rivven.remote.store import ForeignPrefix, NotWritable, RemoteStore
+
+if TYPE_CHECKING:
+    from rivven.features.tiered_storage.backup.writer import BackupWriter
 
 CLAIM_SECONDS = 60.0
 """How often a node makes sure that the prefix is still its cluster's."""
@@ -35,7 +39,9 @@ CLAIM_AGAIN_SECONDS = 2.0
 _log = logging.getLogger("rivven.remote")
 
 
-def start_remote(s: Services) -> Remote:
+def start_remote(
+    s: Services, backup_writer: Callable[[], BackupWriter | None]
+) -> tuple[RemoteStore, Tiering]:
     """It waits for nothing, so a broker starts and takes records while its bucket is down."""
     opened = open_bucket(s)
     store = RemoteStore(opened.bucket, opened.faults, s.clock, lambda: opened.probe.passed)
@@ -51,7 +57,7 @@ def start_remote(s: Services) -> Remote:
 
     def sweeps() -> bool:
         """The objects of a deleted topic stay while the backup may list it, or a restore would miss them."""
-        backup = s.remote.backup if s.remote else None
+        backup = backup_writer()
         if s.replicas.backs_up and (backup is None or backup.lists_deleted_topics):
             return False
         return membership is None or membership.controller == node_id
@@ -69,7 +75,7 @@ def start_remote(s: Services) -> Remote:
     )
     s.tasks.spawn(_keep_claim(s, opened, store), "claim the prefix")
     tiering.start()
-    return Remote(store, tiering)
+    return store, tiering
 
 
 def _give_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:

@@ -46,13 +46,14 @@ from rivven.features.transforms.routes.models import (
     TransformLogLine,
     TransformLogs,
 )
+from rivven.features.transforms.start import TransformsFeature
 from rivven.http.admin.pages import Listing, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, denied
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.consumers import Consumers
-from rivven.http.relay.kafka import Kafka, places_of
-from rivven.http.relay.nodes import ConsoleNodes, ReadPrinted
+from rivven.http.relay.kafka import places_of
+from rivven.http.relay.nodes import ReadPrinted
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
 from rivven.identity.token_text import TOKEN_USER
@@ -92,9 +93,10 @@ _REASONS = {
 
 
 class TransformDesk:
-    def __init__(self, services: AdminServices, kafka: Kafka, nodes: ConsoleNodes) -> None:
-        self._services, self._consumers, self._nodes = services, Consumers(kafka), nodes
-        self._kafka = kafka
+    def __init__(self, services: AdminServices, feature: TransformsFeature) -> None:
+        self._services, self._feature = services, feature
+        self._kafka, self._nodes = services.kafka(), services.nodes()
+        self._consumers = Consumers(self._kafka)
 
     def _rights(self, call: AdminRequest) -> TransformRights:
         if call.realm is not None:
@@ -136,7 +138,7 @@ class TransformDesk:
         if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}", name):
             raise Problem(422, "a transform's name is a letter or digit and up to 63 of A-Z a-z 0-9 _ -")
         self._services.metadata.image.nodes.require_level(WASM_LEVEL, "transforms")
-        await self._services.wasm().catch_up()
+        await self._feature.modules.catch_up()
         module = rights.metadata.image.of(WasmModules).usable(asked["module"] or name, asked["version"] or 0)
         asked |= {"module": module.name, "version": module.version, "outputs": tuple(asked["outputs"])}
         upgraded = has_placement(self._services.metadata.image.nodes)
@@ -223,7 +225,7 @@ class TransformDesk:
         rights, name = self._rights(call), _managed(call)
         rights.transforms.get(name)  # A controller of an older version could not say that there is none.
         gone = await rights.metadata.submit(DeleteTransform(name))
-        self._nodes.printed.pop(_log_key(call, gone), None)
+        self._feature.logs.pop(_log_key(call, gone), None)
         await _revoke_unused(rights, gone, None)
 
     async def logs(self, call: AdminRequest) -> TransformLogs:
@@ -263,7 +265,7 @@ class TransformDesk:
                 await self._look_after(call, rights, rights.transforms.get(name))
             if not isinstance(rights.origin(name, ""), str):
                 claims = _claims(rights.transforms.get(name), rights) | place
-                statement = await self._services.wasm().sign("deployment", claims)
+                statement = await self._feature.modules.sign("deployment", claims)
                 items.append(AssignedDeployment(name=name, serial=claims["serial"], statement=statement))
         return RunnerAssignments(items=items)
 
@@ -352,7 +354,7 @@ class TransformDesk:
         await _revoke_unused(rights, before, after)
 
     async def keep_logs(self, call: AdminRequest) -> None:
-        rights, body, kept = self._rights(call), call.body, self._nodes.printed
+        rights, body, kept = self._rights(call), call.body, self._feature.logs
         transform = rights.transforms.get(call.path["name"])
         if body.serial != transform.current.deployment.serial:
             return

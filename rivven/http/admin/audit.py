@@ -12,7 +12,7 @@ from rivven.api.rules import Permission, Reach
 from rivven.audit.event_reader import EventFilter
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Route
-from rivven.http.admin.services import AuditServices, TenantServices
+from rivven.http.admin.services import AuditServices, TenantTrailAccess
 from rivven.types import Operation, ResourceType
 
 LIMIT_MAX = 1_000
@@ -174,11 +174,11 @@ def _wanted(call: AdminRequest) -> EventFilter:
     )
 
 
-def routes(services: AuditServices, care: Callable[[], TenantServices]) -> list[Route]:
+def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> list[Route]:
 
     async def search(call: AdminRequest) -> Events:
         if call.realm is not None:
-            found = await care().trails.search(managed_tenant(call), _wanted(call), call.query.limit)
+            found = await trails().search(managed_tenant(call), _wanted(call), call.query.limit)
             return Events(items=found["items"][::-1])
         if services.search is None:
             raise not_found("this broker keeps no audit file; see audit.output")
@@ -186,16 +186,16 @@ def routes(services: AuditServices, care: Callable[[], TenantServices]) -> list[
 
     async def verify(call: AdminRequest) -> Verification:
         if call.realm is not None:
-            return Verification(**await care().trails.verify(managed_tenant(call)))
+            return Verification(**await trails().verify(managed_tenant(call)))
         return Verification(**await services.verify())
 
     async def lines(call: AdminRequest) -> TrailLines:
         tenant = managed_tenant(call)
-        return TrailLines(**await care().trails.lines(tenant, call.query.offset))
+        return TrailLines(**await trails().lines(tenant, call.query.offset))
 
     async def keys(call: AdminRequest) -> TrailKeys:
         managed_tenant(call)
-        found = care().trails.keys()
+        found = trails().keys()
         return TrailKeys(items=[TrailKey(node=key.node, key_id=key.key_id, pem=key.pem) for key in found])
 
     def of_any_trail(path: str, handler: Handler, summary: str, response: Any, query: Any = None) -> Route:

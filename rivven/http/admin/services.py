@@ -1,11 +1,8 @@
-"""What the routes of the Admin API work with; the composition root fills it, `catalogue` hands it out.
-
-Values and types only. A part of the broker that has routes adds one field.
-"""
+"""The core's services that the Admin API's routes use. A feature's routes also get its own object."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec import Struct
@@ -30,21 +27,11 @@ if TYPE_CHECKING:
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.cluster.links import Membership
     from rivven.cluster.metadata.audit_heads import AuditKey
-    from rivven.features.bridges.service import BridgeService
-    from rivven.features.caches.service import CacheEntry
-    from rivven.features.data_rules.dry_run import RuleTrial
-    from rivven.features.data_rules.pii_search import PiiSearch
-    from rivven.features.data_rules.review import RuleReview
-    from rivven.features.tenants.jwt import TenantJwts
-    from rivven.features.tiered_storage.backup.inspection import RemoteInspection
-    from rivven.features.transforms.modules import WasmService
-    from rivven.http.admin.routes import AdminRequest
     from rivven.http.relay.kafka import Kafka
-    from rivven.http.relay.nodes import ConsoleNodes
+    from rivven.http.relay.nodes import NodeRelay
     from rivven.keys.operations import KeyService, Signing
-    from rivven.rights.explain import Explainer
-    from rivven.rights.quota_allocator import ByRealm
     from rivven.rights.regions import RegionGuard
+    from rivven.telemetry.source_board import SourceBoard
 
 
 class ListenerView(Struct, frozen=True):
@@ -99,21 +86,6 @@ class TenantTrailAccess(Protocol):
         ...
 
 
-class TenantServices(Protocol):
-    """The trails, keys and ends of tenants. Failures are RivvenErrors."""
-
-    @property
-    def trails(self) -> TenantTrailAccess: ...
-
-    async def key_for(self, tenant: str, asked: str | None) -> str | None:
-        """The name of a new tenant's key, or None without encryption."""
-        ...
-
-    async def end(self, realm: str, number: int, principal: str, *, erase: bool) -> bytes | None:
-        """End a realm and wait for that. An erasure gives its certificate."""
-        ...
-
-
 class AdminServices(Struct, frozen=True):
     """What rows are built with; each part's `routes` takes the fields it needs."""
 
@@ -135,29 +107,14 @@ class AdminServices(Struct, frozen=True):
     broker_secrets: SecretService
     audit_signing: Signing
     changes: Callable[[], ChangeFeed]
-    cache_entry: Callable[[AdminRequest, bytes], CacheEntry]
-    pii_search: Callable[[], PiiSearch]
-    rule_review: Callable[[], RuleReview]
-    rule_trial: Callable[[AdminRequest, Explainer], RuleTrial]
-    relays: Callable[[], tuple[Kafka, ConsoleNodes]]
-    """How the console reaches partitions and other nodes. Transforms need it for their lag and logs."""
-    ids_like_stored_names: Callable[[], Awaitable[list[str]]]
-    """Asks every live node for groups and transactional ids that look like those of a namespace."""
-    usage_of: Callable[[Collection[int]], Awaitable[ByRealm]]
-    """The figures of the realms with these numbers on all nodes. Raises RivvenError."""
-    tenant_care: Callable[[], TenantServices]
-    wasm: Callable[[], WasmService]
-    bridges: Callable[[], BridgeService]
+    kafka: Callable[[], Kafka]
+    """Sends Kafka requests in the caller's name, to whichever node leads the partition."""
+    nodes: Callable[[], NodeRelay]
+    source_board: Callable[[], SourceBoard]
     regions: Callable[[], RegionGuard]
-    remote: Callable[[], RemoteInspection]
-    """It raises RivvenError on a node without a bucket."""
     membership: Membership | None
     """None on a single node."""
     keys: KeyService | None = None
     """None on a broker that never encrypted anything."""
-    tenant_jwts: Callable[[], TenantJwts | None] = lambda: None
-    """It gives None until there is a tenant."""
     issuer_networks: Sequence[str] = ()
     insecure: bool = False
-    protect_masks: bool = False
-    region: str | None = None

@@ -109,7 +109,7 @@ class SourceRoutes:
 
     def _reports(self, call: AdminRequest) -> dict[str, tuple[SourceFacts, float]]:
         self._require_level()
-        return self._services.relays()[1].sources().of(*_realm(call))
+        return self._services.source_board().of(*_realm(call))
 
     def _require_level(self) -> None:
         self._services.metadata.image.nodes.require_level(SOURCES_LEVEL, "the states of sources")
@@ -120,7 +120,7 @@ class SourceRoutes:
         from rivven.telemetry.source_board import SourceKey
 
         self._require_level()
-        nodes = self._services.relays()[1]
+        nodes = self._services.nodes()
         message = KeepSource(SourceKey(*_realm(call), call.path["name"]), facts)
 
         async def tell(node: int) -> None:

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from pydantic import Field
 
 from rivven.api.rules import Filter, Reach, Self_
 from rivven.audit.events import principal_text
-from rivven.features.registry import console as subjects
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
-from rivven.http.admin.services import AdminServices
+from rivven.http.admin.services import AdminServices, TenantTrailAccess
 from rivven.http.console import (
     acls,
     groups,
@@ -25,8 +24,8 @@ from rivven.http.console import (
     transactions,
 )
 from rivven.http.console.answers import ROWS_MAX, answer, rights
+from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import Kafka
-from rivven.http.relay.nodes import ConsoleNodes
 from rivven.identity.token_service import may_manage_tokens
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
@@ -67,8 +66,13 @@ def _in_tenant(call: AdminRequest) -> list[str] | None:
 
 
 def console_routes(
-    admin_rows: Sequence[Route], services: AdminServices, nodes: ConsoleNodes, key_rotation_days: int
+    admin_rows: Sequence[Route],
+    services: AdminServices,
+    schemas: ConsoleSchemas,
+    trails: Callable[[], TenantTrailAccess],
+    key_rotation_days: int,
 ) -> list[Route]:
+    nodes = services.nodes()
 
     async def me(call: AdminRequest) -> Raw:
         may = rights(call, ResourceType.CLUSTER, CLUSTER_NAME)
@@ -105,9 +109,9 @@ def console_routes(
             query=OwnersQuery,
         ),
         *topics.routes(kafka),
-        *messages.routes(kafka, nodes.workers),
-        *records.routes(kafka, nodes.workers),
-        *subjects.routes(services.metadata),
+        *messages.routes(kafka, nodes.workers, schemas),
+        *records.routes(kafka, nodes.workers, schemas),
+        *schemas.routes(),
         *groups.routes(kafka),
         *acls.routes(kafka),
         *quotas.routes(kafka),
@@ -116,7 +120,7 @@ def console_routes(
     return [
         *(replace(row, in_realms=True) for row in everywhere),
         *overview.routes(kafka, nodes),
-        *node_routes.routes(nodes, key_rotation_days, services.tenant_care),
+        *node_routes.routes(nodes, key_rotation_days, trails),
         *(row for row in admin_rows if row.path.startswith(_FOLDERS)),
         *(row for row in admin_rows if row.path in readings and row.method == "GET"),
         *(row for row in admin_rows if (row.method, row.path) in _ABOUT_TENANTS),

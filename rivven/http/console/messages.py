@@ -19,11 +19,11 @@ from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.rules import Permission, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.registry.console import MessageSchemas
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, from_error, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
+from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import Kafka, checked, places_of, stored_topic
 from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
@@ -79,11 +79,13 @@ class _Scan:
 class _Search:
     """One request. It merges the partitions by time, and keeps the order within each."""
 
-    def __init__(self, kafka: Kafka, workers: WorkerPool, call: AdminRequest) -> None:
+    def __init__(
+        self, kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, call: AdminRequest
+    ) -> None:
         self._kafka, self._workers, self._call = kafka, workers, call
         self._query: MessageQuery = call.body
         self._topic = kafka.topic(call, call.path["topic"])
-        self._schemas = MessageSchemas(kafka.metadata, call, self._topic.name)
+        self._schemas = schemas.for_search(call, self._topic.name)
         # Each partition holds messages back for the merge, and whole ones are large.
         several = len(self._query.left or ()) != 1
         self._limit = 1 if self._query.whole and several else self._query.limit
@@ -208,7 +210,7 @@ class _Search:
         return SearchResult(*found)
 
 
-def routes(kafka: Kafka, workers: WorkerPool) -> list[Route]:
+def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> list[Route]:
     running = Counter[Principal]()
 
     async def search(call: AdminRequest) -> Raw:
@@ -217,7 +219,7 @@ def routes(kafka: Kafka, workers: WorkerPool) -> list[Route]:
             raise Problem(429, "wait for your other searches to end")
         running[who] += 1
         try:
-            return await _Search(kafka, workers, call).run()
+            return await _Search(kafka, workers, schemas, call).run()
         finally:
             running[who] -= 1
             if not running[who]:

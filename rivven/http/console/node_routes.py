@@ -13,13 +13,13 @@ from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, root_onl
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
-from rivven.http.admin.services import TenantServices
+from rivven.http.admin.services import TenantTrailAccess
 from rivven.http.console.answers import ROWS_MAX, ListQuery, answer
 from rivven.http.relay.nodes import (
-    ConsoleNodes,
     EndSession,
     ListExpiries,
     ListSessions,
+    NodeRelay,
     SearchAudit,
     VerifyAudit,
 )
@@ -47,7 +47,7 @@ class AuditQuery(NodeQuery):
     limit: int = Field(default=50, ge=1, le=ROWS_MAX)
 
 
-async def _search(nodes: ConsoleNodes, care: Callable[[], TenantServices], call: AdminRequest) -> Raw:
+async def _search(nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> Raw:
     """Any node has all of a tenant's trail, so `node` does not matter there."""
     query, hidden = call.query, call.realm is None and root_only(call)
     wanted = EventFilter(
@@ -60,25 +60,25 @@ async def _search(nodes: ConsoleNodes, care: Callable[[], TenantServices], call:
     )
     if call.realm is not None:
         tenant, before = managed_tenant(call), int(query.after.partition("-")[2]) if query.after else None
-        return answer(**await care().trails.search(tenant, wanted, query.limit, query.text, before))
+        return answer(**await trails().search(tenant, wanted, query.limit, query.text, before))
     found = await nodes.ask(query.node, SearchAudit(wanted, query.text, query.limit, query.after))
     if query.notable:  # A node of an older version ignores this condition.
         found["items"] = list(filter(is_notable, found["items"]))
     return answer(**found)
 
 
-async def _verify(nodes: ConsoleNodes, care: Callable[[], TenantServices], call: AdminRequest) -> Raw:
+async def _verify(nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> Raw:
     if call.realm is not None:
-        return answer(**await care().trails.verify(managed_tenant(call)))
+        return answer(**await trails().verify(managed_tenant(call)))
     return answer(**await nodes.ask(call.query.node, VerifyAudit()))
 
 
-async def _sessions(nodes: ConsoleNodes, call: AdminRequest) -> Raw:
+async def _sessions(nodes: NodeRelay, call: AdminRequest) -> Raw:
     question = ListSessions(call.query.model_dump(exclude={"node"}), root_only(call))
     return answer(**await nodes.ask(call.query.node, question))
 
 
-def routes(nodes: ConsoleNodes, key_rotation_days: int, care: Callable[[], TenantServices]) -> list[Route]:
+def routes(nodes: NodeRelay, key_rotation_days: int, trails: Callable[[], TenantTrailAccess]) -> list[Route]:
 
     async def expiries(call: AdminRequest) -> Raw:
         ends = await nodes.ask(call.query.node, ListExpiries())
@@ -119,7 +119,7 @@ def routes(nodes: ConsoleNodes, key_rotation_days: int, care: Callable[[], Tenan
             "/audit",
             Reach.TENANT,
             describe,
-            partial(_search, nodes, care),
+            partial(_search, nodes, trails),
             "Audit events, the newest first",
             JSON,
             query=AuditQuery,
@@ -130,7 +130,7 @@ def routes(nodes: ConsoleNodes, key_rotation_days: int, care: Callable[[], Tenan
             "/audit/verification",
             Reach.TENANT,
             describe,
-            partial(_verify, nodes, care),
+            partial(_verify, nodes, trails),
             "Verify the trail",
             JSON,
             query=NodeQuery,

@@ -13,14 +13,14 @@ from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, Raw, Route
 from rivven.http.console.answers import answer
 from rivven.http.relay.kafka import Kafka, checked
-from rivven.http.relay.nodes import ConsoleNodes, ReadHistory
+from rivven.http.relay.nodes import NodeRelay, ReadHistory
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.telemetry.history import FIGURES, NODE, STEP_MS, STEPS, Charts, first_step
 from rivven.types import Operation
 
 
-def routes(kafka: Kafka, nodes: ConsoleNodes) -> list[Route]:
+def routes(kafka: Kafka, nodes: NodeRelay) -> list[Route]:
 
     def alive() -> list[int]:
         return sorted(kafka.metadata.image.nodes.alive | {nodes.node_id})

@@ -7,15 +7,14 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from rivven.api.rules import Permission, Reach
-from rivven.cluster.metadata.registry.records import RegistryRefusal, in_context
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.features.registry.view import RegistryView
 from rivven.http.admin.hygiene import BODY_BYTES_MAX
 from rivven.http.admin.large_answers import JSON, with_items
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, Index, Name, Number, answer
+from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, places_of, stored_topic
 from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
@@ -77,8 +76,8 @@ class NewStarts(Input):
 
 
 class RecordRoutes:
-    def __init__(self, kafka: Kafka, workers: WorkerPool) -> None:
-        self._kafka, self._workers = kafka, workers
+    def __init__(self, kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> None:
+        self._kafka, self._workers, self._schemas = kafka, workers, schemas
 
     async def produce(self, call: AdminRequest) -> Raw:
         """It is never sent twice, because it has no producer id by which a leader would know it again."""
@@ -153,20 +152,16 @@ class RecordRoutes:
                 raise InvalidRequest(f"the {part} is not hex: write two digits for each byte") from None
         if any(name == f"__{part}_schema_id" for name, _ in call.body.headers):
             raise InvalidRequest(f"leave out the header __{part}_schema_id: readers would prefer it")
-        view = RegistryView(call, self._kafka.metadata)
-        subject = in_context("", given.subject or f"{call.path['topic']}-{part}")
-        view.require(Operation.DESCRIBE, subject)
-        index, subject = view.locate(subject)
-        try:
-            schema = index.schema_of(index.find(subject, given.version or -1))
-        except RegistryRefusal:
-            raise not_found(f"there is no such subject or version for the {part}") from None
-        payload: bytes = await self._workers.run("encode_part", tuple(index.source(schema)), given.text, part)
-        return b"\0" + schema.id.to_bytes(4) + payload
+        subject = given.subject or f"{call.path['topic']}-{part}"
+        if (found := self._schemas.find(call, subject, given.version or -1)) is None:
+            raise not_found(f"there is no such subject or version for the {part}")
+        schema_id, source = found
+        payload: bytes = await self._workers.run("encode_part", source, given.text, part)
+        return b"\0" + schema_id.to_bytes(4) + payload
 
 
-def routes(kafka: Kafka, workers: WorkerPool) -> list[Route]:
-    on, path = RecordRoutes(kafka, workers), "/topics/{topic}/messages"
+def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> list[Route]:
+    on, path = RecordRoutes(kafka, workers, schemas), "/topics/{topic}/messages"
     write, describe, delete = (
         Permission(operation, ResourceType.TOPIC, "{topic}")
         for operation in (Operation.WRITE, Operation.DESCRIBE, Operation.DELETE)

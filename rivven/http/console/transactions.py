@@ -15,7 +15,7 @@ from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import ListQuery, Name, answer, paged
 from rivven.http.relay.kafka import Kafka, checked
-from rivven.http.relay.nodes import AbortOngoing, ConsoleNodes
+from rivven.http.relay.nodes import AbortOngoing, NodeRelay
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
@@ -34,7 +34,7 @@ class OneTransaction(Input):
 
 
 class TransactionRoutes:
-    def __init__(self, kafka: Kafka, nodes: ConsoleNodes) -> None:
+    def __init__(self, kafka: Kafka, nodes: NodeRelay) -> None:
         self._kafka = kafka
         self._nodes = nodes
 
@@ -98,7 +98,7 @@ def _shown(call: AdminRequest, found: Any) -> dict[str, Any]:
     }
 
 
-def routes(kafka: Kafka, nodes: ConsoleNodes) -> list[Route]:
+def routes(kafka: Kafka, nodes: NodeRelay) -> list[Route]:
     on = TransactionRoutes(kafka, nodes)
     return [
         Route(

@@ -20,7 +20,7 @@ from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.console.logins import CLIENT_ID, logged_out
-from rivven.http.relay.nodes import NOT_RELAYED, VERSIONS, ConsoleNodes, KafkaCall
+from rivven.http.relay.nodes import NOT_RELAYED, VERSIONS, KafkaCall, NodeRelay
 from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -38,7 +38,7 @@ Place = tuple[str, int]
 class Kafka:
     """Belongs to the event loop."""
 
-    def __init__(self, nodes: ConsoleNodes, metadata: MetadataService) -> None:
+    def __init__(self, nodes: NodeRelay, metadata: MetadataService) -> None:
         self._nodes = nodes
         self.metadata = metadata
         self._muted_until: dict[Principal, float] = {}

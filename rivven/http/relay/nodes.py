@@ -7,11 +7,11 @@ Kafka request. All other questions have passed the gate of the node that asks.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Any
 
-from msgspec import Struct, msgpack, structs
+from msgspec import Struct, msgpack
 
 from rivven.api.dispatch import Dispatch
 from rivven.api.gate import NotAuthenticated
@@ -28,13 +28,9 @@ from rivven.log.workers import WorkerPool
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header
 from rivven.rights.authorizer import Subject
-from rivven.telemetry.history import Charts
-from rivven.telemetry.source_board import SourceBoard, SourceFacts, SourceKey
+from rivven.telemetry.source_board import SourceFacts, SourceKey
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import AbortTransaction
-
-if TYPE_CHECKING:
-    from rivven.features.caches.index import CacheIndexes
 
 VERSIONS = {
     ApiKey.LIST_TRANSACTIONS: 0,
@@ -167,8 +163,11 @@ Question = (
 )
 
 
-class ConsoleNodes:
-    """Belongs to the event loop. `audit_files` are the paths of the trail and of its public keys."""
+class NodeRelay:
+    """Belongs to the event loop. `audit_files` are the paths of the trail and of its public keys.
+
+    `handlers` answer the questions of features, by tag.
+    """
 
     def __init__(
         self,
@@ -180,12 +179,8 @@ class ConsoleNodes:
         audit_files: tuple[str, str] | None,
         expiries: Callable[[], Mapping[str, int]],
         worker_start_failed: Callable[[], None],
-        ids_like_stored_names: Callable[[], Awaitable[list[str]]],
-        caches: Callable[[], CacheIndexes],
-        findings: Callable[[str], list[dict[str, Any]]],
-        charts: Callable[[int, int], Awaitable[Charts]],
         transactions: Transactions,
-        sources: Callable[[], SourceBoard],
+        handlers: Mapping[str, Callable[[Any], Any]],
     ) -> None:
         self.node_id = node_id
         self._links = links
@@ -194,14 +189,8 @@ class ConsoleNodes:
         self._trail = trail
         self._audit_files = audit_files
         self._expiries = expiries
-        self._ids_like_stored_names = ids_like_stored_names
-        self._caches = caches
-        self._findings = findings
-        self._charts = charts
         self._transactions = transactions
-        self.sources = sources
-        self.printed: dict[str, deque[tuple[Any, ...]]] = {}
-        """The logs of transforms. `http/transforms` fills and bounds them."""
+        self._handlers = handlers
         self._verifying = asyncio.Lock()
         self.workers = WorkerPool(
             PROCESSES_MAX,
@@ -234,30 +223,21 @@ class ConsoleNodes:
             except NotAuthenticated:  # This node is behind the one that asks, or ahead of it.
                 reason = f"node {self.node_id} does not serve this namespace now"
                 raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE) from None
-        if isinstance(question, FindCacheKey):
-            return await self._caches().offset(*structs.astuple(question))
-        if isinstance(question, ListFindings):
-            return self._findings(question.prefix)
-        if isinstance(question, ReadPrinted):
-            return list(self.printed.get(question.key, ()))
-        if isinstance(question, KeepSource):
-            return self.sources().keep(question.key, question.facts)
-        if isinstance(question, ReadHistory):
-            return await self._charts(question.key, question.from_ms)
         if isinstance(question, AbortOngoing):
             await self._transactions.submit(AbortTransaction(question.id))
             return None
         if isinstance(question, ListExpiries):
             return self._expiries()
-        if isinstance(question, ListIdsLikeStoredNames):
-            return await self._ids_like_stored_names()
         if isinstance(question, EndSession):
             return self._end_session(question)
         if isinstance(question, ListSessions):
             shown = (each for each in self._sessions.all() if not (question.root_only and _of_a_tenant(each)))
             found, position = await paged(shown, _session_key, ListQuery(**question.query))
             return {"items": [session_info(session).model_dump() for session in found], **position}
-        return await self._about_the_trail(question)
+        if isinstance(question, SearchAudit | VerifyAudit):
+            return await self._about_the_trail(question)
+        answer = self._handlers[str(question.__struct_config__.tag)](question)
+        return await answer if inspect.isawaitable(answer) else answer
 
     def _end_session(self, question: EndSession) -> bool:
         """Only this node knows whose session it is, so it tells the tenant's trail."""

@@ -3,25 +3,26 @@
 from __future__ import annotations
 
 from rivven.api.rules import Permission, Reach
+from rivven.cluster.metadata.service import MetadataService
 from rivven.features.data_rules.routes.models import RulesTried, TrialRequest
 from rivven.features.data_rules.routes.rules import facts_of_rules
+from rivven.features.data_rules.start import DataRulesFeature
 from rivven.http.admin.routes import AdminRequest, Route
-from rivven.http.admin.services import AdminServices
 from rivven.rights.explain import Explainer
 from rivven.types import Operation
 
 
-def routes(services: AdminServices, root: Explainer) -> list[Route]:
+def routes(root: MetadataService, feature: DataRulesFeature, root_explainer: Explainer) -> list[Route]:
     async def try_out(call: AdminRequest) -> RulesTried:
-        realm, explainer, candidate, warnings = call.realm, root, None, []
-        metadata = services.metadata if realm is None else realm.metadata
+        realm, explainer, candidate, warnings = call.realm, root_explainer, None, []
+        metadata = root if realm is None else realm.metadata
         if realm is not None:
             explainer = Explainer(realm.chain, realm.roles, realm.users, lambda: metadata.image.acls)
         if call.body.rules is not None:
-            review = services.rule_review()
+            review = feature.review()
             candidate = await review.compiled([each.model_dump() for each in call.body.rules])
             warnings = await review.warnings(call, metadata, candidate, trial=True)
-        answer = await services.rule_trial(call, explainer).run(candidate)
+        answer = await feature.dry_run(call, explainer).run(candidate)
         answer.notes += warnings
         return answer
 

@@ -20,10 +20,10 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules.routes.models import RuleDocument
+from rivven.features.data_rules.start import DataRulesFeature
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
-from rivven.http.admin.services import AdminServices
 from rivven.rules.rule import DataRule
 from rivven.types import WILDCARD, Operation
 
@@ -138,9 +138,9 @@ def facts_of_rules(call: AdminRequest) -> dict[str, Fact]:
 
 
 class _Handlers:
-    def __init__(self, services: AdminServices) -> None:
-        self._root, self._review = services.metadata, services.rule_review
-        self._protect_masks = services.protect_masks
+    def __init__(self, root: MetadataService, feature: DataRulesFeature) -> None:
+        self._root, self._review = root, feature.review
+        self._protect_masks = feature.protect_masks
 
     def _metadata(self, call: AdminRequest) -> MetadataService:
         return self._root if call.realm is None else call.realm.metadata
@@ -271,8 +271,8 @@ def _author(call: AdminRequest) -> str:
     return principal_text(call.subject.principal)
 
 
-def routes(services: AdminServices) -> list[Route]:
-    handlers = _Handlers(services)
+def routes(root: MetadataService, feature: DataRulesFeature) -> list[Route]:
+    handlers = _Handlers(root, feature)
     row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
     read = partial(row, "GET", permission=Permission(Operation.DESCRIBE))
     alter = partial(row, permission=Permission(Operation.ALTER), audited="policy_change", target="rule:*")

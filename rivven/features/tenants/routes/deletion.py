@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from rivven.api.rules import Permission, Reach
 from rivven.audit.events import principal_text
+from rivven.cluster.metadata.service import MetadataService
 from rivven.features.tenants.routes.namespaces import AUDITED
+from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.erasures import JSON
 from rivven.http.admin.routes import AdminRequest, Raw, Route
-from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(metadata: MetadataService, feature: TenantsFeature) -> list[Route]:
     async def end_tenant(call: AdminRequest, *, erase: bool) -> bytes | None:
-        tenant = services.metadata.image.realms.tenant(call.path["tenant"])
+        tenant = metadata.image.realms.tenant(call.path["tenant"])
         principal = principal_text(call.subject.principal)
-        return await services.tenant_care().end(tenant.name, tenant.number, principal, erase=erase)
+        return await feature.runtime.end(tenant.name, tenant.number, principal, erase=erase)
 
     async def erase(call: AdminRequest) -> Raw:
         certificate = await end_tenant(call, erase=True)
@@ -26,11 +27,11 @@ def routes(services: AdminServices) -> list[Route]:
         await end_tenant(call, erase=False)
 
     async def delete_namespace(call: AdminRequest) -> None:
-        realms = services.metadata.image.realms
+        realms = metadata.image.realms
         # The request may have waited while its tenant ended and another took the name.
         tenant = realms.tenant(call.path["tenant"], None if call.realm is None else call.realm.number)
         found = realms.namespace(f"{tenant.name}/{call.path['namespace']}")
-        await services.tenant_care().end(found.name, found.number, "", erase=False)
+        await feature.runtime.end(found.name, found.number, "", erase=False)
 
     alter = Permission(Operation.ALTER)
     return [

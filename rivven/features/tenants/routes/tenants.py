@@ -36,6 +36,7 @@ from rivven.features.tenants.routes.namespaces import (
     quota_facts,
     shown_quotas,
 )
+from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Route
@@ -121,8 +122,8 @@ class TenantCreated(TenantEntered):
 
 
 class TenantRoutes:
-    def __init__(self, services: AdminServices, explainer: Explainer) -> None:
-        self._services = services
+    def __init__(self, services: AdminServices, feature: TenantsFeature, explainer: Explainer) -> None:
+        self._services, self._feature = services, feature
         self._metadata = services.metadata
         self._explainer = explainer
 
@@ -148,7 +149,7 @@ class TenantRoutes:
         # A trial refuses before a password costs a second, and before an older leader gets the command.
         image.realms.decide(CreateTenant(tenant), image, call.now_ms)
         if self._services.keys is not None:
-            tenant = replace(tenant, key=await self._services.tenant_care().key_for(body.name, body.key))
+            tenant = replace(tenant, key=await self._feature.runtime.key_for(body.name, body.key))
         affected = []
         if not image.realms.last_number:
             await self._check_root_ids()
@@ -223,9 +224,11 @@ class TenantRoutes:
 
     async def _check_root_ids(self) -> None:
         """Once there is a tenant, such an id would be taken for one of a namespace."""
+        from rivven.features.tenants.id_conflicts import of_all_nodes
+
         with_settings = self._metadata.image.of(GroupConfigs).by_group
         found = [f"group {name}" for name in with_settings if looks_stored(name)]
-        found = sorted({*found, *await self._services.ids_like_stored_names()})
+        found = sorted({*found, *await of_all_nodes(self._services)})
         if found:
             raise Problem(
                 409, f"these ids look like those of a namespace; delete them first: {', '.join(found[:10])}"
@@ -243,9 +246,9 @@ class TenantRoutes:
         return found
 
 
-def routes(services: AdminServices, explainer: Explainer) -> list[Route]:
+def routes(services: AdminServices, feature: TenantsFeature, explainer: Explainer) -> list[Route]:
     tenants, alter, one = (
-        TenantRoutes(services, explainer),
+        TenantRoutes(services, feature, explainer),
         Permission(Operation.ALTER),
         "/v1/tenants/{tenant}",
     )

@@ -16,6 +16,7 @@ from rivven.api.rules import Open, Permission, Reach, Self_
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.tenants.idp_issuers import RotateSigningKey
 from rivven.core.actions import WordError
+from rivven.features.tenants.start import TenantsFeature
 from rivven.http.admin.authentication import unauthenticated
 from rivven.http.admin.oauth import ACCESS_TOKEN, OAuthProblem, TokenForm
 from rivven.http.admin.problems import Problem, not_found
@@ -78,8 +79,8 @@ class SigningKeyInfo(BaseModel):
 
 
 class ExchangeRoutes:
-    def __init__(self, services: AdminServices) -> None:
-        self._services = services
+    def __init__(self, services: AdminServices, feature: TenantsFeature) -> None:
+        self._services, self._feature = services, feature
 
     async def exchange(self, call: AdminRequest) -> ExchangedToken:
         from rivven.features.tenants.token_exchange import wishes_of
@@ -147,7 +148,7 @@ class ExchangeRoutes:
 
     async def _signing(self) -> TenantJwts:
         services = self._services
-        jwts = services.tenant_jwts()
+        jwts = self._feature.jwts
         if jwts is None:
             raise not_found("this broker has no tenants")
         if await services.broker_secrets.make_signing_secret() and services.membership is not None:
@@ -163,8 +164,8 @@ def _facts(call: AdminRequest) -> dict[str, Fact]:
     return facts | dict(call.outcome)
 
 
-def routes(services: AdminServices) -> list[Route]:
-    handlers, alter = ExchangeRoutes(services), Permission(Operation.ALTER)
+def routes(services: AdminServices, feature: TenantsFeature) -> list[Route]:
+    handlers, alter = ExchangeRoutes(services, feature), Permission(Operation.ALTER)
     exchanging = partial(
         Route,
         "POST",

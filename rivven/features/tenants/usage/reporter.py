@@ -70,7 +70,7 @@ class NodeUsage:
         self.events = UsageEvents(self.meters, s.trail, s.clock, self._node)
         s.groups.admit, s.transactions.admit_id = groups.admit, ids.admit
         s.admission.tenants = ConnectionCounts(self.limits_of, s.clock)
-        s.usage_of, s.meters = self.figures, self.meters.by_number
+        s.meters = self.meters.by_number
         s.metrics.of_tenants = self._families
         s.metrics.tenants_public = parse_address(s.config.metrics.bind).loopback
         s.handles.throttling.measure_realms(self.limits_of)

@@ -10,6 +10,7 @@ from rivven.app.services import Services, Stage
 from rivven.features.tiered_storage.backup.inspection import RemoteInspection
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
 from rivven.features.tiered_storage.service import Tiering
+from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.bootstrap import BOOTSTRAP_NAME
 from rivven.keys.key_file import PrivateOsFiles, disk_failures
 from rivven.keys.store_copy import export_store
@@ -22,7 +23,7 @@ FLUSH_SHARE, LAST_ROUND_SHARE = 1 / 3, 1 / 6
 other half is left for closing the logs."""
 
 
-def start_backup(s: Services, remote: RemoteStore, tiering: Tiering) -> BackupWriter:
+def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: AgreedSecret) -> BackupWriter:
     """The secret that seals the metadata is shared by then."""
     encryption, settings = s.storage.encryption, s.config.storage.remote
     assert encryption is not None
@@ -43,7 +44,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering) -> BackupWr
         s.metadata,
         s.replicas,
         s.membership,
-        s.backup_secret,
+        secret,
         copy,
         lambda: (store.changes, metadata_key.kek_id),
         settings.backup_interval,
@@ -69,11 +70,12 @@ async def flush_backup(s: Services, tiering: Tiering) -> None:
             await tiering.flush_for_stop()
 
 
-def inspection_of(s: Services, remote: RemoteStore, tiering: Tiering) -> RemoteInspection:
+def inspection_of(
+    s: Services, remote: RemoteStore, tiering: Tiering, secret: AgreedSecret
+) -> RemoteInspection:
     def key_of(topic_id: UUID, key_id: bytes) -> TopicKey | None:
         with suppress(KeyUnavailable):
             return keys.remote_key(topic_id, key_id) if (keys := s.storage.topic_keys) else None
         return None
 
-    secret = s.backup_secret.get if s.replicas.backs_up else None
-    return RemoteInspection(remote, s.metadata, tiering, key_of, secret)
+    return RemoteInspection(remote, s.metadata, tiering, key_of, secret.get if s.replicas.backs_up else None)

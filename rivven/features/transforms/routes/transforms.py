@@ -18,6 +18,7 @@ from rivven.features.transforms.routes.models import (
     TransformInfo,
     TransformLogs,
 )
+from rivven.features.transforms.start import TransformsFeature
 from rivven.http.admin.pages import Listing, PageQuery
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.http.admin.services import AdminServices
@@ -31,11 +32,11 @@ def _facts(call: AdminRequest) -> dict[str, Fact]:
     return {**(call.body.model_dump(exclude_none=True) if call.body else {}), **call.outcome}
 
 
-def routes(services: AdminServices) -> list[Route]:
+def routes(services: AdminServices, feature: TransformsFeature) -> list[Route]:
     def desk() -> TransformDesk:
         from rivven.features.transforms.service import TransformDesk
 
-        return TransformDesk(services, *services.relays())
+        return TransformDesk(services, feature)
 
     row = partial(Route, reach=Reach.NAMESPACE, in_realms=True, for_tenant="default")
     one, see = "/v1/transforms/{name}", Filter("describe on the cluster, or on the group transform.NAME")

@@ -19,10 +19,10 @@ from rivven.cluster.metadata.wasm import (
     WasmRevocation,
     require_wasm_level,
 )
+from rivven.features.transforms.start import TransformsFeature
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Input, Media, Method, Raw, Route
-from rivven.http.admin.services import AdminServices
 from rivven.types import Operation
 
 
@@ -89,9 +89,9 @@ def _module_info(own: WasmModules, module: WasmModule) -> WasmModuleInfo:
 
 
 class _WasmHandlers:
-    def __init__(self, services: AdminServices) -> None:
-        self._root = services.metadata
-        self._wasm = services.wasm
+    def __init__(self, root: MetadataService, feature: TransformsFeature) -> None:
+        self._root = root
+        self._feature = feature
 
     def _metadata(self, call: AdminRequest) -> MetadataService:
         return self._root if call.realm is None else call.realm.metadata
@@ -104,7 +104,7 @@ class _WasmHandlers:
         await self._metadata(call).submit(command)
 
     async def key(self, call: AdminRequest) -> WasmKeyInfo:
-        wasm, cluster_id = self._wasm(), self._root.image.cluster_id
+        wasm, cluster_id = self._feature.modules, self._root.image.cluster_id
         key_id, pem = await wasm.public_key()
         return WasmKeyInfo(
             key_id=key_id, pem=pem, cluster_id=cluster_id, realm=_realm(call), successions=wasm.successions()
@@ -115,7 +115,7 @@ class _WasmHandlers:
         return page(found, str, lambda key: WasmVendorInfo(**asdict(found[key])), call.query)
 
     async def trust(self, call: AdminRequest) -> WasmVendorInfo:
-        vendor = self._wasm().vendor(call.body.pem, call.body.name, call.now_ms)
+        vendor = self._feature.modules.vendor(call.body.pem, call.body.name, call.now_ms)
         call.made = f"vendor:{vendor.key_id}"
         await self._change(call, ChangeWasm(vendor))
         return WasmVendorInfo(**asdict(vendor))
@@ -124,17 +124,17 @@ class _WasmHandlers:
         await self._change(call, ChangeWasm(WasmDropped("vendor", call.path["key_id"])))
 
     async def modules(self, call: AdminRequest) -> Listing[WasmModuleInfo]:
-        await self._wasm().catch_up()
+        await self._feature.modules.catch_up()
         own = self._own(call)
         return page(own.modules, str, lambda key: _module_info(own, own.modules[key]), call.query)
 
     async def import_module(self, call: AdminRequest) -> WasmModuleInfo:
-        module = await self._wasm().import_module(self._metadata(call), _realm(call), call)
+        module = await self._feature.modules.import_module(self._metadata(call), _realm(call), call)
         return _module_info(self._own(call), module)
 
     async def piece(self, call: AdminRequest) -> Raw:
         wanted = call.path["name"], _version(call), call.query.piece
-        return Raw(await self._wasm().piece(self._metadata(call), _realm(call), *wanted))
+        return Raw(await self._feature.modules.piece(self._metadata(call), _realm(call), *wanted))
 
     async def remove(self, call: AdminRequest) -> None:
         name, version = call.path["name"], _version(call)
@@ -156,8 +156,8 @@ class _WasmHandlers:
         return WasmRevocationInfo(**asdict(revoked))
 
 
-def routes(services: AdminServices) -> list[Route]:
-    on = _WasmHandlers(services)
+def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
+    on = _WasmHandlers(root, feature)
     key, vendors, modules, revocations = (
         f"/v1/wasm/{n}" for n in ("key", "vendors", "modules", "revocations")
     )

@@ -8,10 +8,9 @@ from functools import cache
 from urllib.parse import quote, urlencode
 
 from rivven.api.rules import Reach
-from rivven.app.routes import all_routes
+from rivven.app.routes import all_console_routes, all_routes
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.routes import Route
-from rivven.http.console.catalogue import console_routes
 from rivven_keys.wasm_signatures import split
 from tests.features.tenants.isolation.aims import Ids, by_chance
 from tests.features.tenants.isolation.modules import module
@@ -115,7 +114,7 @@ class _Unused:
 @cache
 def catalogue():
     """Building the rows calls no service, so none has to run."""
-    rows = all_routes(_Unused(), OpenApiDocument())
+    rows = all_routes(_Unused(), _Unused(), OpenApiDocument())
     paths = {(row.method, row.path) for row in rows}
     unmounted = [
         row
@@ -123,7 +122,7 @@ def catalogue():
         if not _MOUNT.match(row.path) or (row.method, _MOUNT.sub("/v1", row.path)) not in paths
     ]
     listed = [Listed(row, "", f"{row.method} {row.path}") for row in unmounted]
-    for row in console_routes(unmounted, _Unused(), _Unused(), 1):
+    for row in all_console_routes(unmounted, _Unused(), _Unused(), 1):
         shared = (row.method, row.path) in paths
         listed.append(Listed(row, CONSOLE, f"{row.method} {'' if shared else CONSOLE}{row.path}"))
     return listed

@@ -1,0 +1,49 @@
+"""The interfaces by which Kafka's handlers call data rules and bridges, without importing those features."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Protocol
+
+from rivven.api.context import RequestContext
+from rivven.cluster.metadata.tenants.sharing import TopicExport
+from rivven.cluster.partition import Partition
+from rivven.protocol.primitives import Buffer
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.rules.rule import DataRule
+
+Rules = tuple[DataRule, ...]
+
+
+class TopicDataRules(Protocol):
+    """The data rules of one topic. `features.data_rules.topic_rules` implements and documents the methods."""
+
+    masks: Rules
+    on_write: Rules
+
+    async def write(self, subject: Subject, records: memoryview, max_bytes: int) -> memoryview: ...
+    def masks_for(self, access: Access, *, audited: bool) -> Rules: ...
+    def masks_through(self, export: TopicExport | None, reader: Subject | None = None) -> Rules: ...
+    def stored_bytes_max(self, context: RequestContext, bytes_max: int, *, at_least_one: bool) -> int: ...
+    async def answer(
+        self,
+        context: RequestContext,
+        masks: Rules,
+        stored: Sequence[Buffer],
+        bytes_max: int,
+        records_max: int | None,
+        *,
+        at_least_one: bool,
+    ) -> bytes: ...
+
+
+class BridgeAdmission(Protocol):
+    """Decides what another cluster's bridge may read. `features.bridges.serving.readers` implements it."""
+
+    async def settings(
+        self, context: RequestContext, topic: str | None, asked: str
+    ) -> list[tuple[str, str]]: ...
+    def refusals(
+        self, context: RequestContext, stamps: str, read: Iterable[tuple[Partition, int, int]]
+    ) -> set[Partition]: ...

@@ -1,0 +1,33 @@
+"""Connects the schema registry to the broker. The rest of the feature is imported with its first request."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from rivven.app.services import Services
+
+if TYPE_CHECKING:
+    from rivven.features.registry.backend import RegistryBackend
+    from rivven.http.admin.dispatch import AdminDispatch
+    from rivven.http.admin.hygiene import AsgiApplication
+
+
+class RegistryFeature:
+    def __init__(self, s: Services) -> None:
+        self._s = s
+        self._backends: list[RegistryBackend] = []
+
+    def application(self, dispatch: AdminDispatch, host_names: Collection[str]) -> AsgiApplication:
+        """Call it on a thread. If the threads of both ports race here, both use the first backend."""
+        from rivven.features.registry.application import build_registry
+        from rivven.features.registry.backend import RegistryBackend
+
+        s = self._s
+        if not self._backends:
+            self._backends.append(RegistryBackend(s.metadata, s.membership, s.metrics.worker_start_failed))
+        return build_registry(dispatch, self._backends[0], host_names)
+
+    async def close(self) -> None:
+        for backend in self._backends:
+            await backend.close()

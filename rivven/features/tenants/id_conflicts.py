@@ -1,0 +1,38 @@
+"""Finds group and transactional ids that look like a namespace's stored ids. They block the first tenant."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from rivven.app.services import Services
+from rivven.errors import RivvenError
+from rivven.http.admin.services import AdminServices
+from rivven.http.relay.nodes import ListIdsLikeStoredNames
+from rivven.protocol.namespaces import looks_stored
+
+LOADING_TRIES = 50
+
+
+async def of_all_nodes(services: AdminServices) -> list[str]:
+    """Raises RivvenError if a live node cannot answer."""
+    relay = services.nodes()
+    nodes = services.metadata.image.nodes.alive | {relay.node_id}
+    answers = await asyncio.gather(*(relay.ask(node, ListIdsLikeStoredNames()) for node in nodes))
+    return [name for answer in answers for name in answer]
+
+
+async def of_this_node(s: Services) -> list[str]:
+    """Returns the first few such ids. It tries again, because coordinators still load right after a start."""
+    for _ in range(LOADING_TRIES):
+        with suppress(RivvenError):
+            return await _coordinated(s)
+        await asyncio.sleep(0.1)
+    return await _coordinated(s)
+
+
+async def _coordinated(s: Services) -> list[str]:
+    groups = [each.group_id for each in await s.groups.list_groups()]
+    ids = [each.transactional_id for each in await s.transactions.list_transactions()]
+    found = [f"group {name}" for name in groups if looks_stored(name)]
+    return (found + [f"transactional id {name}" for name in ids if looks_stored(name)])[:10]

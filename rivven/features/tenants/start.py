@@ -1,0 +1,92 @@
+"""Connects tenants to the broker. The rest of the feature is imported with the first tenant or request."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from rivven.app.services import Services
+from rivven.rights.live_policies import open_tenant_policies
+
+if TYPE_CHECKING:
+    from rivven.features.tenants.audit.reader import TenantTrailReader
+    from rivven.features.tenants.jwt import TenantJwts
+    from rivven.features.tenants.realm_builder import RealmBuilder
+    from rivven.features.tenants.routes.invitations import InvitationLogin
+    from rivven.features.tenants.runtime import TenantRuntime
+    from rivven.features.tenants.usage.reporter import NodeUsage
+    from rivven.rights.quota_allocator import ByRealm
+
+
+class TenantsFeature:
+    def __init__(self, s: Services) -> None:
+        self._s = s
+        self._usage: NodeUsage | None = None
+        s.relay.handlers["stored-names"] = lambda _asked: self._own_id_conflicts()
+
+    def open_policies(self) -> None:
+        """Raises StartFailed for Cedar policies that cannot be used, even while there is no tenant."""
+        s = self._s
+        self._policies = open_tenant_policies(s.config.tenants.policy_dir, s.metrics, s.clock)
+        if self._policies is not None:
+            s.tasks.spawn(self._policies.watch(), "policies of tenants")
+
+    def start(self) -> None:
+        """Starts tenants' audit trails, keys and deletions as soon as there has been a tenant."""
+
+        def committed(_events: object = ()) -> None:
+            if self._s.metadata.image.realms.last_number:
+                _ = self.runtime
+
+        committed()
+        self._s.metadata.on_commit(committed)
+
+    def start_metering(self) -> None:
+        """Measures usage and enforces tenants' quotas as soon as there is a tenant."""
+
+        def committed(_events: object = ()) -> None:
+            if self._usage is None and self._s.metadata.image.realms.tenants:
+                from rivven.features.tenants.usage.reporter import NodeUsage
+
+                self._usage = NodeUsage(self._s)
+            if self._usage is not None:
+                self._usage.follow()
+
+        committed()
+        self._s.metadata.on_commit(committed)
+
+    @cached_property
+    def realm_builder(self) -> RealmBuilder:
+        from rivven.features.tenants.realm_builder import RealmBuilder
+
+        return RealmBuilder(self._s, self._policies)
+
+    @cached_property
+    def runtime(self) -> TenantRuntime:
+        from rivven.features.tenants.runtime import TenantRuntime
+
+        return TenantRuntime(self._s)
+
+    @property
+    def jwts(self) -> TenantJwts | None:
+        """None until there is a tenant."""
+        return self.realm_builder.jwts if "realm_builder" in vars(self) else None
+
+    def trails(self) -> TenantTrailReader:
+        return self.runtime.trails
+
+    async def usage(self, realms: Collection[int]) -> ByRealm:
+        """Returns the usage of the realms with these numbers on all nodes. Raises RivvenError."""
+        assert self._usage is not None, "a realm exists"
+        return await self._usage.figures(realms)
+
+    def invitation_login(self) -> InvitationLogin:
+        from rivven.features.tenants.routes.invitations import InvitationLogin
+
+        return InvitationLogin(self._s.metadata)
+
+    async def _own_id_conflicts(self) -> list[str]:
+        from rivven.features.tenants.id_conflicts import of_this_node
+
+        return await of_this_node(self._s)

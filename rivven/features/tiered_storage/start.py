@@ -1,0 +1,57 @@
+"""Connects tiered storage and the backup to the broker. Only `storage.remote` loads the rest."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from rivven.app.services import Services
+from rivven.errors import ErrorCode, RivvenError
+from rivven.keys.agreed_secret import AgreedSecret
+from rivven.keys.secrets import BACKUP_SEALING
+
+if TYPE_CHECKING:
+    from rivven.features.tiered_storage.backup.inspection import RemoteInspection
+    from rivven.features.tiered_storage.backup.writer import BackupWriter
+    from rivven.features.tiered_storage.service import Tiering
+    from rivven.remote.store import RemoteStore
+
+
+class TieredStorageFeature:
+    def __init__(self, s: Services) -> None:
+        self._s = s
+        self._remote: tuple[RemoteStore, Tiering] | None = None
+        self._backup: BackupWriter | None = None
+
+    @cached_property
+    def secret(self) -> AgreedSecret:
+        """Encrypts the backup's metadata. Never rotated, so any saved key store opens any snapshot."""
+        return self._s.agreed_secret(BACKUP_SEALING, "back up the metadata")
+
+    def start(self) -> None:
+        if self._s.config.storage.remote is not None:
+            from rivven.features.tiered_storage.runtime import start_remote
+
+            self._remote = start_remote(self._s, lambda: self._backup)
+
+    def start_backup(self) -> None:
+        """Call it once the nodes share their secrets."""
+        if self._remote is not None and self._s.replicas.backs_up:
+            from rivven.features.tiered_storage.backup.runtime import start_backup
+
+            self._backup = start_backup(self._s, *self._remote, self.secret)
+
+    async def flush_backup(self) -> None:
+        """Uploads the records that the backup lacks, for a bounded time."""
+        if self._remote is not None and self._backup is not None:
+            from rivven.features.tiered_storage.backup.runtime import flush_backup
+
+            await flush_backup(self._s, self._remote[1])
+
+    def inspection(self) -> RemoteInspection:
+        """Raises RivvenError on a node without a bucket."""
+        if self._remote is None:
+            raise RivvenError("this node has no storage.remote", ErrorCode.RESOURCE_NOT_FOUND)
+        from rivven.features.tiered_storage.backup.runtime import inspection_of
+
+        return inspection_of(self._s, *self._remote, self.secret)

@@ -1,0 +1,53 @@
+"""Connects transforms to the broker. The rest of the feature is imported with its first request or token."""
+
+from __future__ import annotations
+
+from collections import deque
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from rivven.api.realms import Realm
+from rivven.app.services import Services
+from rivven.cluster.metadata.wasm import ChangeWasm, WasmSuccession
+from rivven.identity.authenticator import Credential
+from rivven.keys.agreed_secret import AgreedSecret
+from rivven.keys.secrets import WASM_SIGNING
+
+if TYPE_CHECKING:
+    from rivven.features.transforms.modules import WasmService
+
+
+class TransformsFeature:
+    def __init__(self, s: Services) -> None:
+        self._s = s
+        self.logs: dict[str, deque[tuple[Any, ...]]] = {}
+        """Log lines that runners have sent to this node. `service.TransformDesk` fills and bounds them."""
+        s.relay.handlers["printed"] = lambda asked: list(self.logs.get(asked.key, ()))
+
+    @cached_property
+    def secret(self) -> AgreedSecret:
+        """The private key that countersigns modules and deployments."""
+        return self._s.agreed_secret(WASM_SIGNING, "sign", self._announce_successor)
+
+    async def _announce_successor(self, old: bytes, new: bytes) -> None:
+        """Signs the new key with the old one, so that runners which have pinned the old key go on."""
+        from rivven_keys.wasm_signatures import public_of, succession
+
+        await self._s.metadata.submit(ChangeWasm(WasmSuccession(succession(old, public_of(new)))))
+
+    @cached_property
+    def modules(self) -> WasmService:
+        from rivven.features.transforms.modules import WasmService
+
+        return WasmService(self._s.metadata, self.secret)
+
+    def judge_token(self, tenant: Realm | None, origin: Credential) -> str | None:
+        """Returns why a transform's token is no longer valid, or None. `tenant` is None in the root."""
+        from rivven.features.transforms.rights import TransformRights
+
+        s = self._s
+        if tenant is None:
+            root = TransformRights("", s.metadata, s.chain, s.roles, s.tokens, s.authentication.services)
+            return root.judge(origin)
+        namespace = s.realms.of(origin.issuer)
+        return "its namespace is gone" if namespace is None else TransformRights.of(namespace).judge(origin)
