@@ -33,7 +33,7 @@ from rivven.tls.trust import PeerChain
 from rivven_keys.extras import how_to_install
 
 if TYPE_CHECKING:
-    from rivven.app.broker import Features
+    from rivven.app.routes import Features
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.http.admin.authentication import RequestAuthentication
     from rivven.http.admin.dispatch import AdminDispatch
@@ -141,8 +141,8 @@ class Administration:
             entropy=os.urandom,
             audit_signing=s.audit_signing,
             changes=self._changes(s.metadata),
-            kafka=lambda: s.relay.kafka,
-            nodes=lambda: s.relay.nodes,
+            kafka=lambda: s.kafka_relay,
+            nodes=lambda: s.node_relay,
             source_board=console.source_board,
             regions=lambda: s.regions,
             membership=s.membership,
@@ -180,7 +180,7 @@ class Administration:
         await self._features.registry.close()
         if self._console is not None:
             self._console.close()
-        await self._services.relay.close()
+        await self._services.close_relay()
 
     def _changes(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
         """A single node keeps changes only once somebody asks. In a cluster, a watch may move here."""

@@ -28,32 +28,13 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.failures import StartFailed, address_failure
-from rivven.features.bridges.start import BridgesFeature
-from rivven.features.caches.start import CachesFeature
-from rivven.features.data_rules.start import DataRulesFeature
-from rivven.features.registry.start import RegistryFeature
-from rivven.features.tenants.start import TenantsFeature
-from rivven.features.tiered_storage.start import TieredStorageFeature
-from rivven.features.transforms.start import TransformsFeature
+from rivven.features.catalogue import Features
 from rivven.http.metrics_server import MetricsServer
 from rivven.identity.session_audit import audit_sessions
 from rivven.rights.live_roles import open_roles
 
 if TYPE_CHECKING:
     from rivven.app.cluster_keys import NodeKeys
-
-
-class Features:
-    """Each feature's entry point. Building one starts nothing: `Broker.start` does that, in order."""
-
-    def __init__(self, s: Services) -> None:
-        self.tenants = TenantsFeature(s)
-        self.registry = RegistryFeature(s)
-        self.data_rules = DataRulesFeature(s)
-        self.tiered_storage = TieredStorageFeature(s)
-        self.transforms = TransformsFeature(s)
-        self.bridges = BridgesFeature(s, self.data_rules)
-        self.caches = CachesFeature(s, self.data_rules)
 
 
 class Broker:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from rivven.app.history import Recorder
 from rivven.app.process import settle_late_imports
 from rivven.app.services import Services
-from rivven.cluster.links import Call
+from rivven.cluster.links import Buffers, Call
+from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.services import AdminServices
 
 if TYPE_CHECKING:
@@ -28,16 +29,23 @@ class ConsoleParts:
         recorder = Recorder(s)
         if s.links is not None or (s.config.admin and s.config.admin.serves_console):
             s.tasks.spawn(recorder.run(), "history for the console")
-        s.relay.handlers["history"] = lambda asked: recorder.charts(asked.key, asked.from_ms)
-        s.relay.handlers["source"] = lambda told: self.source_board().keep(told.key, told.facts)
+        s.relay_handlers["history"] = lambda asked: recorder.charts(asked.key, asked.from_ms)
+        s.relay_handlers["source"] = lambda told: self.source_board().keep(told.key, told.facts)
         if s.links is not None:
-            s.links.serve(Call.CONSOLE, lambda _peer, request: s.relay.serve(request))
+            s.links.serve(Call.CONSOLE, lambda _peer, request: self._serve(request))
+
+    def _serve(self, request: memoryview) -> Awaitable[Buffers]:
+        """Answers another node. A node that has lost the voters refuses, because its ACLs may be stale."""
+        if self._s.cluster is not None and not self._s.cluster.serving:
+            reason = f"node {self._s.config.node.id} is cut off from the cluster"
+            raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE)
+        return self._s.node_relay.serve(request)
 
     async def verify_trail(self) -> dict[str, Any]:
         """Verifies this node's audit trail in one of the relay's worker processes. Raises RivvenError."""
         from rivven.http.relay.nodes import VerifyAudit
 
-        report: dict[str, Any] = await self._s.relay.nodes.ask(self._s.config.node.id, VerifyAudit())
+        report: dict[str, Any] = await self._s.node_relay.ask(self._s.config.node.id, VerifyAudit())
         return report
 
     def build(

@@ -6,12 +6,12 @@ A route that is not in this list is not served; a test asks each row for its per
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from rivven.api.realms import Realm
 from rivven.features.bridges import routes as bridges
 from rivven.features.bridges.serving import routes as bridge_consents
 from rivven.features.caches import routes as caches
+from rivven.features.catalogue import Features as Features  # `Administration` only passes them on.
 from rivven.features.data_rules.routes import dry_run, pii
 from rivven.features.data_rules.routes import rules as data_rules
 from rivven.features.tenants.routes import (
@@ -56,9 +56,6 @@ from rivven.http.admin.places import in_each_realm
 from rivven.http.admin.routes import Route
 from rivven.http.admin.services import AdminServices
 from rivven.rights.explain import Explainer
-
-if TYPE_CHECKING:
-    from rivven.app.broker import Features
 
 
 def all_routes(services: AdminServices, features: Features, document: OpenApiDocument) -> list[Route]:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum, auto
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rivven.api.catalogue import HandlerSet
 from rivven.api.dispatch import Dispatch
@@ -17,7 +17,6 @@ from rivven.app.audit_signing import AuditSigning
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
 from rivven.app.network import Network
-from rivven.app.relay import Relay
 from rivven.app.secrets import optional_secret
 from rivven.app.storage import Storage
 from rivven.app.tracing import Tracing
@@ -47,6 +46,8 @@ from rivven.transactions.service import Transactions
 if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
     from rivven.cluster.links import Links, Membership
+    from rivven.http.relay.kafka import Kafka
+    from rivven.http.relay.nodes import NodeRelay
     from rivven.identity.oidc_service import Oidc
     from rivven.keys.operations import KeyService
     from rivven.keys.secret_rotation import SigningSecret
@@ -117,7 +118,9 @@ class Services:
         self.tls = TlsMaterial(config, clock, metrics, self.trail)
         self.cluster: Cluster | None = None
         self.keys: KeyService | None = None
-        self.relay = Relay(self)
+        self.relay_handlers: dict[str, Callable[[Any], Any]] = {}
+        """Features answer the questions of `http.relay.nodes` here, by tag. A handler may be asynchronous."""
+        self._node_relays: list[NodeRelay] = []
         self.admin_url = ""
         """The Admin API for clients on this machine, once it is bound; empty without one."""
         self.meters: Mapping[int, Meter] = {}
@@ -136,6 +139,29 @@ class Services:
         from rivven.rights.regions import RegionGuard  # Only regions and bridges need it.
 
         return RegionGuard(self.config.place, lambda: self.metadata.image, self.trail, self.clock)
+
+    @property
+    def node_relay(self) -> NodeRelay:
+        """If the event loop and the thread that builds the console race here, both get the first instance."""
+        from rivven.http.relay.nodes import NodeRelay
+
+        if not self._node_relays:
+            node = self.config.node.id, self.links, self.kafka, self.sessions, self.transactions
+            trail, failed = (self.trail, self.auditing.paths), self.metrics.worker_start_failed
+            self._node_relays.append(
+                NodeRelay(*node, *trail, self.tls.expiry.ends, failed, self.relay_handlers)
+            )
+        return self._node_relays[0]
+
+    @cached_property
+    def kafka_relay(self) -> Kafka:
+        from rivven.http.relay.kafka import Kafka
+
+        return Kafka(self.node_relay, self.metadata)
+
+    async def close_relay(self) -> None:
+        for relay in self._node_relays:
+            await relay.workers.close()
 
     @property
     def links(self) -> Links | None:

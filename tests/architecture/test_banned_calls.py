@@ -70,6 +70,7 @@ RULES = (
         {
             "rivven.app.*": "the composition root hands os.urandom out",
             "rivven.features.*runtime": "builds a feature for the composition root, and hands it out too",
+            "rivven.features.bridges.start": "the same",
             "rivven.features.tenants.audit.writer": "the same",
             "rivven.features.tenants.deletion": "the same",
             "rivven.features.tenants.usage.reporter": "the same",

@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 class CachesFeature:
     def __init__(self, s: Services, data_rules: DataRulesFeature) -> None:
         self._s, self._data_rules = s, data_rules
-        s.relay.handlers["cache"] = lambda asked: self._indexes.offset(*structs.astuple(asked))
+        s.relay_handlers["cache"] = lambda asked: self._indexes.offset(*structs.astuple(asked))
 
     def entry(self, call: AdminRequest, key: bytes) -> CacheEntry:
         from rivven.features.caches.service import CacheEntry
 
-        return CacheEntry(self._s.relay.kafka, self._s.relay.nodes, call, key, self._data_rules.of)
+        return CacheEntry(self._s.kafka_relay, self._s.node_relay, call, key, self._data_rules.of)
 
     @cached_property
     def _indexes(self) -> CacheIndexes:

@@ -41,7 +41,7 @@ class DataRulesFeature:
         self._local_rules = (
             (_detecting_rule(settings.pii_detection),) if settings.pii_detection.enabled else ()
         )
-        s.relay.handlers["findings"] = lambda asked: self._findings(asked.prefix)
+        s.relay_handlers["findings"] = lambda asked: self._findings(asked.prefix)
 
     @cached_property
     def secret(self) -> AgreedSecret:
@@ -73,17 +73,17 @@ class DataRulesFeature:
     def review(self) -> RuleReview:
         from rivven.features.data_rules.review import RuleReview
 
-        return RuleReview(self._s.relay.kafka, self._s.relay.nodes.workers, self.tried)
+        return RuleReview(self._s.kafka_relay, self._s.node_relay.workers, self.tried)
 
     def dry_run(self, call: AdminRequest, explainer: Explainer) -> RuleTrial:
         from rivven.features.data_rules.dry_run import RuleTrial
 
-        return RuleTrial(self._s.relay.kafka, self._s.relay.nodes.workers, self.tried, call, explainer)
+        return RuleTrial(self._s.kafka_relay, self._s.node_relay.workers, self.tried, call, explainer)
 
     def pii_search(self) -> PiiSearch:
         from rivven.features.data_rules.pii_search import PiiSearch
 
-        return PiiSearch(self._s.relay.kafka, self._s.relay.nodes, self.of, self.given)
+        return PiiSearch(self._s.kafka_relay, self._s.node_relay, self.of, self.given)
 
     def _findings(self, prefix: str) -> list[dict[str, Any]]:
         """The recent PII findings in a namespace. Where no rule has run, this does not load the enforcer."""

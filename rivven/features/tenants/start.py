@@ -23,7 +23,7 @@ class TenantsFeature:
     def __init__(self, s: Services) -> None:
         self._s = s
         self._usage: NodeUsage | None = None
-        s.relay.handlers["stored-names"] = lambda _asked: self._own_id_conflicts()
+        s.relay_handlers["stored-names"] = lambda _asked: self._own_id_conflicts()
 
     def open_policies(self) -> None:
         """Raises StartFailed for Cedar policies that cannot be used, even while there is no tenant."""

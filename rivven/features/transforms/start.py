@@ -22,7 +22,7 @@ class TransformsFeature:
         self._s = s
         self.logs: dict[str, deque[tuple[Any, ...]]] = {}
         """Log lines that runners have sent to this node. `service.TransformDesk` fills and bounds them."""
-        s.relay.handlers["printed"] = lambda asked: list(self.logs.get(asked.key, ()))
+        s.relay_handlers["printed"] = lambda asked: list(self.logs.get(asked.key, ()))
 
     @cached_property
     def secret(self) -> AgreedSecret:

@@ -175,11 +175,11 @@ class NodeRelay:
         links: Links | None,
         dispatch: Dispatch,
         sessions: Sessions,
+        transactions: Transactions,
         trail: AuditTrail,
         audit_files: tuple[str, str] | None,
         expiries: Callable[[], Mapping[str, int]],
         worker_start_failed: Callable[[], None],
-        transactions: Transactions,
         handlers: Mapping[str, Callable[[Any], Any]],
     ) -> None:
         self.node_id = node_id

@@ -1,0 +1,25 @@
+"""Lists the features of a broker. The composition root starts them, and hands them to their routes."""
+
+from __future__ import annotations
+
+from rivven.app.services import Services
+from rivven.features.bridges.start import BridgesFeature
+from rivven.features.caches.start import CachesFeature
+from rivven.features.data_rules.start import DataRulesFeature
+from rivven.features.registry.start import RegistryFeature
+from rivven.features.tenants.start import TenantsFeature
+from rivven.features.tiered_storage.start import TieredStorageFeature
+from rivven.features.transforms.start import TransformsFeature
+
+
+class Features:
+    """Each feature's entry point. Building one starts nothing: `Broker.start` does that, in order."""
+
+    def __init__(self, s: Services) -> None:
+        self.tenants = TenantsFeature(s)
+        self.registry = RegistryFeature(s)
+        self.data_rules = DataRulesFeature(s)
+        self.tiered_storage = TieredStorageFeature(s)
+        self.transforms = TransformsFeature(s)
+        self.bridges = BridgesFeature(s, self.data_rules)
+        self.caches = CachesFeature(s, self.data_rules)
