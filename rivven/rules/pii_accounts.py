@@ -1,4 +1,7 @@
-"""The built-in patterns for card numbers, IBANs and US social security numbers."""
+"""The built-in patterns for card numbers, IBANs and US social security numbers.
+
+No card number begins with 20, or with 1800 unless it has 15 digits: dates and Unix times of 2027 begin so.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """A route of the Admin API: its method, path, reach, rule, request and answer models, and audit event. Pure.
 
-The rules are those of `api.rules`, and the gate applies them. A part of the broker adds its routes in
-``rivven/http/admin/<noun>.py``, with ``def routes(...) -> list[Route]``, and one line in `catalogue`.
+The rules are those of `api.rules`, and the gate applies them. A part of the broker adds its routes here or in
+its feature's folder, with ``def routes(...) -> list[Route]``, and one line in `app.routes`.
 A row that tenants may use says `in_realms`; `places` finds the realm of a request.
 """
 

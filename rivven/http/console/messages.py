@@ -2,6 +2,9 @@
 
 Its requests are Fetch and ListOffsets in the caller's name, so it sees what the topic handle gives them.
 A request does a bounded amount of work. Its answer has the ranges of offsets that are left for the next one.
+
+An export fetches the listed messages again, and the browser writes the file, so it shows no more than a
+search.
 """
 
 from __future__ import annotations
