@@ -60,6 +60,8 @@ nav:
       - use/client.md
       - use/testing.md
       - use/ecosystem.md
+      - use/kafka-connect.md
+      - use/python-frameworks.md
   - Operate:
       - operate/operations.md
       - cluster.md
@@ -131,7 +133,13 @@ nav:
       - reference/clients.md
       - reference/interop.md
       - reference/authentication.md
+      - reference/tls.md
       - reference/encryption.md
+      - reference/data-rules.md
+      - reference/deleting-topics.md
+      - reference/transforms.md
+      - reference/postgres.md
+      - reference/python-client.md
   - Internals:
       - DESIGN.md
       - formats.md

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -30,6 +31,18 @@ def test_page_points_at_what_is_there(page: Path) -> None:
         assert (ROOT / name).exists() or (ROOT / f"{name}.py").exists(), f"{name} does not exist"
     for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", text):
         assert anchor in anchors(page.parent / target if target else page), f"{target}#{anchor} is no heading"
+
+
+def test_every_python_example_compiles_as_a_file() -> None:
+    """A top-level `await` is a SyntaxError here, as it is for a reader who saves the example."""
+    examples = [
+        (page, textwrap.dedent(text))
+        for page in pages()
+        for text in re.findall(r"(?ms)^ *```python\n(.*?)^ *```", page.read_text(encoding="utf-8"))
+    ]
+    assert examples
+    for page, text in examples:
+        compile(text, str(page), "exec")
 
 
 def anchors(page: Path) -> set[str]:

@@ -14,7 +14,7 @@ EXTRAS = {
     extra: tuple(re.split(r"[^\w.-]", wanted)[0] for wanted in packages)
     for extra, packages in PROJECT["optional-dependencies"].items()
 }
-TOOLS = {"uv"}  # what `make lock` asks for
+TOOLS = {"uv", "pytest", "confluent-kafka[schemaregistry]"}  # for `make lock`, and the examples of tests
 
 INSTALLS = re.compile(r"\bpip3? install ((?:[^\n`&|;()\"{]|\\\n)+)")
 BY_INDEX_NAME = re.compile(r"(?i)rivven([-_.](?!yaml|service)\w+)?(\[[\w,]+\])?([=<>~!]=?.*)?$")

@@ -121,7 +121,10 @@ def test_each_kind_of_rule_has_a_sample():
 
 def test_the_manual_has_each_limit_and_no_other():
     section = (
-        (ROOT / "docs/secure/masking.md").read_text().partition("## Ways in and out")[2].split("\n## ")[0]
+        (ROOT / "docs/reference/data-rules.md")
+        .read_text()
+        .partition("## Ways in and out")[2]
+        .split("\n## ")[0]
     )
     rows = re.findall(r"^\| ([^|]+) \| `([^|]+)` \|", section, re.MULTILINE)
     assert sorted(rows) == sorted((name, kind) for name, way in WAYS.items() for kind, _ in way.limits)

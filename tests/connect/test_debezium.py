@@ -172,7 +172,8 @@ def test_the_source_beside_debezium_on_one_database(site, tmp_path):
 
 
 def test_the_manual_names_each_type_that_differs():
-    differences = (ROOT / "docs/use/postgres.md").read_text().partition("## Differences from Debezium")[2]
+    page = (ROOT / "docs/reference/postgres.md").read_text()
+    differences = page.partition("## Differences from Debezium")[2].split("\n## ")[0]
     words = {"positive[]": "domains", "pair": "composite", "int4multirange": "multirange", "box[]": "`box`"}
     words |= {"integer[]": "dimensions", "interval[]": "`interval`", "money[]": "`money`"}
     assert [name for name in OURS if words.get(name, f"`{name}`") not in differences] == []

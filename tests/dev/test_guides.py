@@ -1,4 +1,4 @@
-"""The pages on topics, consumer groups and troubleshooting: their blocks typed, their texts provoked."""
+"""The first guides, followed in a row on one broker, and the messages that troubleshooting quotes."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from confluent_kafka import KafkaError, Producer
 
 from rivven.cluster.metadata.nodes import LEVELS
 from rivven.errors import ErrorCode
+from tests.dev.runbook import blocks
 from tests.dev.stranger import Stranger
 from tests.shipped.dev import DevBroker
 from tests.shipped.ports import free_port
@@ -32,9 +33,16 @@ class Reader:
 
     def runs_next(self):
         language, text = self.left.pop(0)
-        if language == "python":
-            text = f"{sys.executable} {self.stranger.saves('snippet.py', text)}"
-        return self.stranger.types(text)
+        return runs(self.stranger, text) if language == "python" else self.stranger.types(text)
+
+
+def runs(stranger, program):
+    """Saves a Python example to a file, runs it, and returns its output."""
+    return stranger.types(f"{sys.executable} {stranger.saves('snippet.py', program)}")
+
+
+def section(page, heading):
+    return [text for _, text in blocks(DOCS / page, heading)]
 
 
 @pytest.fixture(scope="module")
@@ -43,6 +51,7 @@ def stranger(tmp_path_factory):
     broker = DevBroker(tmp_path_factory.mktemp("guides"))
     for setting in ("LOG_RETENTION_CHECK_INTERVAL_MS", "LOG_CLEANER_BACKOFF_MS"):
         broker.server_environment[f"RIVVEN_BROKER__{setting}"] = "100"
+    broker.environment["XDG_CONFIG_HOME"] = str(broker.directory / "config")
     with broker:
         yield Stranger(broker)
 
@@ -54,8 +63,8 @@ def records(stranger, topic):
 
 def quoted(heading):
     """The texts in the first column of a section's table."""
-    section = TROUBLE.read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
-    return re.findall(r"^\| `(.+?)`", section, re.MULTILINE)
+    table = TROUBLE.read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(r"^\| `(.+?)`", table, re.MULTILINE)
 
 
 def test_the_defaults_of_topics_are_those_of_the_reference():
@@ -79,18 +88,98 @@ def test_the_errors_of_a_producer_are_worded_as_librdkafka_words_them():
 
 
 @pytest.mark.slow
-def test_topics(stranger):
+@pytest.mark.timeout(600)
+def test_the_first_guides_work_in_a_row_on_one_broker(stranger):
+    [first_client] = section("start/first-clients.md", "Python: confluent-kafka")
+    assert runs(stranger, first_client) == "hello from confluent-kafka\n"
+    follow_schemas(stranger)
+    follow_masking_pii_and_apply(stranger)
+    follow_tenants(stranger)
+    follow_client(stranger)
+    follow_caches(stranger)
+    follow_payloads(stranger)
+    follow_topics(stranger)
+    follow_consumer_groups(stranger)
+
+
+def follow_schemas(stranger):
+    schema, commands = section("use/schemas.md", "From the command line")
+    stranger.saves("order.avsc", schema)
+    assert '{"id": 7, "item": "tea"}' in stranger.types(commands)
+    printed = [runs(stranger, program) for program in section("use/schemas.md", "In Python")]
+    assert printed == ["{'id': 7, 'item': 'tea'}\n", "order=7 reason=''\n"]
+
+
+def follow_masking_pii_and_apply(stranger):
+    rules, preparation, session = section("secure/masking.md", "One topic, two readers")
+    stranger.saves("rules.yaml", rules)
+    stranger.types(preparation)
+    for step in f"\n{session}".split("\n$ ")[1:]:
+        command, _, shown = step.partition("\n")
+        assert stranger.types(command).strip() == shown.strip()
+
+    # The later pages leave this mask, so the masked reader's command shows the same after them.
+    [detection] = section("secure/pii.md", "For some topics")
+    stranger.saves("rules.yaml", detection)
+    stranger.types(detection.splitlines()[0].removeprefix("# "))
+    shop, commands = section("operate/apply.md", "The first file")
+    stranger.saves("shop.yaml", shop)
+    stranger.types(commands)
+    assert stranger.types(command).strip() == shown.strip()
+    history = json.loads(stranger.types("rivven rules history -o json"))
+    assert [bool(each["changed"] or each["removed"]) for each in history] == [False] * 3
+
+
+def follow_tenants(stranger):
+    reader = Reader(stranger, DOCS / "operate/tenants.md")
+    assert len(reader.left[0][1].splitlines()) == 5
+    shown = reader.runs_next()
+    assert shown.endswith("for acme\n") and "for zeta" not in shown
+    assert (stranger.directory / "acme/client.properties").stat().st_mode & 0o077 == 0
+    again = stranger.tries("rivven tenant create other --client-dir acme")
+    assert "exists already" in again.stderr
+    assert "acme/prod" in reader.runs_next().splitlines()[-1]
+    assert "nora@nova/default" in reader.runs_next()
+    assert "topics=1000" in reader.runs_next()
+    assert "alice@zeta/default" in reader.runs_next()
+    assert not reader.left
+
+
+def follow_client(stranger):
+    reader = Reader(stranger, DOCS / "use/client.md")
+    assert reader.runs_next() == "0 0\nb'customer-7' b'hello'\n"
+    reader.runs_next()
+    assert records(stranger, "replies") == [(0, "hello")]
+    assert "committed=1" in reader.runs_next()
+    assert not reader.left
+
+
+def follow_caches(stranger):
+    reader = Reader(stranger, DOCS / "use/caches.md")
+    assert '{"theme": "dark"}' in reader.runs_next()
+    reader.runs_next()
+    assert not reader.left
+
+
+def follow_payloads(stranger):
+    printed = runs(stranger, section("secure/payloads.md", "Use")[0])
+    assert printed.startswith('{"id": 7, "name": "Ann", "cards"') and "1.50" in printed
+    [(_, stored)] = records(stranger, "customers")
+    assert '"Ann"' not in stored and "1.50" in stored
+
+
+def follow_topics(stranger):
     reader = Reader(stranger, TOPICS)
     assert len(re.findall(r"^\d ", reader.runs_next(), re.MULTILINE)) == 3
     reader.runs_next()
     reader.runs_next()
-    described = stranger.types("rivven topic describe orders")
+    described = stranger.types("rivven topic describe sales")
     assert len(re.findall(r"^\d ", described, re.MULTILINE)) == 6 and "86400000" in described
     reader.runs_next()
-    assert "retention" not in stranger.types("rivven topic describe orders")
-    assert records(stranger, "orders") == [(0, "two teas")]
-    stranger.types("rivven topic alter orders --set retention.ms=1")
-    until(lambda: not records(stranger, "orders"))
+    assert "retention" not in stranger.types("rivven topic describe sales")
+    assert records(stranger, "sales") == [(0, "two teas")]
+    stranger.types("rivven topic alter sales --set retention.ms=1")
+    until(lambda: not records(stranger, "sales"))
 
     reader.runs_next()
     assert len(records(stranger, "prices")) == 4
@@ -101,19 +190,18 @@ def test_topics(stranger):
     described = stranger.types("rivven topic describe fast")
     assert re.search(r"flush.messages: +1$", described, re.MULTILINE) and "10000" not in described
 
-    stranger.types("rivven topic alter orders --unset retention.ms; rivven produce orders young")
+    stranger.types("rivven topic alter sales --unset retention.ms; rivven produce sales young")
     reader.runs_next()
-    assert [value for _, value in records(stranger, "orders")] == ["young"]
+    assert [value for _, value in records(stranger, "sales")] == ["young"]
 
-    stranger.types("rivven group reset-offsets gone --topic orders --to-earliest --yes")
+    stranger.types("rivven group reset-offsets gone --topic sales --to-earliest --yes")
     reader.runs_next()
-    assert "orders" not in stranger.types("rivven topic list")
-    until(lambda: "orders" not in stranger.tries("rivven group describe gone").stdout)
+    assert "sales" not in stranger.types("rivven topic list")
+    until(lambda: "sales" not in stranger.tries("rivven group describe gone").stdout)
     assert not reader.left
 
 
-@pytest.mark.slow
-def test_consumer_groups(stranger):
+def follow_consumer_groups(stranger):
     reader = Reader(stranger, GROUPS)
     assert reader.runs_next().splitlines()[-2:] == ["one", "two"]
     reader.runs_next()

@@ -27,6 +27,7 @@ SECURE = [f"secure/{page.name}" for page in sorted((DOCS / "secure").glob("*.md"
 PAGES = [name for name in SECURE if not name.removeprefix("secure/").startswith(TYPED_ELSEWHERE)]
 PAGE = "\n".join((DOCS / name).read_text() for name in PAGES)
 SECTIONS = {"listeners", "auth", "authorization", "audit", "limits", "security", "validation"}
+SECTIONS |= {"data_governance", "tenants"}
 """Keys by which a block is known to be a part of the configuration file."""
 
 
@@ -55,7 +56,8 @@ def rivven(*arguments: object, code: int = 0) -> str:
 
 def test_every_block_of_yaml_is_used_here() -> None:
     others = [text for text in fenced("yaml") if text not in CONFIGURATIONS]
-    assert [next(iter(yaml.safe_load(text))) for text in others] == ["tests", "users"]
+    # test_guides.py applies the two files of rules.
+    assert [next(iter(yaml.safe_load(text))) for text in others] == ["rules", "rules", "tests", "users"]
     assert len(CONFIGURATIONS) >= 5
 
 

@@ -1,4 +1,4 @@
-"""Follows `docs/use/ecosystem.md` in a test's directory, and runs the tools that it sets up.
+"""Follows the guides to other tools in a test's directory, and runs the tools that it sets up.
 
 Only addresses, directories and passwords are replaced. All other settings and rights are those of the page.
 """
@@ -33,7 +33,8 @@ from tests.interop.reference import TO_THE_END, Reference
 from tests.shipped import trail
 from tests.shipped.command import RIVVEN, execute
 
-PAGE = Path(__file__).parents[2] / "docs/use/ecosystem.md"
+GUIDES = Path(__file__).parents[2] / "docs/use"
+PAGES = [GUIDES / f"{name}.md" for name in ("ecosystem", "kafka-connect", "python-frameworks")]
 WAIT_SECONDS_MAX = 300
 AUDITED_AS = {"list": "describe", "describe": "describe-configs"}
 """Most rights include that to see a name, so a grant of `describe` counts as used only for settings."""
@@ -216,7 +217,8 @@ class Manual:
 
     def _blocks(self, heading):
         examples = re.compile("|".join(map(re.escape, self.replaced)))
-        for language, text in blocks(PAGE, heading):
+        [page] = (page for page in PAGES if f"\n## {heading}\n" in page.read_text())
+        for language, text in blocks(page, heading):
             yield language, examples.sub(lambda found: self.replaced[found[0]], text)
 
     def _type(self, line):

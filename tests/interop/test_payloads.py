@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -151,31 +149,19 @@ def test_coroutines_wait_on_a_thread_as_the_manual_says(broker: tuple[Broker, Pa
     running.reset()
     keyring_at(tmp_path / "keys" / "keyring").create()
     program = next(text for _, text in blocks(MANUAL, "Use") if "await" in text)
-    lines = "".join(f"    {line}\n" for line in program.splitlines())
-    names = {"asyncio": asyncio, "payloads": Payloads(keyring_at(tmp_path / "keys" / "keyring"))}
-    exec(f"async def example(producer, consumer):\n{lines}    return record.value, value", names)
+    exec(program, names := {})
+    payloads = Payloads(keyring_at(tmp_path / "keys" / "keyring"))
 
     async def run() -> tuple[bytes, bytes]:
         settings = running.settings_for("aiokafka")
         reader = AIOKafkaConsumer("orders", auto_offset_reset="earliest", **settings)
         async with AIOKafkaProducer(**settings) as producer, reader as consumer:
-            return await names["example"](producer, consumer)
+            await names["send"](payloads, producer, "orders", b"one order")
+            record = await consumer.getone()
+            return record.value, await names["value_of"](payloads, record)
 
     sent, opened = asyncio.run(run())
     assert opened == b"one order" and b"one order" not in sent
-
-
-def test_the_manuals_program(broker: tuple[Broker, Path], tmp_path: Path) -> None:
-    running, _ = broker
-    running.reset()
-    program = next(text for _, text in blocks(MANUAL, "Use") if "Consumer(" in text)
-    program = program.replace("127.0.0.1:9092", running.bootstrap_servers)
-    done = subprocess.run(
-        [sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
-    )
-    assert done.stdout.startswith('{"id": 7, "name": "Ann", "cards"') and "1.50" in done.stdout, done.stderr
-    [record] = running.records("customers")
-    assert record.value is not None and b'"Ann"' not in record.value and b"1.50" in record.value
 
 
 def test_an_outage_of_the_service_stops_nothing_that_has_its_keys(tmp_path: Path) -> None:

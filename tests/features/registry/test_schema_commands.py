@@ -1,6 +1,5 @@
 """`rivven schema`, and `consume` and `produce` by schema, the manual's examples, the fixture's reset."""
 
-import ast
 import codecs
 import io
 import json
@@ -18,6 +17,7 @@ from rivven_cli.main import run
 from rivven_client import Avro, Protobuf, Refused
 from rivven_client.sync import Admin, Producer
 from tests.architecture.source import ROOT
+from tests.dev.runbook import blocks
 from tests.features.data_rules import samples
 from tests.features.data_rules.samples import ORDER, TEA, TEXTS, generated, record
 
@@ -201,20 +201,9 @@ def test_ids_in_headers_and_records_that_stay_raw(rivven, broker, monkeypatch):
     assert "`registry`" in rivven("produce orders --encode", text(TEA), code=3).err
 
 
-async def test_the_examples_of_the_manual(rivven, broker, tmp_path, capsysbinary):
-    page = (ROOT / "docs/use/schemas.md").read_text(encoding="utf-8")
-    schema, commands, *programs, test = re.findall(r"(?ms)^```\w+\n(.*?)^```", page)
-    (tmp_path / "order.avsc").write_text(schema)
-    printed = ""
-    for line in commands.splitlines():
-        echo, _, command = line.partition("rivven ")
-        printed += rivven(command, "".join(shlex.split(echo)[1:2]).encode()).out
-    assert json.dumps(TEA) in printed
-    for program in programs:
-        ran = eval(compile(program, "schemas.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), {})
-        if ran is not None:
-            await ran
-    assert capsysbinary.readouterr().out.decode() == f"{TEA}\norder=7 reason=''\n"
+def test_the_manuals_example_for_pytest(broker):
+    """The page's other blocks run in tests/dev/test_guides.py."""
+    [(_, test)] = blocks(ROOT / "docs/use/schemas.md", "In tests")
     broker.reset()
     exec(test, names := {})
     names["test_a_schema_is_registered"](broker)

@@ -68,7 +68,7 @@ def test_the_guide_leads_to_a_running_module(tmp_path, request, in_go):
             if file:
                 (runner_dir / file).write_text(done.stdout)
         producer = Producer(broker.connection().librdkafka())
-        producer.produce("orders", with_email(1))
+        producer.produce("signups", with_email(1))
         assert producer.flush(60) == 0
         with runner, CommittedReader(broker.connection(), "redacted") as reader:
             runner.until(reader.values, 120)

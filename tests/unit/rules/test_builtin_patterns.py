@@ -16,7 +16,8 @@ from tests.unit.rules.harness import Rules, batch_of, records_of
 
 NAMES = list(BUILTIN_PATTERNS)
 ALL = Matcher([(name, "", True) for name in NAMES])
-PAGE = (Path(__file__).parents[3] / "docs/secure/pii.md").read_text()
+RESULTS = (Path(__file__).parents[3] / "benches/RESULTS.md").read_text()
+FIGURES = RESULTS.split("### Detection of personal data")[1].split("\n#")[0]
 GAPS = " ", "-", "\u00a0", "\u202f", "\u2009", "\u2011", "\u2013"
 VISA, IBAN = "4012 8888 8888 1881", "DE89 3704 0044 0532 0130 00"
 
@@ -186,15 +187,15 @@ def false_alarms(count):
 
 def test_ordinary_events_are_left_alone():
     alarming = {kind for kind, count in false_alarms(200).items() if count}
-    assert alarming <= set(re.findall(r"^\| ([\w ]+) \| [\d.]+ % \|", PAGE, re.MULTILINE))
+    assert alarming <= set(re.findall(r"^\| ([\w ]+) \| [\d.]+ % \|", FIGURES, re.MULTILINE))
 
 
 @pytest.mark.slow
-def test_the_manual_states_the_rate_of_false_alarms():
+def test_the_results_state_the_rate_of_false_alarms():
     counts = false_alarms(5_000)
-    stated = dict(re.findall(r"^\| ([\w ]+) \| ([\d.]+) % \|", PAGE, re.MULTILINE))
+    stated = dict(re.findall(r"^\| ([\w ]+) \| ([\d.]+) % \|", FIGURES, re.MULTILINE))
     assert stated == {
         kind: f"{count / 50:.2g}" if count < 5_000 else "100" for kind, count in counts.items() if count
     }
-    assert f"5,000 texts of each of {len(counts)} kinds" in PAGE
-    assert f"The other {list(counts.values()).count(0)} kinds" in PAGE
+    assert f"5,000 texts of each of {len(counts)} kinds" in FIGURES
+    assert f"The other {list(counts.values()).count(0)} kinds" in FIGURES
