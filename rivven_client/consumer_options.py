@@ -18,30 +18,35 @@ Hook = Callable[[list[Place]], object]
 
 
 class ReadingOptions(TypedDict, total=False):
-    """What every consumer here takes beside topics, group and login."""
+    """The options that every consumer takes in addition to topics, group and login."""
 
     payloads: Payloads
-    """Opens values that were sealed before they were sent."""
+    """Decrypts values that the producer has encrypted end to end."""
     partitions: Collection[int]
-    """Without a group: only these."""
+    """The partitions to read, all by default. Only for a consumer without a group."""
     start: Literal["earliest", "latest"] | datetime
-    """Where to begin where the group has committed nothing, or without a group; "earliest" by default."""
+    """The start position in partitions without a committed offset, or without a group; "earliest" by default.
+    """
     commit: Literal["processed", "manual"]
-    """Whether places are committed as records are processed, which is the default, or by `commit()` only."""
+    """Whether offsets are committed as records are processed, which is the default, or by `commit()` only."""
     commit_every_s: float
-    """How often what was processed is committed, 5 by default, and always when partitions go and at the
-    end."""
+    """Seconds between automatic commits, 5 by default. Offsets are also committed when partitions are revoked
+    and on close.
+    """
     instance_id: str
-    """A name that this member keeps over restarts: for a while its partitions wait for it."""
+    """The `group.instance.id` for static membership: a member that restarts within the session timeout keeps
+    its partitions.
+    """
     unreachable_after_s: float
-    """After so long without a connection to any broker, a wait for records raises Unavailable. By default 5
-    until a broker has been reached, and then 10."""
+    """Seconds without a connection to any broker after which a wait for records raises Unavailable. The
+    default is 5 until a broker has been reached, and then 10.
+    """
     settings: Mapping[str, Any]
-    """More settings of librdkafka; they win."""
+    """Further librdkafka settings. They override the other options."""
 
 
 class ConsumerOptions(Login, ReadingOptions, total=False):
-    """The same with the login."""
+    """The options of `ReadingOptions` together with those of `Login`."""
 
 
 def check_consumer_arguments(
@@ -68,7 +73,7 @@ def check_consumer_arguments(
 
 
 def check_batch_size(max_records: int) -> None:
-    """Raise WrongArgument for a size that no batch can have."""
+    """Raise WrongArgument unless `max_records` is a positive integer."""
     check("max_records", max_records, int)
     if max_records < 1:
         raise WrongArgument("max_records must be at least 1")

@@ -1,8 +1,9 @@
-"""What both consumers stand on: batches of a librdkafka consumer, and what of them the program is done with.
+"""The core of the blocking and the asyncio consumer: polls librdkafka in batches, and tracks which records
+the application has processed.
 
-Every call may wait for the broker, and all of them belong to one thread. A record counts as processed when
-the next one is asked for; its place is committed some time afterwards, so that what a crash interrupts comes
-again.
+Every call may block on the broker, and all calls must come from one thread. A record counts as processed when
+the application asks for the next record. Its offset is committed some time afterwards, so delivery is at
+least once.
 """
 
 from __future__ import annotations
@@ -59,10 +60,12 @@ Result = TypeVar("Result")
 Value = TypeVar("Value")
 
 BATCH = 1000
-"""Records fetched from librdkafka at a time; it has them already."""
+"""The most records that one poll takes from librdkafka's prefetch queue."""
 
 POLL_EVERY_S = 0.1
-"""How long records are handed out without a poll. Polls keep a member in its group and store its places."""
+"""The longest time for which records are delivered without a poll. Polls keep the consumer in its group and
+store its offsets.
+"""
 
 PARTITIONS_EVERY_S = 5.0
 """How often a consumer without a group looks for new partitions."""
@@ -74,7 +77,7 @@ REJOIN_S_MAX = 10.0
 """How long a consumer that closes waits for its group to form, so that it can commit."""
 
 _COMING_BACK = frozenset({"_ALL_BROKERS_DOWN", "_TRANSPORT", "_RESOLVE", "_MAX_POLL_EXCEEDED", "_TIMED_OUT"})
-"""Errors that end without the program: librdkafka goes on, and so does the consumer."""
+"""Transient errors. librdkafka recovers from them by itself, so the application does not see them."""
 
 _REBALANCING = frozenset(
     {
@@ -89,7 +92,9 @@ _NO_COORDINATOR = frozenset(
     {"_WAIT_COORD", "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS", "NOT_COORDINATOR"}
 )
 _NOT_THE_RECORDS = (ProviderUnavailable, ClientFailed)
-"""A record that meets with one of these is never passed over."""
+"""Failures of the key provider or the schema registry. The record itself is not at fault, so it is retried
+and never skipped.
+"""
 _BEGINNING = -2
 """librdkafka's offset for the first record that a partition has."""
 
@@ -98,7 +103,7 @@ _log = logging.getLogger("rivven_client")
 
 
 class BatchReading:
-    """Records in batches. Raises ClientFailed."""
+    """Polls records in batches, and manages offsets, seeks and rebalances. Methods raise ClientFailed."""
 
     def __init__(
         self,
@@ -113,7 +118,9 @@ class BatchReading:
         self._start = options.get("start", "earliest")
         self._topics = list(topics)
         self._topic = next((topic for topic in topics if not topic.startswith("^")), None)
-        """What to ask a broker about to see whether it is there. A pattern is no name."""
+        """A topic whose metadata is requested to probe whether a broker is reachable. None if all
+        subscriptions are patterns.
+        """
         self._group = group
         self._partitions = options.get("partitions")
         self._by_itself = group is not None and options.get("commit", "processed") == "processed"
@@ -128,28 +135,32 @@ class BatchReading:
         self._acknowledged: dict[Place, int] = {}
         """The offsets whose commit the brokers have confirmed to this consumer."""
         self._carried: dict[Place, int] = {}
-        """This consumer's positions when it lost partitions or changed its client.
-
-        They are kept until its next assignment.
+        """This consumer's positions when it lost partitions or replaced its librdkafka client. They are kept
+        until the next assignment.
         """
         self._settings = _settings(group, options, self._by_itself, self._acknowledged)
         self._files = Watched(self._connection.files())
         self._payloads = options.get("payloads")
         self._codec = codec_of(values, self._connection.profile)
         self._unopened: dict[int, Exception] = {}
-        """Why payloads of the batch could not be opened or decoded, by the `id` of their messages."""
+        """The errors of values that could not be decrypted or decoded, by the `id` of their messages."""
         self._batch: list[Message] = []
         self._given = 0
         """How many records of the current batch the program has been given."""
         self._last_batch = range(0)
         """The indexes of the records that were last handed out together."""
         self._sought: dict[Place, int] = {}
-        """Targets of seeks until a record arrives from there; librdkafka's position lags until then."""
+        """The target offset of each seek, until a record arrives from it. librdkafka's position lags until
+        then.
+        """
         self._sought_twice: dict[Place, int] = {}
         self._arriving: list[Place] = []
-        """Partitions that librdkafka takes once the `on_assigned` hook has returned."""
+        """Newly assigned partitions, which are passed to librdkafka once the `on_assigned` hook has returned.
+        """
         self._before_fetch: list[TopicPartition] | None = None
-        """The places for hooks, which run while librdkafka's position is ahead of the batch."""
+        """The positions that rebalance hooks see. Hooks run during a poll, when librdkafka's position is
+        ahead of the batch.
+        """
         self._paused: set[Place] = set()
         self._started: dict[Place, int] = {}
         """The start offsets that this consumer chose for partitions that have delivered no record yet."""
@@ -161,13 +172,17 @@ class BatchReading:
         """How many records of earlier batches the program has been given."""
         self._poll_at = self._waiting_since = self._reached_at = self._looked = self._describe_at = 0.0
         self._reported: float | None = None
-        """The start of the outage that was last raised. A close does not wait for its end again."""
+        """The start time of the last outage that was raised. `close` does not wait again for that outage to
+        end.
+        """
         self._pace = Pace(float(self._setting("max.poll.interval.ms", 300_000)) / 1000)
         self._gone: set[Place] = set()
         """Partitions that were revoked during the last call of librdkafka."""
         self._described: dict[str, Future[Any]] = {}
         self._fetching = threading.RLock()
-        """A close from another thread waits for it: librdkafka must not be closed during a poll."""
+        """Held during a poll. `close` on another thread waits for this lock, because librdkafka must not be
+        closed during a poll.
+        """
         self.closed = self.forked = self._ending = False
         tell_of_fork(self)
 
@@ -175,7 +190,7 @@ class BatchReading:
         return {**self._connection.profile.settings, **self._settings}.get(name, default)
 
     def after_fork(self) -> None:
-        """A consumer that has begun stays the parent's."""
+        """Runs in the child after a fork. Only the parent may use a consumer that has already polled."""
         self.forked |= self._client is not None
         self._poll_at, self._fetching = 0.0, threading.RLock()
 
@@ -191,12 +206,13 @@ class BatchReading:
 
     @property
     def left(self) -> int:
-        """Records of the batch that the program has not been given."""
+        """How many records of the current batch have not been delivered to the application."""
         return len(self._batch) - self._given
 
     def take(self) -> Message | None:
-        """The next record of the batch; None after the last, and when it is time for a `fetch`."""
-        # One record follows every fetch, however late: a busy event loop would otherwise only ever poll.
+        """Returns the next record of the batch, or None if the batch is exhausted or a `fetch` is due."""
+        # Deliver at least one record after each fetch, however late; otherwise a busy event loop would only
+        # ever poll.
         if self._outcomes or (_now() > self._poll_at and (self._given or not self._poll_at)):
             return None
         try:
@@ -214,7 +230,9 @@ class BatchReading:
     def batch(
         self, first: Record[Value], size: int, load: Callable[[bytes], Value] | None
     ) -> list[Record[Value]]:
-        """The record just taken and those after it. A bad value ends the batch; the next call raises it."""
+        """Returns `first` and the records after it, up to `size`. A bad value ends the batch, and the next
+        call raises BadValue.
+        """
         found, size = [first], self._pace.size(size)
         if load is None and not self._unopened:  # No value can be bad, so all are taken at once.
             messages: list[Any] = self._batch[self._given : self._given + max(0, size - 1)]
@@ -233,12 +251,16 @@ class BatchReading:
         return found
 
     def give_back(self) -> None:
-        """The record or batch that was handed out last has not been processed."""
+        """Mark the record or batch that was delivered last as unprocessed, so that its offsets are not
+        committed.
+        """
         last = self._last_batch
         self._given = last.start if self._given == last.stop else max(0, self._given - 1)
 
     def fetch(self, wait_s: float) -> None:
-        """Poll, and get another batch unless there is one left; empty when nothing came for so long."""
+        """Poll librdkafka, and refill the batch if it is exhausted. The batch stays empty if no record
+        arrives within `wait_s`.
+        """
         self.check_process()
         with self._fetching:
             try:
@@ -278,7 +300,9 @@ class BatchReading:
         self._poll_at = _now() + POLL_EVERY_S
 
     def _poll(self, wait_s: float) -> None:
-        """Store what was processed, let librdkafka call the hooks, and take records."""
+        """Store the offsets of processed records, let librdkafka call the rebalance hooks, and receive
+        records.
+        """
         places = self._places()
         self._store(places)
         self._given_before += self._given
@@ -287,7 +311,9 @@ class BatchReading:
             self.input.since = _now()
         self._before_fetch = places
         try:
-            if self._batch:  # A poll must take a record if there is one. The program takes at least as many.
+            # Every poll removes a prefetched record if there is one. The application consumes at least one
+            # record per poll, so the batch does not grow.
+            if self._batch:
                 self._receive(1, 0)
             elif self._problem is None and not self._receive(BATCH, 0) and self._receive(1, wait_s):
                 self._receive(BATCH - 1, 0)
@@ -312,15 +338,16 @@ class BatchReading:
         return bool(found)
 
     def _arrived(self, place: Place, first: int) -> None:
-        """Now and then librdkafka forgets a seek and starts at the partition's beginning. If it does so
-        twice, the offset that was sought does not exist."""
+        """Repeat a seek that librdkafka has lost, which shows as a first record below the target. If that
+        happens twice, the target offset does not exist.
+        """
         target = self._sought.pop(place, first)
         if self._sought_twice.pop(place, None) != target and first < target:
             self._sought_twice[place] = target
             self._move(place, target)
 
     def _check_reachable(self) -> None:
-        """Raise Unavailable when no broker has been there for too long."""
+        """Raise Unavailable when no broker has been reachable for too long."""
         if self._outage.since is None or self._outage.ask(self.client, self._topic):
             return
         if self._outage.too_long(self._waiting_since):
@@ -328,11 +355,13 @@ class BatchReading:
             raise self._connection.refusal() or self._connection.unreachable()
 
     def _reach(self) -> None:
-        """Before a call that librdkafka would let wait for most of a minute: raise if no broker is there."""
+        """Raise Unavailable if no broker is reachable. This precedes librdkafka calls that would otherwise
+        block for most of a minute.
+        """
         began = _now()
         if began - self._reached_at < POLL_EVERY_S:
             return
-        wait_s = 0.001  # Where there is a connection, its answer is not needed.
+        wait_s = 0.001  # If a connection exists, the probe need not wait for the broker's response.
         while not self._outage.ask(self.client, self._topic, wait_s):
             if self._outage.too_long(began) or (self.closed and self._reported == self._outage.since):
                 self._reported = self._outage.since
@@ -341,14 +370,18 @@ class BatchReading:
         self._reached_at = _now()
 
     def _act_on_outcomes(self) -> None:
-        """Do what follows from the transactions that have ended."""
+        """Apply the outcomes of finished transactions: note committed offsets, or seek back after an abort or
+        an unknown outcome.
+        """
         known = self.input
         while self._outcomes:
             outcome = self._outcomes[0]
             if outcome is BlockOutcome.COMMITTED:
                 known.committed(known.offered, known.offered_count)
             elif outcome is BlockOutcome.INTERRUPTED and known.used:
-                known.since = _now()  # The program has read nothing since, and goes on with what it has.
+                # The application has read nothing since the abort, and continues with the records that it
+                # holds.
+                known.since = _now()
             else:
                 for place, offset in _offsets(self._positions()).items():
                     if known.begins[place] != offset:
@@ -358,8 +391,11 @@ class BatchReading:
             self._outcomes.popleft()
 
     def _resolve_doubt(self) -> bool:
-        """Go on behind a commit without an answer if it was made. A broker tells a group's offsets only when
-        the transactions with them have ended. False until then."""
+        """Resolve a transaction commit that got no response: seek past its offsets if the group has them.
+
+        Returns False while the outcome is unknown. A broker reports a group's offsets only after the
+        transactions that contain them have ended.
+        """
         from confluent_kafka import KafkaException
 
         doubtful = self.input.doubtful
@@ -380,7 +416,9 @@ class BatchReading:
         return True
 
     def _open(self, messages: list[Message]) -> None:
-        """Replace sealed values by their content, and decode them; that may wait for a key or a schema."""
+        """Decrypt and decode the values of the messages in place. May block on the key provider or the schema
+        registry.
+        """
         if self._payloads is None and self._codec is None:
             return
         if self._unopened:
@@ -415,12 +453,12 @@ class BatchReading:
         return self._client
 
     def places(self) -> tuple[list[TopicPartition], Any]:
-        """Where to go on in each partition after what the program was given, and the group for
-        transactions."""
+        """Returns the offsets to commit and the group metadata, for `send_offsets_to_transaction`."""
         places = self._to_commit()
         group = self._called(self.client.consumer_group_metadata)
         if self._group is not None and places and not self.client.memberid():
-            # The member was thrown out and has not polled since. Brokers do not check a commit without one.
+            # The member was evicted from the group and has not polled since. Brokers do not fence a commit
+            # without a member id.
             self.input.lost(set(_keys(places)), self._count)
         self.input.offered, self.input.offered_count = _offsets(places), self._count
         return places, group
@@ -428,15 +466,15 @@ class BatchReading:
     def _to_commit(self) -> list[TopicPartition]:
         places = self._places()
         if any(outcome is not BlockOutcome.COMMITTED for outcome in list(self._outcomes)):
-            return []  # This is a hook, and the consumer is set back only after it.
+            return []  # A rebalance hook is running, and the consumer seeks back only after the hook.
         return [part for part in places if (part.topic, part.partition) not in self.input.doubtful]
 
     def assignment(self) -> list[Place]:
-        """The partitions that are read."""
+        """Returns the assigned partitions."""
         return [] if self._client is None else _keys(self.client.assignment()) + self._arriving
 
     def commit(self) -> None:
-        """Commit what the program was given."""
+        """Commit the offsets of all records that the application has received."""
         places = self._to_commit()
         if places:
             self._reach()
@@ -446,7 +484,7 @@ class BatchReading:
 
     @checked
     def seek(self, topic: str, partition: int, offset: int) -> None:
-        """Go on in a partition from this record on."""
+        """Continue reading a partition at this offset."""
         place = topic, partition
         if place not in self.assignment():
             raise Refused(f"{topic}-{partition} is not read by this consumer", FailureKind.INVALID)
@@ -455,7 +493,8 @@ class BatchReading:
         self.input.doubtful.pop(place, None)
         if not self.input.in_block or place not in self.input.begins:
             self.input.begins[place] = offset
-            if offset < 0:  # librdkafka's words for the beginning and the end: the first record will tell.
+            # Negative offsets mean the beginning or the end; the first record will give the real offset.
+            if offset < 0:
                 del self.input.begins[place]
 
     def _move(self, place: Place, offset: int) -> None:
@@ -466,7 +505,7 @@ class BatchReading:
 
     @checked
     def seek_time(self, when: datetime) -> None:
-        """Go on in every partition from the first record that is not older."""
+        """Seek each assigned partition to its first record with a timestamp at or after `when`."""
         for place, offset in self._offsets_at(self.assignment(), when).items():
             self.seek(*place, offset)
 
@@ -480,7 +519,7 @@ class BatchReading:
 
     @checked
     def pause(self, places: Iterable[Place] | None = None) -> None:
-        """Read nothing of these partitions, or of all that there are now, until `resume`."""
+        """Pause these partitions, by default all that are assigned now, until `resume`."""
         self._places()
         chosen = set(self.assignment())
         if places is not None:
@@ -491,11 +530,11 @@ class BatchReading:
 
     @checked
     def resume(self, places: Iterable[Place] | None = None) -> None:
-        """Read them again."""
+        """Resume these partitions, by default all that are paused."""
         chosen = self._paused.intersection(self._paused if places is None else places)
         self._paused -= chosen
         self._called(lambda: self.client.resume(_parts(chosen)))
-        for place in chosen & self._sought.keys():  # librdkafka resumes after what it had given to us
+        for place in chosen & self._sought.keys():  # librdkafka would skip the records that `pause` dropped.
             self._move(place, self._sought[place])
 
     def lag(self) -> dict[Place, int]:
@@ -519,8 +558,9 @@ class BatchReading:
         return self._called(lambda: self.client.get_watermark_offsets(_parts([place])[0], ANSWER_S_MAX))
 
     def close(self, *, quietly: bool = False) -> None:
-        """Commit what was processed and leave the group. A commit that fails is raised, or with `quietly`
-        logged, so that it hides no other exception."""
+        """Commit the offsets of processed records and leave the group. A failed commit is raised, or with
+        `quietly` only logged, so that it hides no other exception.
+        """
         self.closed = self.input.closed = True
         self._connection.close()
         if self.forked:
@@ -542,7 +582,8 @@ class BatchReading:
         finally:
             try:
                 if self._outage.ask(client, self._topic, 0.001):
-                    self._ending = True  # A close may still assign partitions, but answers no question.
+                    # librdkafka may still assign partitions while it closes, but answers no offset query.
+                    self._ending = True
                     self._called(client.close)
                 else:  # librdkafka would wait for the coordinator until the session has ended.
                     self._leave_alone(client)
@@ -589,7 +630,7 @@ class BatchReading:
         self._use(self._connection.consumer(self._settings), places)
 
     def _use(self, client: Consumer, places: dict[Place, int]) -> None:
-        """Join the group, or take the partitions that were asked for."""
+        """Subscribe `client` to the topics, or without a group assign it the partitions in `places`."""
         self._client = client
         if self._group is None:
             self._started = places
@@ -623,8 +664,9 @@ class BatchReading:
                     raise
 
     def _look_for_partitions(self) -> None:
-        """Without a group nobody assigns a partition that was added. All its records are new, so it is read
-        from its beginning."""
+        """Assign newly added partitions to a consumer without a group. All their records are new, so they are
+        read from the beginning.
+        """
         from confluent_kafka import TopicCollection
 
         admin = self._connection.admin()
@@ -654,7 +696,8 @@ class BatchReading:
             except ClientFailed:
                 if isinstance(self._start, datetime):
                     raise
-                committed, carried = {}, {}  # The group's offsets count, and some records come again.
+                # The group's committed offsets apply, and some records are delivered again.
+                committed, carried = {}, {}
             if isinstance(self._start, datetime):
                 self._sought |= self._offsets_at([key for key in places if key not in committed], self._start)
             # Another member may have read further while this one was away.
@@ -680,10 +723,11 @@ class BatchReading:
         self._seek_again(self._sought.keys() - places)
 
     def _new_starts(self, places: list[Place]) -> dict[Place, int]:
-        """Where partitions without a committed offset begin, for a consumer that transactions may set back.
+        """Returns the start offsets of partitions without a committed offset, for a consumer that aborted
+        transactions may rewind.
 
-        If librdkafka looks that up itself, and a pause or seek overtakes the answer, it asks again half a
-        second later. It then jumps there, whatever has been read and committed since.
+        If librdkafka looks them up itself, and a pause or seek overtakes the response, it asks again half a
+        second later. It then jumps to that offset, whatever has been read and committed since.
         """
         from confluent_kafka import OFFSET_BEGINNING, OFFSET_END
 
@@ -697,7 +741,9 @@ class BatchReading:
         return {}
 
     def _seek_again(self, places: set[Place]) -> None:
-        """librdkafka pauses partitions during a rebalance, and forgets a seek that no record followed."""
+        """Repeat pending seeks. librdkafka pauses partitions during a rebalance, and forgets a seek that no
+        record followed.
+        """
         for place in places:
             with suppress(ClientFailed):
                 self._move(place, self._sought[place])
@@ -726,8 +772,11 @@ class BatchReading:
                 ]
 
     def _look(self) -> None:
-        """Refused logins are raised; changed certificates need another client, which goes on where this one
-        is."""
+        """The periodic check: raises a refused login, and looks for new partitions and changed certificate
+        files.
+
+        After a change of certificates, a new librdkafka client continues at the positions of the old client.
+        """
         self._looked = _now()
         refusal = self._connection.refusal()
         if refusal is not None:
@@ -746,16 +795,18 @@ class BatchReading:
         self._described = {}
         places, paused = self._started | self._carried | _offsets(self._places()), set(self._paused)
         if self._group is not None and self.input.transactional:
-            places = {}  # What no transaction has committed comes again.
+            places = {}  # Records that no transaction has committed are delivered again.
         try:
-            with suppress(Unavailable):  # The successor commits it.
+            with suppress(Unavailable):  # The new client commits these offsets.
                 self._leave()
         finally:
             self._paused = paused
             self._use(successor, places)
 
     def _ask_again(self, refusal: ClientFailed) -> None:
-        """A refused login counts when no broker answers now: a renewal may have come too early."""
+        """Raise a refused login only if a metadata request fails now too, because a renewal of the
+        credentials may have come too early.
+        """
         from confluent_kafka import KafkaException
 
         self._connection.accepted()
@@ -765,17 +816,17 @@ class BatchReading:
             raise refusal from None
 
     def _store(self, places: list[TopicPartition]) -> None:
-        """Let what was processed be committed."""
+        """Store the offsets of processed records for librdkafka's next automatic commit."""
         from confluent_kafka import KafkaException
 
         if self._by_itself and places and not self.input.transactional:
             try:
                 self.client.store_offsets(offsets=places)
             except KafkaException:
-                pass  # a partition went to another member, who begins at what was committed
+                pass  # The partition was revoked, and its new owner starts at the committed offset.
 
     def _places(self) -> list[TopicPartition]:
-        """Where the program goes on in each partition, as far as that is known."""
+        """Returns the next offset to deliver in each partition whose position is known."""
         if self._before_fetch is not None:
             return self._before_fetch
         self._act_on_outcomes()
@@ -794,7 +845,9 @@ class BatchReading:
         return found
 
     def _forget(self, places: set[Place]) -> dict[Place, int]:
-        """Drop records of these partitions that wait here; the first offset of each."""
+        """Drop the undelivered records of these partitions. Returns the first dropped offset of each
+        partition.
+        """
         rest = self._batch[self._given :]
         dropped = {key: offset for key, offset in _first_of(rest).items() if key in places}
         self._batch[self._given :] = [
@@ -821,8 +874,9 @@ class BatchReading:
                 self._problem = from_kafka_error(error, message.topic() or "")
 
     def _irrelevant(self, error: KafkaError) -> bool:
-        """Without a group librdkafka still asks for its coordinator, which the user need not be allowed
-        to."""
+        """Whether the error can be ignored: even without a group librdkafka looks up a group coordinator,
+        which the user's ACLs may deny.
+        """
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
 
     def _called(self, function: Callable[[], Result]) -> Result:
@@ -846,8 +900,7 @@ def _settings(
         "auto.offset.reset": start if isinstance(start, str) else "earliest",
         "enable.auto.commit": by_itself,
         "enable.auto.offset.store": False,
-        # A second, by default, in which a program that reads fast has nothing to do after each 100,000
-        # records.
+        # With the default of one second, a fast application would idle after every 100,000 records.
         "fetch.queue.backoff.ms": 10,
         "auto.commit.interval.ms": max(1, round(min(1000 * options.get("commit_every_s", 5), 86_400_000))),
     }
@@ -864,7 +917,7 @@ def _note_commit(acknowledged: dict[Place, int], error: object, parts: list[Topi
 
 
 def _first_of(messages: Sequence[Message]) -> dict[Place, int]:
-    """The first offset of each partition."""
+    """Returns the first offset of each partition among the messages."""
     found: dict[Place, int] = {}
     for message in messages:
         found.setdefault((message.topic() or "", message.partition() or 0), message.offset() or 0)
@@ -888,7 +941,7 @@ def _positions(offsets: Mapping[Place, int]) -> list[TopicPartition]:
 
 
 def _offsets(parts: Iterable[TopicPartition]) -> dict[Place, int]:
-    """The offsets of those partitions that have one."""
+    """Returns the offsets by topic and partition, omitting partitions without a valid offset."""
     return {(part.topic, part.partition): part.offset for part in parts if part.offset >= 0}
 
 

@@ -19,18 +19,22 @@ Value = TypeVar("Value")
 
 
 def loader(values: Format[Value]) -> Callable[[bytes], Value] | None:
-    """What makes values of bytes; None where they stay bytes."""
+    """Returns the function that deserializes values in this format, or None if values stay bytes."""
     check("values", values, Format)
     return None if values is BYTES else _as_it_is if with_schema(values) else values.load
 
 
 def _as_it_is(value: Any) -> Any:
-    """`BatchReading` has decoded it, on the thread that may wait for a registry."""
+    """Returns the value unchanged: `BatchReading` has decoded it, on the thread that may wait for the schema
+    registry.
+    """
     return value
 
 
 class BadValue(Refused):
-    """A record whose value cannot be opened or read. `record` has its bytes, for another topic or a log."""
+    """A record's value cannot be decrypted or deserialized. `record` has the raw bytes, for example for a
+    dead-letter topic or a log.
+    """
 
     def __init__(self, reason: str, record: Record[bytes]) -> None:
         super().__init__(reason, FailureKind.INVALID)
@@ -38,7 +42,7 @@ class BadValue(Refused):
 
 
 def record_of(message: Message, load: Callable[[bytes], Value] | None) -> Record[Value]:
-    """The record of a message; without `load` the value stays bytes. Raises BadValue."""
+    """Returns the `Record` of a message; without `load` the value stays bytes. Raises BadValue."""
     content: Any = message.value()
     if load is None or content is None:
         return Record(message, content)
@@ -54,6 +58,8 @@ def content_of(message: Message) -> bytes | None:
 
 
 def bad_value(message: Message, why: Exception) -> BadValue:
-    """Says no more of it than its place: the value may be secret."""
+    """Returns an error that names only topic, partition, offset and error type, because the value may be
+    secret.
+    """
     record = Record(message, content_of(message))
     return BadValue(f"{record.topic}-{record.partition}@{record.offset}: {type(why).__name__}", record)

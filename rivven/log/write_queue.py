@@ -16,7 +16,7 @@ from rivven.log.segment import Segment
 
 
 class Queued:
-    """A batch in the queue, with what is needed to take it back."""
+    """A batch in the write queue, with the state that is needed to roll its append back."""
 
     __slots__ = (
         "_stored",
@@ -38,35 +38,40 @@ class Queued:
         self.buffer = buffer
         self.segment = segment
         self.seal = segment.seal
-        """The seal is kept here, because the segment may be removed and created again before this batch is
-        written."""
+        """The segment's header and cipher. The batch has its own reference, because the segment may be
+        removed and created again before the batch is written.
+        """
         self.plain: list[Buffer] = []
-        """The unencrypted batch in separate buffers, which sealing fills in."""
+        """The batch's plaintext in separate buffers. `seal_with` sets it."""
         self._stored: memoryview | None = None
         self.file: File | None = None
         """The file that the batch was written to. A waiting batch keeps no file open."""
         self.position = segment.end_position
         self.size = size
-        """The batch's size in the file, with its frame, and with the segment's header if it is the first."""
+        """The batch's size in the file, including its encryption frame, and the segment header if it is the
+        segment's first batch.
+        """
         self.next_offset = next_offset
         self.record_count = 0
         self.producer_id = -1
         self.old_entry: ProducerEntry | None = None
         self.segment_before = (-1, -1, 0)
-        """The segment's largest timestamp, its offset, and unindexed bytes before this batch."""
+        """The segment's largest timestamp, that timestamp's offset, and its unindexed bytes before this
+        batch.
+        """
 
     @property
     def stored(self) -> Buffer:
-        """The bytes to write. A batch of a sealed segment must be sealed first."""
+        """The bytes to write. For an encrypted segment, call `seal_with` first."""
         return self.buffer if self._stored is None else self._stored
 
     @property
     def unsealed(self) -> bool:
-        """Whether the batch still has to be sealed before it is written."""
+        """Whether the batch still has to be encrypted before it is written."""
         return self.seal is not None and self._stored is None
 
     def seal_with(self, frames: FrameBuffers, nonce: bytes) -> None:
-        """Seal the batch, right before it is written."""
+        """Encrypt the batch, right before it is written."""
         assert self.seal is not None
         header, sealer = self.seal
         stored = frames.take(self.size)
@@ -78,25 +83,26 @@ class Queued:
         self._stored = stored
 
     def written(self, frames: FrameBuffers) -> None:
-        """Return the sealed copy's buffer to the pool, because the batch is in the file."""
+        """Return the ciphertext's buffer to the pool, because the batch is in the file."""
         if self._stored is not None:
             frames.give_back(self._stored)
             self._stored = None
 
 
 SEALED_BYTES_MAX = 1 << 20
-"""Most bytes sealed for one write, because no request's memory budget covers the sealed copies."""
+"""The most bytes that are encrypted for one write. No request's memory budget covers the ciphertext."""
 
 SEALED_AHEAD_BYTES_MAX = 4 << 20
-"""The same limit for a whole directory while the writer thread is busy. It takes 2 ms on the loop; beyond it
-the thread does the sealing."""
+"""The most ciphertext of one log directory that may wait for the writer thread. Encrypting this much takes 2
+ms on the event loop; beyond it the writer thread encrypts.
+"""
 
 
 class WriteFailed(Exception):
-    """Some of the batches could not be written. `whole` of them are in the file, which ends after the last
-    one.
+    """Some batches could not be written. The first `whole` batches are in the file, which ends after them.
 
-    `fatal`: the file could not be cut back, or the disk refused for another reason than space.
+    `fatal` means that the file could not be truncated, or that the error was not a lack of space or
+    descriptors.
     """
 
     def __init__(self, error: OSError, whole: int, fatal: bool) -> None:
@@ -111,7 +117,7 @@ _PASSING = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, err
 
 
 def write_all(cache: FileCache, frames: FrameBuffers, batches: Sequence[Queued]) -> None:
-    """Write batches in order. Raises WriteFailed; then everything from `whole` on is not in any file."""
+    """Write batches in order. Raises WriteFailed; then no batch from index `whole` on is in any file."""
     done = 0
     while done < len(batches):
         group = _contiguous_group(batches, done)
@@ -128,7 +134,7 @@ def write_all(cache: FileCache, frames: FrameBuffers, batches: Sequence[Queued])
 
 
 def _contiguous_group(batches: Sequence[Queued], start: int) -> list[Queued]:
-    """Batches from `start` that follow each other in one file, as many as one call takes."""
+    """Returns the batches from `start` on that are adjacent in one file and fit into one vectored write."""
     group = [batches[start]]
     sealed_bytes = group[0].size
     for batch in batches[start + 1 : start + VECTORS_MAX]:
@@ -205,7 +211,9 @@ class QueueOwner(Protocol):
 
 
 class WriteQueue:
-    """One partition's queue. Its bytes are those of requests in flight, whose memory is budgeted."""
+    """One partition's write queue. It needs no bound of its own: the batches belong to requests in flight,
+    whose memory is budgeted.
+    """
 
     __slots__ = (
         "_context",
@@ -225,11 +233,11 @@ class WriteQueue:
         self._in_flight = False
         self._waits_for_round = False
         self.gathering = False
-        """True while more batches are about to come. `release` writes them all with one call."""
+        """True while a follower queues the batches of one fetch. `release` then writes them with one call."""
 
     @property
     def idle(self) -> bool:
-        """Nothing waits and nothing is being written: the next batch may be written at once."""
+        """Whether no batch is queued or being written, so that the next batch may bypass the queue."""
         return not (self._in_flight or self._waiting or self.gathering)
 
     def release(self) -> None:
@@ -283,7 +291,7 @@ class WriteQueue:
         self._context.writer.submit(job)
 
     def _seal_ahead(self) -> int:
-        """Seal as many waiting batches as the directory's limit allows, and return their size."""
+        """Encrypt as many queued batches as `SEALED_AHEAD_BYTES_MAX` allows, and return their size."""
         room = SEALED_AHEAD_BYTES_MAX - self._context.sealed_ahead_bytes
         ahead = 0
         sealing: list[Queued] = []

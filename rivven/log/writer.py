@@ -1,11 +1,12 @@
-"""Writing one partition's log: appending as leader or follower, rolling, committing and truncating.
+"""Writing one partition's log: appending as leader or follower, rolling, syncing and truncating.
 
-A batch gets its place at once. It is written on the event loop unless it is large, the disk is slow, or its
-file is being synced (such a write has stalled for 126 ms). Then it waits in the `WriteQueue`. A write that
-fails is cut back to the last whole batch, and everything placed behind it is taken back.
+A batch gets its offsets and its file position at once. It is written on the event loop unless it is large,
+the disk is slow, or its file is being synced (such a write has stalled for 126 ms). In those cases it waits
+in the `WriteQueue`. After a failed write the file is truncated to the last whole batch, and all later appends
+are rolled back.
 
-An encrypted log without a key accepts nothing. Batches are sealed on the loop right before they are written,
-because sealing holds the interpreter lock and a second thread would only add waiting.
+An encrypted log whose key is unavailable refuses appends. Batches are encrypted on the event loop right
+before they are written, because encryption holds the GIL and a second thread would only add waiting.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ from rivven.records.batch import (
 from rivven.records.control import read_marker
 
 REPLICA_BATCHES_PER_TURN = 256
-"""A follower places this many batches in one turn of the loop, which takes about 2 ms."""
+"""A follower appends this many batches, which takes about 2 ms, before it yields to the event loop."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -67,7 +68,8 @@ _log = logging.getLogger("rivven.log")
 class Appended(NamedTuple):
     """The offsets of an appended batch.
 
-    A duplicate gets those of its original, and waits until that is acknowledgeable.
+    A duplicate from an idempotent producer gets the offsets of the original batch, and its response waits
+    until the original can be acknowledged.
     """
 
     base_offset: int
@@ -77,7 +79,9 @@ class Appended(NamedTuple):
 
 
 class LogWriter:
-    """Changes the end of one log, and takes part in commit rounds for it. It belongs to the event loop."""
+    """Appends to and truncates one log, and takes part in the group commits that sync it. Not thread-safe:
+    only the event loop calls it.
+    """
 
     __slots__ = (
         "_context",
@@ -103,11 +107,12 @@ class LogWriter:
     def append(
         self, batch: memoryview, header: BatchHeader, now_ms: int, *, internal: bool = False
     ) -> Appended:
-        """Give a validated batch the next offsets and place it at the end, as a leader does.
+        """Assign the next offsets to a validated batch and append it, as a leader does.
 
-        `batch` is writable and stamped in place; a reference is kept until it is written. `internal` appends
-        go on when free space is below the reserve. Raises OUT_OF_ORDER_SEQUENCE_NUMBER,
-        INVALID_PRODUCER_EPOCH, INVALID_TXN_STATE, KAFKA_STORAGE_ERROR; then nothing was appended.
+        `batch` must be writable: offset, epoch and log append time are patched in place, and a reference is
+        kept until it is written. `internal` appends are accepted even when free space is below the reserve.
+        Raises OUT_OF_ORDER_SEQUENCE_NUMBER, INVALID_PRODUCER_EPOCH, INVALID_TXN_STATE or KAFKA_STORAGE_ERROR;
+        then nothing was appended.
         """
         store = self._store
         loaded = store.usable()
@@ -176,7 +181,7 @@ class LogWriter:
         transactions.held_at, transactions.strict_end = self._store.acknowledgeable_end, end
 
     def _bound_transactions(self, loaded: LoadedLog, now_ms: int) -> None:
-        """Keep the memory for ended transactions small, also where nobody reads."""
+        """Bound the memory that ended transactions take, even if the partition has no consumer."""
         transactions = loaded.producers.with_transactions()
         transactions.stable_end(self._store.high_watermark())
         indexes = transactions.indexes
@@ -187,7 +192,10 @@ class LogWriter:
     def _write(
         self, loaded: LoadedLog, batch: memoryview, segment: Segment, size: int, end: int
     ) -> Queued | None:
-        """Write now, or return what to queue. Raises KAFKA_STORAGE_ERROR, with the file as it was."""
+        """Write the batch now and return None, or return the entry for the write queue.
+
+        Raises KAFKA_STORAGE_ERROR, and leaves the file unchanged then.
+        """
         context = self._context
         segment.seals += 1
         if (
@@ -227,7 +235,9 @@ class LogWriter:
         return None
 
     def _keep_hot(self, batch: Queued) -> None:
-        """Cache a written sealed batch, so that up-to-date consumers need no decryption."""
+        """Cache the plaintext of a batch that was written encrypted, so that consumers at the log's end need
+        no decryption.
+        """
         store = self._store
         if store.deleted or not store.online:
             return
@@ -260,7 +270,7 @@ class LogWriter:
         self._context.committer.mark_dirty(self)
 
     def cancel_flush(self) -> None:
-        """Stop the timer of flush.ms and drop what waits to be written, because the log is deleted."""
+        """Stop the timer of flush.ms and drop the queued batches, because the log is deleted."""
         self._queue.take()
         if self._flush_timer is not None:
             self._flush_timer.cancel()
@@ -276,13 +286,16 @@ class LogWriter:
         *,
         internal: bool = False,
     ) -> int:
-        """Append the whole batches that a leader sent for `fetch_offset`, with their offsets and times.
+        """Append the whole batches that a leader sent for `fetch_offset`, keeping their offsets and
+        timestamps.
 
-        Offsets may have gaps, because the leader may have compacted. Its `epochs` say what began within them.
-        They overrule a batch's own epoch, which no checksum covers and which old versions could set back.
-        The caller waits for one call of this or of `truncate_to` before the next. Raises OFFSET_OUT_OF_RANGE
-        when the batches do not continue this log, CORRUPT_MESSAGE and KAFKA_STORAGE_ERROR; batches before the
-        refused one may stay. Returns the offset after the last batch.
+        Offsets may have gaps, because the leader may have compacted. `epochs` lists the leader epochs that
+        start in this range, as (epoch, start offset). They override the epoch in a batch's header, which no
+        checksum covers and which old versions could lower. Calls of this method and of `truncate_to` must not
+        overlap.
+
+        Returns the offset after the last batch. Raises OFFSET_OUT_OF_RANGE when the batches do not continue
+        this log, CORRUPT_MESSAGE and KAFKA_STORAGE_ERROR; batches before the refused batch may stay.
         """
         store, queue, end = self._store, self._queue, fetch_offset
         if not self._context.accepting:
@@ -314,7 +327,10 @@ class LogWriter:
         return end
 
     def _ending_at(self, offset: int) -> LoadedLog:
-        """Check the log's end. A failed write moves it back, and that must not be taken for a gap."""
+        """Raise OFFSET_OUT_OF_RANGE unless the log ends at `offset`.
+
+        A failed write lowers the log end offset, which must not be mistaken for a gap left by compaction.
+        """
         loaded = self._store.usable()
         if self._store.log_end_offset != offset:
             raise OffsetOutOfRange(f"the log ends at offset {self._store.log_end_offset}, not at {offset}")
@@ -323,7 +339,7 @@ class LogWriter:
     def _follow_epochs(
         self, batch: memoryview, header: BatchHeader, end: int, epochs: Sequence[tuple[int, int]] | None
     ) -> None:
-        """Begin the epoch of a batch, and those that the leader has in the gap before it."""
+        """Record the start of a batch's leader epoch, and of the leader's epochs in the gap before it."""
         store, own = self._store, header.leader_epoch
         begun = [
             (epoch, min(start, header.base_offset))
@@ -351,7 +367,9 @@ class LogWriter:
             self._store.begin_epoch(loaded.epochs.epoch_for(end - 1), end)
 
     async def _allow_gap(self, header: BatchHeader, end: int, now_ms: int) -> None:
-        """Note durably that the batch's segment has gaps, or recovery would take them for damage."""
+        """Record durably that the batch's segment has offset gaps; otherwise recovery would report
+        corruption.
+        """
         store = self._store
         while True:  # the active segment may change while the note is written
             loaded = self._ending_at(end)
@@ -363,11 +381,13 @@ class LogWriter:
             await store.change_notes(loaded, loaded.notes.with_reach(base, base))
 
     async def truncate_to(self, offset: int) -> int:
-        """Durably remove every batch that reaches `offset`, and return the new log end.
+        """Durably remove every batch that has a record at or above `offset`, and return the new log end
+        offset.
 
-        The bytes are kept beside the log, as recovery keeps them. Appends and reads are refused meanwhile.
-        Raises OFFSET_OUT_OF_RANGE below the log start, and KAFKA_STORAGE_ERROR. A cut below the high
-        watermark is refused and takes the log offline, because replicas then disagree on committed records.
+        The removed bytes are saved in a file beside the log, as in recovery. Appends and reads are refused
+        meanwhile. Raises OFFSET_OUT_OF_RANGE below the log start offset, and KAFKA_STORAGE_ERROR. Truncation
+        below the high watermark is refused and takes the log offline, because replicas then disagree on
+        committed records.
         """
         return await self._context.to_its_end(self._truncate(offset))
 
@@ -401,8 +421,8 @@ class LogWriter:
         if store.failure_listener is not None:
             store.failure_listener(store, store.log_end_offset, StorageFailed("the log was truncated"))
         if isinstance(store.usable().active.sealed, SegmentHeader):
-            # A new segment has a new data key. Under the old one, a frame that was cut would still open at
-            # its position, and the count of nonces that the key has used is no longer known.
+            # Roll to get a new data key. Under the old key, a truncated frame would still decrypt at its
+            # position, and the count of nonces that the key has used is no longer known.
             store.usable().active.seals = SEALS_MAX
             self.roll(context.clock.now_ms())
             await context.checkpoints.save(store)  # its commit round also syncs the new file
@@ -420,7 +440,9 @@ class LogWriter:
         store.check_usable()
 
     async def _cut(self, loaded: LoadedLog, tail: list[Segment], cut: Cut) -> None:
-        """Lower both records of the durable end before cutting, or a crash would look like a loss."""
+        """Truncate the files. The durable end offset is first lowered in `durable_ends` and in the
+        checkpoint, or a crash would look like data loss.
+        """
         store, context = self._store, self._context
         store.log_end_offset = store.written_end = store.durable_end = self._sync_target = cut.end_offset
         try:
@@ -460,10 +482,11 @@ class LogWriter:
             self._context.committer.mark_dirty(self)
 
     def _continues(self, segment: Segment, size: int, last_offset: int, now_ms: int) -> bool:
-        """Whether a batch goes behind the last one in the active segment.
+        """Whether a batch can be appended to the active segment without a roll.
 
-        The segment must have room, be young enough, and be plain or sealed under the newest key as the topic
-        asks. Raises KAFKA_STORAGE_ERROR when its key is not available.
+        The segment must have room and be young enough. It must be plaintext, or encrypted under the newest
+        topic key, as the topic's configuration demands. Raises KAFKA_STORAGE_ERROR when the segment's key is
+        not available.
         """
         store = self._store
         config = store.config
@@ -485,7 +508,7 @@ class LogWriter:
         if keys.newest(store.topic_id) != header.topic_key_id:
             return False
         if segment.seal is None:
-            # An earlier process wrote it, so this is an upper bound on its frames.
+            # The segment was written before a restart, so its size gives an upper bound on the nonces used.
             segment.seals = max(segment.seals, segment.end_position // FRAME_CLEAR_BYTES)
             try:
                 segment.seal = self._context.seal_of(header)
@@ -495,7 +518,7 @@ class LogWriter:
         return True
 
     def _segment_for(self, loaded: LoadedLog, last_offset: int, now_ms: int) -> Segment:
-        """Return an empty segment, sealed if the topic is. Raises KAFKA_STORAGE_ERROR, changing nothing."""
+        """Return an empty segment, encrypted if the topic is. KAFKA_STORAGE_ERROR changes nothing."""
         store = self._store
         segment = loaded.active
         seal = self._new_seal(segment)
@@ -520,10 +543,11 @@ class LogWriter:
         return segment
 
     def _new_seal(self, active: Segment) -> Seal | None:
-        """The seal for the segment after the active one. Raises KAFKA_STORAGE_ERROR.
+        """Returns the header and cipher for the next segment, or None if the topic is not encrypted.
 
-        The key of the active segment must be available. Otherwise the key store may be an old copy, and data
-        sealed under its keys would be lost when the current store, which has dropped them, is restored.
+        Raises KAFKA_STORAGE_ERROR unless the key of the active segment is available. Without that key the key
+        store may be an old copy. Data encrypted under its keys would be lost when the current store, which
+        has dropped them, is restored.
         """
         store = self._store
         if not store.config.encryption_enabled:
@@ -541,7 +565,7 @@ class LogWriter:
             raise
 
     def _create_file(self, loaded: LoadedLog, segment: Segment, now_ms: int) -> None:
-        """Make the file of an empty segment unless it has one. Raises OSError."""
+        """Create the file of an empty segment unless it exists already. Raises OSError."""
         segment.first_append_ms = now_ms
         if segment in loaded.dirty:
             return
@@ -566,7 +590,7 @@ class LogWriter:
         return new
 
     def _finish_written(self, loaded: LoadedLog) -> None:
-        """Save index and producers of full segments whose bytes are all in the file."""
+        """Save the index and the producer snapshot of each rolled segment whose batches are all written."""
         for full in loaded.finishing:
             segment = full.segment
             if segment.written_position < segment.end_position:
@@ -619,7 +643,7 @@ class LogWriter:
 
     @property
     def disturbed(self) -> bool:
-        """Whether a write on the loop might wait for a sync."""
+        """Whether a sync is running that could block a write on the event loop."""
         return self.syncing or self._context.committer.covers_all
 
     def batches_written(self, batches: Sequence[Queued]) -> None:
@@ -641,7 +665,7 @@ class LogWriter:
         self._wrote(batches[-1].next_offset, records)
 
     def batches_failed(self, batches: Sequence[Queued], failure: WriteFailed) -> None:
-        """Undo these batches, which the queue could not write, and everything that depends on them."""
+        """Roll back the batches that the queue could not write, with their producer state and epochs."""
         store = self._store
         if store.deleted:
             return  # The file was removed, and the disk is sound.
@@ -667,7 +691,7 @@ class LogWriter:
             store.failure_listener(store, store.log_end_offset, self._context.refused(failure.error))
 
     def _take_back(self, loaded: LoadedLog, batches: Sequence[Queued]) -> None:
-        """Undo placing these batches: they are the last ones, and none of them is in a file."""
+        """Restore segments and index to their state before these newest, unwritten batches."""
         for batch in reversed(batches):
             segment = batch.segment
             segment.end_position = batch.position
@@ -689,10 +713,10 @@ class LogWriter:
         try:
             self._context.files.remove(segment.data.path)
         except OSError as error:
-            # Recovery drops a segment that begins before the end of the one in front of it.
+            # Recovery drops a segment whose base offset lies below the end of the previous segment.
             _log.warning("%s: not removed: %s", segment.data.path, error)
 
-    # -- committing ------------------------------------------------------------------------------------------
+    # -- syncing ---------------------------------------------------------------------------------------------
 
     async def flush(self, up_to: int = LONG_MAX) -> None:
         """Wait until the log is durable to its end, or to an earlier offset. Raises KAFKA_STORAGE_ERROR."""
@@ -720,7 +744,7 @@ class LogWriter:
         return SyncPlan(files, directories)
 
     def synced(self) -> None:
-        """Advance the durable end after a successful round."""
+        """Advance the durable end offset after a successful group commit."""
         store = self._store
         self.syncing = False
         if self._sync_target > store.durable_end:
@@ -730,4 +754,4 @@ class LogWriter:
                 store.tell_progress()
 
     def sync_failed(self, error: OSError) -> None:
-        """Do nothing, because the failed directory takes all its logs offline itself."""
+        """Do nothing: after a failed sync, the log directory itself takes all its logs offline."""
