@@ -55,7 +55,7 @@ PartitionKey = tuple[UUID, int]
 class CheckpointEntry(NamedTuple):
     """One partition's checkpoint.
 
-    `oldest_timestamp` is the largest in its first segment, or -1 if unknown.
+    `oldest_timestamp` is the largest timestamp in the partition's first segment, or -1 if unknown.
     """
 
     leader_epoch: int
@@ -72,7 +72,7 @@ class CheckpointEntry(NamedTuple):
 class CheckpointTable:
     """The checkpoint's entries by partition.
 
-    It belongs to the event loop; a thread may write its `image()`.
+    Only the event loop uses the table; another thread may write the bytes that `image()` returns.
     """
 
     def __init__(self, *, replicated: bool = False) -> None:
@@ -112,12 +112,14 @@ class CheckpointTable:
             self._free.append(slot)
 
     def image(self, clean: bool) -> bytes:
-        """The whole file. A free slot is an entry of zeros."""
+        """Returns the bytes of the whole checkpoint file. A free slot is an entry of zeros."""
         version, flags = (CHECKPOINT_VERSION, REPLICATED_FLAG) if self.replicated else (1, 0)
         return encode(CHECKPOINT_MAGIC, version, self._image, flags=flags | (CLEAN_FLAG if clean else 0))
 
     def for_member(self) -> CheckpointTable:
-        """Convert a single node's table to version 2. All that such a node has synced counts as committed."""
+        """Convert a single node's table to version 2. Every record that such a node has synced counts as
+        committed.
+        """
         table = CheckpointTable(replicated=True)
         for key in self._slots:
             if (entry := self.get(key)) is not None:
@@ -131,7 +133,7 @@ class CheckpointTable:
 
 
 def load_table(path: str, payload: bytes, flags: int = 0) -> CheckpointTable:
-    """The table of a checkpoint's payload. Raises FramedFileDamaged when entries contradict each other."""
+    """Parse a checkpoint's payload. Raises FramedFileDamaged for a truncated or duplicate entry."""
     table = CheckpointTable(replicated=bool(flags & REPLICATED_FLAG))
     if len(payload) % table.layout.size:
         raise FramedFileDamaged(path, "an entry is cut")
@@ -164,9 +166,9 @@ class CheckpointedLog(Protocol):
 
 
 class CheckpointManager:
-    """Writes the checkpoint, and belongs to the event loop.
+    """Writes a log directory's checkpoint file. Only the event loop calls it.
 
-    `table` has all partitions, also those not opened yet.
+    `table` has all partitions, including those that are not open yet.
     """
 
     def __init__(self, files: Files, path: str, threads: Threads, table: CheckpointTable) -> None:
@@ -179,14 +181,16 @@ class CheckpointManager:
         self._waiting: list[Waiter] = []
         self._served: list[Waiter] = []
         self._no_space: OSError | None = None
-        """Why the round's checkpoint was not written; set on the commit thread before the round ends."""
+        """The disk-full error that kept this group commit from writing the checkpoint. The commit thread sets
+        it before the group commit ends.
+        """
         self._timer: Cancellable | None = None
         self._changed = False
         self._closed = False
         self.table = table
 
     def attach(self, committer: Committer) -> None:
-        """From now on checkpoints are written in this committer's rounds."""
+        """Write checkpoints as part of this committer's group commits from now on."""
         self._committer = committer
 
     def note(self, log: CheckpointedLog) -> None:
@@ -225,7 +229,7 @@ class CheckpointManager:
             self._timer = None
 
     def take_entries(self) -> None:
-        """Bring the table up to date with the logs that moved."""
+        """Update the table with the entries of the logs that have changed."""
         for log in self._moved:
             entry = log.checkpoint_entry
             self.table.put(log.key, entry)
@@ -299,9 +303,13 @@ ENDS_MAGIC = b"RVDE"
 ENDS_VERSION = 1
 
 SYNC_SECONDS = 1.0
-"""Interval between syncs of the file. After a power failure it may lack the ends of that last interval."""
+"""The interval between syncs of `durable-ends`. After a power failure the file may lack the updates of the
+last interval.
+"""
 UNKNOWN_END = -1
-"""The partition is older than this file, so every whole batch on the disk counts as durable."""
+"""The durable end of a partition that is older than `durable-ends`. Every whole batch on the disk then counts
+as durable.
+"""
 
 _head = Struct(">4sH58x")
 _end_entry = Struct(">16siqq24x")
@@ -313,16 +321,18 @@ _FREE_END = bytes(END_ENTRY_BYTES)
 
 
 class Noted(NamedTuple):
-    """A partition's entry. `kept_bytes` is the size of the files that recovery has put aside."""
+    """A partition's entry in `durable-ends`. `kept_bytes` is the size of the files that recovery has put
+    aside.
+    """
 
     durable_end: int
     kept_bytes: int
 
 
 class DurableEnds:
-    """The file `durable-ends`, in which an entry never moves.
+    """The file `durable-ends`, in which each partition's entry has a fixed position.
 
-    It belongs to the event loop, except for the jobs it returns.
+    Only the event loop calls the methods. The jobs that they return run on the commit thread.
     """
 
     def __init__(self, file: File, path: str, image: bytearray) -> None:
@@ -330,11 +340,13 @@ class DurableEnds:
         self._path = path
         self._image = image
         self._slots: dict[bytes, int] = {}
-        """Keyed by the entry's first bytes, as building ten thousand UUIDs would delay a start by 50 ms."""
+        """Each entry's position, keyed by its raw topic id and partition. Building ten thousand UUIDs would
+        delay a start by 50 ms.
+        """
         self._free: list[int] = []
         self._freed: set[int] = set()
         self._changed: tuple[int, int] | None = None
-        """The part of the image that is not in the file yet."""
+        """The byte range of `_image` that is not yet written to the file."""
         self._refused = False
         """The commit thread sets this when a write fails. The whole file is then written again."""
         self._threads: Threads | None = None
@@ -375,7 +387,9 @@ class DurableEnds:
         self._seal(slot)
 
     def rise(self, key: PartitionKey, durable_end: int) -> None:
-        """Like `put`, but changes only the end. It is called for every partition in every round."""
+        """Like `put`, but changes only the durable end offset. It is called for every partition in every
+        group commit.
+        """
         slot = self._slots.get(_name_of(key))
         if slot is None:
             self.put(key, Noted(durable_end, 0))
@@ -384,7 +398,9 @@ class DurableEnds:
         self._seal(slot)
 
     def lower(self, key: PartitionKey, durable_end: int) -> Job:
-        """Lower an end. The job, for the commit thread, makes that durable or raises OSError."""
+        """Lower a durable end offset. Returns a job for the commit thread that syncs the change or raises
+        OSError.
+        """
         self.rise(key, durable_end)
         return self._saving([self._slots[_name_of(key)]])
 
@@ -498,7 +514,7 @@ def load_or_begin(files: Files, path: str, present: Iterable[PartitionKey]) -> D
 
 
 def _checked(path: str, content: bytes) -> bytearray:
-    """The content cut to whole entries: a crash may have left a part of the last one."""
+    """Check the header, and return the content without a partial last entry, which a crash may have left."""
     if len(content) < _head.size or content[:4] != ENDS_MAGIC:
         raise FramedFileDamaged(path, f"does not begin with {ENDS_MAGIC!r}")
     version = _head.unpack_from(content)[1]

@@ -1,7 +1,9 @@
-"""What nodes report about tenants each second, and what the controller answers (ADR 0024). Pure.
+"""Divides tenants' rate quotas among the nodes, from the usage that nodes report to the controller each
+second (ADR 0024). Pure.
 
-A realm is named by its number here, which no other realm ever gets. Shares are fractions of a quota, so a
-quota that changes holds at once. The book is kept in memory only: a new controller fills it from the reports.
+A realm is identified by its number here, which is never reused. Shares are fractions of a quota, so a changed
+quota takes effect at once. The allocator's state is in memory only: a new controller rebuilds it from the
+reports.
 """
 
 from __future__ import annotations
@@ -18,50 +20,58 @@ RESERVE: Final = 0.01
 """This part of a quota is spread over the nodes, so that none is left with a rate of zero."""
 
 PATIENCE_S: Final = 3.0
-"""A new controller waits this long for the first report of every node."""
+"""How long a new controller waits for every node's first report before it grants shares."""
 
 K = TypeVar("K", bound=Hashable)
 
 Figures = dict[str, float]
-"""The counters and sums of one realm on one node, by name. What is zero is left out."""
+"""The usage counters and totals of one realm on one node, by name. Zero values are omitted."""
 
 ByRealm = dict[int, dict[int, Figures]]
 """Figures by realm, and then by node."""
 
 
 class RateUse(Struct, frozen=True, array_like=True):
-    """One rate of one realm on one node."""
+    """One node's usage of one rate quota of one realm."""
 
     used: float
     throttled: bool
     share: float
-    """What the node holds. It tells a new controller, or one whose last answer was lost."""
+    """The fraction of the quota that the node holds now. A new controller needs it, and so does a controller
+    whose last grant was lost.
+    """
 
 
 class UsageReport(Struct, frozen=True):
-    """`figures` has the realms that changed since the last answer, or all of them if `book` is empty."""
+    """A node's periodic usage report to the controller.
+
+    `book` is the name of the allocator that answered last. `figures` has the realms that changed since that
+    answer, or all realms if `book` is empty.
+    """
 
     book: str
     seen: int
-    """The version of the book up to which the node knows the sums."""
+    """The allocator's version up to which the node has received the other nodes' totals."""
     rates: dict[int, dict[str, RateUse]]
     figures: dict[int, Figures]
 
 
 class UsageGrant(Struct, frozen=True):
-    """The answer to a report. With an empty `book`, the controller asks for a whole report."""
+    """The controller's answer to a `UsageReport`. With an empty `book`, it asks for a full report."""
 
     book: str
     version: int = 0
     shares: dict[int, dict[str, float]] = {}
     elsewhere: dict[int, Figures] = {}
-    """What all other nodes hold of the sums that have changed."""
+    """For each realm whose totals have changed, the totals summed over all other nodes."""
     whole: bool = False
-    """Whether the other nodes hold nothing but `elsewhere`."""
+    """Whether `elsewhere` is a full snapshot rather than a delta."""
 
 
 def divide(amount: float, wishes: Mapping[K, float]) -> dict[K, float]:
-    """Equal parts for all. What a small wish leaves of its part goes to the larger ones."""
+    """Returns a max-min fair division of `amount`: equal parts, with the surplus of small demands going to
+    the larger demands.
+    """
     parts: dict[K, float] = {}
     for key in sorted(wishes, key=wishes.__getitem__):
         parts[key] = min(wishes[key], amount / (len(wishes) - len(parts)))
@@ -70,7 +80,11 @@ def divide(amount: float, wishes: Mapping[K, float]) -> dict[K, float]:
 
 
 class QuotaAllocator:
-    """`name` differs between books. `sums` are the figures that nodes are told of each other."""
+    """The controller's record of all nodes' usage, from which it computes each node's share of a quota.
+
+    `name` is unique to this instance, so that nodes notice a new controller. `sums` names the figures whose
+    totals are sent back to the nodes.
+    """
 
     def __init__(self, name: str, sums: Collection[str], now: float) -> None:
         self._name, self._sums, self._opened = name, sums, now
@@ -83,7 +97,9 @@ class QuotaAllocator:
         """The version at which each realm's sums last changed, the oldest first."""
 
     def take(self, node: int, report: UsageReport, alive: Collection[int], now: float) -> UsageGrant:
-        """Note a report and answer it. A silent node keeps its shares for as long as it is `alive`."""
+        """Record a node's report and return its grant. A node that stops reporting keeps its shares while it
+        is in `alive`.
+        """
         for gone in [each for each in self._reported if each not in alive and each != node]:
             self._forget(gone)
         if not report.book:
@@ -107,11 +123,13 @@ class QuotaAllocator:
         return {realm: dict(self._figures[realm]) for realm in realms if realm in self._figures}
 
     def is_complete(self, alive: Collection[int], now: float) -> bool:
-        """Whether every node has reported, or has had the time for it."""
+        """Whether every live node has reported, or `PATIENCE_S` has passed."""
         return now - self._opened >= PATIENCE_S or all(each in self._reported for each in alive)
 
     def _grant(self, node: int, uses: dict[int, RateUse], nodes: int) -> float:
-        """A share grows only by what no other node holds, so that the shares never add up to more."""
+        """Returns a node's new share. It grows only by the fraction that no other node holds, so that the
+        shares do not add up to more than the quota.
+        """
         own, least = uses[node], RESERVE / max(nodes, 1)
         wishes = {each: 1.0 if use.throttled else use.used * HEADROOM + least for each, use in uses.items()}
         parts = divide(1.0, wishes)

@@ -1,8 +1,8 @@
-"""Indexes allow and deny rules and caches their answers. Both ACLs and roles use it.
+"""Indexes allow and deny bindings, and caches the decisions. Both ACLs and roles use it.
 
-In this order: any matching DENY refuses; any matching ALLOW grants (read, write, delete and alter also grant
-describe; alterConfigs also describeConfigs); the rest has no opinion. It works with principals and an
-address, not with subjects.
+Any matching DENY refuses. Otherwise any matching ALLOW grants: read, write, delete and alter also grant
+describe, and alterConfigs also grants describeConfigs. Without a match the index has no opinion. Lookups take
+principals and an address, not a `Subject`.
 """
 
 from __future__ import annotations
@@ -15,18 +15,22 @@ from rivven.rights.operations import ALLOWED_BITS, DENIED_BITS
 from rivven.types import WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
 
 ANSWERS_MAX = 65_536
-"""Remembered (subject, operation, resource) answers. Names come from clients, so the memory must end
-somewhere; at about 400 bytes each this is 26 MB, reached only by peers that ask for what they may not see."""
+"""The most cached (subject, operation, resource) decisions. Clients choose the names, so the cache needs a
+bound. At about 400 bytes each this is 26 MB, reached only by clients that ask for resources they may not see.
+"""
 
 RuleSource = Callable[[], tuple[int, Collection[AclBinding]]]
-"""Where rules come from: (version, rules). Until they change both stay, the collection as the same object."""
+"""Returns the current bindings as (version, bindings). While they are unchanged, it returns the same version
+and the same collection object.
+"""
 
 Words = Callable[[AclBinding], tuple[str, str]]
-"""A rule as (reason, id) for operators; the id leads to where it is written."""
+"""Describes a binding for operators as (reason, id). The id identifies where the binding is defined."""
 
 
 class View:
-    """The rules that apply to some principals from one address. It is valid until the rules change."""
+    """The cached decisions for a set of principals at one address. A view is valid until the
+    bindings change."""
 
     __slots__ = ("_answers", "_book", "host", "principals")
 
@@ -50,7 +54,7 @@ class View:
 
 
 class RuleIndex:
-    """The rules of one engine. `views` are kept by the key the engine asks with."""
+    """The bindings of one authorizer. `views` caches a `View` under each key that the authorizer chooses."""
 
     def __init__(
         self, engine: str, source: RuleSource, words: Words, *, allow_everyone_if_no_acl_found: bool = False
@@ -85,7 +89,9 @@ class RuleIndex:
             self.forget()
 
     def _arrange(self, rules: tuple[AclBinding, ...]) -> None:
-        """A few rules behind the known ones are added. After any other change the index is built anew."""
+        """Update the index: incrementally if a few bindings were appended, and by a rebuild after any other
+        change.
+        """
         known = len(self._indexed)
         if len(rules) - known <= known // 10 and rules[:known] == self._indexed:
             for rule in rules[known:]:
@@ -95,7 +101,7 @@ class RuleIndex:
         self._indexed = rules
 
     def forget(self) -> None:
-        """Forget every answer."""
+        """Clear all cached decisions."""
         self.views = {}
         self._remembered = 0
 
@@ -107,7 +113,7 @@ class RuleIndex:
         return made
 
     def resolve(self, view: View, action: Action) -> Decision:
-        """The decision about one action; remembered by the view."""
+        """Compute the decision about one action. The calling view caches it."""
         self._remembered += 1
         if self._remembered > ANSWERS_MAX:
             self.forget()
@@ -115,7 +121,7 @@ class RuleIndex:
         rules = self.index.matching(view.principals, view.host, resource_type, name)
         if rules or self._no_rules is None or self.index.covers(resource_type, name):
             return self._decide(rules, 1 << operation)
-        # No ACL can be about a rule on data, so the lack of one must not lift its masks.
+        # No ACL can name a data rule, so `allow_everyone_if_no_acl_found` must not grant unmask.
         return self._no_match if resource_type is ResourceType.RULE else self._no_rules
 
     def decide_any(self, view: View, operation: Operation, resource_type: ResourceType) -> Decision:

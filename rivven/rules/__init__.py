@@ -1,4 +1,4 @@
-"""The engine of rules on data: it validates, masks and detects by walking encoded records."""
+"""The engine of data rules: it validates, masks and detects personal data by walking encoded records."""
 
 from rivven.rules.compiled import compiled_path
 

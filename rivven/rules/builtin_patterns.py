@@ -1,7 +1,7 @@
-"""The kinds of personal data that the broker knows, each with its forms.
+"""The built-in patterns for personal data, each with the spellings that it matches.
 
-The check of the first form also judges a pattern that has a built-in name and an expression of its own, so it
-must not insist on a spelling.
+The check of the first spelling (such as a checksum) also applies to a user's own regex under a built-in name,
+so that check must not depend on a spelling.
 """
 
 from __future__ import annotations

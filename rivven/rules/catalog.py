@@ -13,7 +13,9 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 STRANGE_IDS_MAX: Final = 64
-"""Ids of one batch that are looked up without being found. Any bytes that begin with 0 look like an id."""
+"""The most unknown schema ids that are looked up for one batch. Any payload that begins with a zero byte
+looks like an id.
+"""
 
 _REMEMBERED_UNKNOWN_MAX: Final = 4096
 _WITH_ID: Final = 0
@@ -36,7 +38,9 @@ class SchemaCatalog:
         self._unknown: set[int | bytes] = set()
         self._strange: set[int | bytes] = set()
         self.lacking: set[int | bytes] = set()
-        """While any is lacking, what the engine works out is thrown away."""
+        """The schema ids that were needed but not yet supplied. While there are any, the engine discards its
+        results.
+        """
 
     def supply(self, named: int | bytes, schema_id: int, shape: Shape | None, relatives: Relatives) -> None:
         if shape is None:
@@ -64,14 +68,16 @@ class SchemaCatalog:
         return known
 
     def shapes(self, ids: Sequence[int]) -> list[Shape]:
-        """The shapes of versions that the registry has named. It leaves out those that are lacking."""
+        """Returns the shapes of these registered schema ids, omitting those that have not been supplied."""
         self._listed.update(ids)
         found = [self.find(each) for each in ids]
         return [each.shape for each in found if each is not None]
 
 
 def id_size(data: bytes, start: i64, end: i64) -> i64:
-    """The bytes of the id or GUID at `start` with its first byte, or 0 if there is none."""
+    """Returns the length of the schema id or GUID at `start`, including the magic byte, or 0 if there is
+    none.
+    """
     if end - start < 5:
         return 0
     magic: i64 = data[start]
@@ -87,7 +93,8 @@ def named_schema(data: bytes, start: i64, size: i64) -> int | bytes:
 
 
 class MessageIndexes:
-    """Reads the path to a message of a Protobuf schema, which follows the id."""
+    """Reads the message indexes that follow the schema id of a Protobuf payload and select its
+    message type."""
 
     def __init__(self) -> None:
         self.end: i64 = 0

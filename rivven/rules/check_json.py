@@ -1,4 +1,6 @@
-"""What rules ask of a JSON Schema. This imports the library, so a broker runs it only in its workers."""
+"""JSON Schema validation for data rules. This module imports the validator library, so a broker runs it only
+in worker processes.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,9 @@ class JsonChecker:
         self._validator = PayloadValidator(SchemaSource(JSON, text, tuple(map(tuple, references))))
 
     def check(self, payload: bytes) -> None:
-        """Raises NotUnderstood, with the field and the keyword but nothing of the value."""
+        """Validate a payload. Raises NotUnderstood, which names the field and the keyword but never quotes
+        the value.
+        """
         misfit = self._validator.misfit(payload)
         if misfit is not None:
             raise NotUnderstood(misfit.problem, misfit.field)
@@ -55,7 +59,9 @@ def _broken_keywords(schema: dict[str, Any], draft: int, mask: Mask) -> Iterator
 
 
 def mask_warnings(source: SchemaSource, config: MaskField, metadata: str = "") -> list[str]:
-    """The fields in which masked values break a JSON Schema, so that a consumer which validates fails."""
+    """Returns a warning for each field whose masked value violates the JSON Schema, which would make a
+    validating consumer fail.
+    """
     documents = SchemaDocuments(source)
     mask = VersionedMask("", config, [shape_with_metadata(source, metadata)] if config.tags else [])
     warnings: dict[str, None] = {}

@@ -1,4 +1,4 @@
-"""What the review of masks and its worker's job, `unmatched_in_topic`, exchange."""
+"""The request and result types of the worker job `unmatched_in_topic`, which the review of masks runs."""
 
 from __future__ import annotations
 
@@ -8,19 +8,20 @@ from rivven.rules.rule import MaskField
 
 
 class Comparison(Struct):
-    """The masks of one topic, and what `unmatched_in_topic` compares them with."""
+    """The masks of one topic, and the schemas and sample values that `unmatched_in_topic` compares
+    them with."""
 
     masks: list[tuple[MaskField, tuple[int, ...]]] = []
-    """Each with the schema ids of its subjects."""
+    """Each mask with the schema ids of its subjects."""
     schemas: dict[int, tuple[tuple[str, str, tuple[tuple[str, str], ...]], str]] = {}
-    """The source and the metadata of each id."""
+    """The schema source and the metadata of each schema id."""
     others: list[int] = []
     """Further schemas that the topic's records may have."""
     referenced: list[int] = []
     newest: list[int] = []
     """The id of the newest version of each subject."""
     samples: list[tuple[int, bytes]] = []
-    """The schema id of each value, or -1, and what follows the id."""
+    """Sample values, each as its schema id (or -1) and the payload after the id."""
 
 
 class Miss(Struct):
@@ -32,7 +33,7 @@ class Miss(Struct):
     nearest: str = ""
     likeness: float = -1.0
     close: bool = False
-    """Whether `nearest` is probably what the entry means, and the mask does not list it."""
+    """Whether `entry` is probably a misspelling of `nearest`, which the mask does not list."""
 
 
 class MaskVerdict(Struct):
@@ -40,6 +41,8 @@ class MaskVerdict(Struct):
     selects: bool
     """Whether any part of the mask can select something."""
     overruled: bool
-    """Whether one of its patterns gives way to another mask."""
+    """Whether one of the mask's `mask_patterns` is overridden by another mask for the same field."""
     outdated: list[Miss] = []
-    """The fields that only older versions have, each with a similar name that is new."""
+    """The masked fields that exist only in older schema versions, each with a similar name from the newest
+    version.
+    """

@@ -1,7 +1,8 @@
-"""Finds the engine as mypyc has compiled it (tools/compile_rules.py), if that was from exactly this source.
+"""Finds the mypyc build of the rule engine (tools/compile_rules.py), if it was compiled from exactly this
+source.
 
-A build lies in `build/DIGEST`, where no import finds it by itself, and lists the files that it was made of.
-So a changed source runs as Python, and an old mask never stands in for a new one.
+A build lies in `build/DIGEST`, outside the import path, and lists its source files. After a change of the
+source the engine runs as plain Python, so outdated masking code never runs.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ SOURCES = "sources.txt"
 
 
 def digest_of(root: str, sources: Iterable[str]) -> str:
-    """It differs between Pythons and platforms too."""
+    """Returns a hash of the source files. The hash also differs between Python versions and platforms."""
     hashed = hashlib.sha256(EXTENSION_SUFFIXES[0].encode())
     for name in sources:
         with open(os.path.join(root, name), "rb") as stream:
@@ -25,7 +26,7 @@ def digest_of(root: str, sources: Iterable[str]) -> str:
 
 
 def current_build(root: str) -> str | None:
-    """The folder of the build that fits the packages in `root`."""
+    """Returns the folder of the build that matches the source under `root`, or None."""
     builds = os.path.join(root, BUILDS)
     for name in os.listdir(builds) if os.access(builds, os.R_OK) else ():
         try:
@@ -38,7 +39,7 @@ def current_build(root: str) -> str | None:
 
 
 def compiled_path() -> list[str]:
-    """Where the package looks for its modules first."""
+    """Returns the build folder to put first on the package's `__path__`, or an empty list."""
     if os.environ.get("RIVVEN_PURE_PYTHON"):
         return []
     build = current_build(os.path.dirname(os.path.dirname(os.path.dirname(__file__))))

@@ -1,6 +1,7 @@
-"""Rules as people write them, with `name`, `topics`, `type` and `config`. Pure.
+"""Parses data rules from their document form, with `name`, `topics`, `type` and `config`. Pure.
 
-Everything is checked here but the regular expressions, which `rules.review` compiles in a worker.
+Everything is validated here except the regular expressions, which `rules.review` compiles in a worker
+process.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _ALWAYS_SHOWN = ("action", "when")
 
 
 class RuleFault(ValueError):
-    """`where` leads to the fault, as in ``rules.1.config.fields``."""
+    """A data rule is invalid. `where` is the path of the invalid key, as in ``rules.1.config.fields``."""
 
     def __init__(self, where: str, reason: str) -> None:
         super().__init__(f"{where}: {reason}")
@@ -45,7 +46,9 @@ class RuleFault(ValueError):
 
 
 def parse_rules(documents: Sequence[Mapping[str, Any]]) -> Iterator[DataRule]:
-    """Each document has the four keys, and `config` is a mapping. Raises RuleFault."""
+    """Parse data rules. Each document must have `name`, `topics`, `type` and a mapping `config`. Raises
+    RuleFault.
+    """
     rules: dict[str, DataRule] = {}
     for place, document in enumerate(documents):
         try:
@@ -69,7 +72,9 @@ def patterns_of(rule: DataRule) -> tuple[TextPattern, ...]:
 
 
 def unused_mask_patterns(config: MaskField) -> list[str]:
-    """Keys of `mask_patterns` that name nothing selected. They select nothing, which is easy to overlook."""
+    """Returns the keys of `mask_patterns` that name no selected field or pattern. Such a key masks nothing,
+    which is easy to overlook.
+    """
     if config.tags or config.except_ is not None:
         return []  # Only a schema or a record can tell what these select.
     named = {part for field in config.fields for part in (field, re.split("[/.]", field)[-1])}

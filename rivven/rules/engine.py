@@ -1,7 +1,7 @@
-"""Rules on whole batches: what a writer may store, what a masked reader gets, and what a scan finds.
+"""Applies data rules to whole batches: on produce, on a masked fetch, and in a scan for personal data.
 
 Every call may raise SchemasLacking. The caller then supplies those schemas and calls again. On the event loop
-it passes `work_max`, the inflated bytes that it has time for, and a call that needs more raises NeedsWorker.
+the caller passes `work_max`, a budget in decompressed bytes, and a call that exceeds it raises NeedsWorker.
 """
 
 from __future__ import annotations
@@ -30,17 +30,19 @@ from rivven.rules.walk_records import READING, SCANNING, WRITING, RecordWalker
 from rivven.schemas.shape import Shape
 
 COMPILED = not walk_records.__file__.endswith(".py")
-"""Compiled, the engine walks about twenty times as many bytes in the same time."""
+"""Whether the mypyc build is in use. It is about twenty times as fast as plain Python."""
 
 _BATCH_WORK_BYTES = 256
-"""What a batch costs beside its records, as so many bytes of them."""
+"""The fixed cost of one batch in the work budget, in bytes."""
 
 _HIGHEST_RATIO = 32_768
-"""No codec inflates a byte to more."""
+"""An upper bound on the compression ratio of every codec."""
 
 
 class RuleEngine:
-    """Keep it for as long as its plan holds: it remembers what it has worked out for each schema."""
+    """Applies one `RulePlan` to batches. Reuse the engine while the plan is valid, because it caches a walker
+    for each schema.
+    """
 
     def __init__(self, plan: RulePlan) -> None:
         self.plan = plan
@@ -59,7 +61,7 @@ class RuleEngine:
         )
 
     def forget_unknown(self) -> None:
-        """After a change in the registry, ids that named nothing may name a schema."""
+        """Clear the cache of unknown schema ids, because the registry has changed and may have them now."""
         self._catalog.forget_unknown()
 
     def write(self, batch: BytesLike, work_max: int | None = None) -> Written:
@@ -82,10 +84,11 @@ class RuleEngine:
         is_late: Callable[[], bool] = lambda: False,
         mark: str = "",
     ) -> Masked:
-        """Mask stored batches, which may be split between buffers. One that is cut short is left out.
+        """Mask stored batches, which may be split between buffers. A truncated last batch is omitted.
 
-        It ends with the batch after which the inflated or the masked records have reached `size_max` bytes,
-        or after which it `is_late`. A record with only the header `mark` replaces a withheld one.
+        Masking stops after the batch with which the decompressed or the masked records reach `size_max`
+        bytes, or after which `is_late` returns True. If `mark` is given, each withheld record is replaced by
+        a record that has only a header with this text.
         """
         walker, data = self._begin(self._reading, work_max), memoryview(b"".join(buffers))
         walker.mark = walk_records.withheld_mark(mark) if mark else b""
@@ -107,7 +110,7 @@ class RuleEngine:
         )
 
     def scan(self, buffers: Iterable[BytesLike]) -> Scanned:
-        """What the plan's detection finds in stored batches."""
+        """Returns the personal data that the plan's detection rules find in stored batches."""
         walker, data = self._begin(self._scanning, None), memoryview(b"".join(buffers))
         records = unread = 0
         for at, header in _batches(data):
@@ -128,7 +131,7 @@ class RuleEngine:
     def _masked(
         self, walker: RecordWalker, batch: memoryview, header: BatchHeader, work_max: int | None
     ) -> tuple[BytesLike, int]:
-        """One batch for a reader, and the work that it took."""
+        """Returns one masked batch, and the work that it took in bytes."""
         if work_max is not None and work_max <= 0:
             raise NeedsWorker
         before, work = dict(walker.tally.withheld), 0
@@ -136,14 +139,15 @@ class RuleEngine:
             _require_intact(batch, header)
             if header.is_control:
                 return batch, len(batch)
-            if header.codec:  # Inflating may fail at its very end.
+            if header.codec:  # Charge the worst case, because decompression may fail at its very end.
                 work = min(INFLATE_BYTES_MAX, len(batch) * _HIGHEST_RATIO)
             body = _inflate(batch, 0, header, work_max)
             work = len(body)
             records = walker.walk(body, header.record_count, work_max)
             if records is None and not header.codec:
                 return batch, work
-            # A codec can carry bytes beside the records, so even records that stay are compressed anew.
+            # A compressed stream can hide bytes outside the records, so even unchanged records are compressed
+            # again.
             records = body if records is None else records
             return _sealed(header, records, walker.kept), max(work, len(records))
         except (RecordsUnreadable, OutOfTime):
@@ -187,7 +191,9 @@ class RuleEngine:
 
 
 def _batches(data: memoryview) -> Iterator[tuple[int, BatchHeader]]:
-    """The whole batches. After an impossible header nobody can tell where the next one begins."""
+    """Yields the position and header of each whole batch. It stops at a corrupt header, after which the next
+    batch cannot be located.
+    """
     at = 0
     while at < len(data):
         try:

@@ -1,7 +1,8 @@
-"""Masks the envelope of Kafka Connect's JsonConverter, `{"schema": ..., "payload": ...}`, so that it parses.
+"""Masks the envelope of Kafka Connect's JsonConverter, `{"schema": ..., "payload": ...}`, so that the
+converter can still parse it.
 
-The schema says which texts are base64. Its own keywords must outlast a mask that selects them, such as one
-with `except`, but its defaults are data, and are masked as their fields are.
+The embedded schema says which strings are base64. The schema's keywords are preserved even if a mask selects
+them, as a mask with `except` does. Its default values are data, and are masked like their fields.
 """
 
 from __future__ import annotations
@@ -20,10 +21,12 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 SCHEMA_BYTES_MAX: Final = 1 << 20
-"""A larger schema is masked as any other JSON. Decoded, a schema takes twenty times its size."""
+"""The largest embedded schema that is parsed; a larger schema is masked like any other JSON. Decoded, a
+schema takes twenty times its size.
+"""
 
 _KEPT_BYTES_MAX: Final = 32 << 10
-"""The schemas that a walker remembers. It always remembers the last one."""
+"""The total size of the embedded schemas that a walker caches. The most recent schema is always cached."""
 _SCHEMA_WORK: Final = 4
 
 _FIRST: Final = re.compile(rb'[ \t\r\n]*\{[ \t\r\n]*"(schema|payload)"[ \t\r\n]*:[ \t\r\n]*')
@@ -33,7 +36,8 @@ _END: Final = re.compile(rb"[ \t\r\n]*\}[ \t\r\n]*")
 _BITS: Final = {"int8": 8, "int16": 16, "int32": 32, "int64": 64}
 _TYPES: Final = (*_BITS, "float", "double", "boolean", "bytes", "string", "array", "map", "struct")
 _DECIMALS: Final = ("org.apache.kafka.connect.data.Decimal", "io.debezium.data.VariableScaleDecimal")
-# The names that converters and transforms act on. Any other name is a text in which data could stand.
+# The schema names that converters and transforms depend on. Any other name is free text that could contain
+# data.
 _KNOWN_NAME: Final = re.compile(
     r"(?!.*[0-9]{5})(?:(?:org\.apache\.kafka\.connect|io\.debezium)\.[\w.]+|[\w.-]+\.(?:Envelope|Key|Value))"
 )
@@ -43,7 +47,8 @@ _SMALL_NUMBER: Final = re.compile(r"-?[0-9]{1,3}")
 def may_be_envelope(data: bytes, start: i64, end: i64) -> bool:
     if end - start < 20:
         return False
-    if data[start] == 123 and data[start + 1] == 34:  # Most records are told by their first name's letter.
+    # The first letter of the first key rules out most records.
+    if data[start] == 123 and data[start + 1] == 34:
         letter: i64 = data[start + 2]
         if letter != 115 and letter != 112:
             return False
@@ -51,7 +56,8 @@ def may_be_envelope(data: bytes, start: i64, end: i64) -> bool:
 
 
 def token_envelope(token: bytes) -> bytes:
-    """Stands for a key whose fields cannot all become tokens."""
+    """Returns an envelope with one string token, which replaces a key whose fields cannot all
+    be tokenized."""
     return b'{"schema":{"type":"string","optional":false},"payload":"' + token + b'"}'
 
 
@@ -64,7 +70,7 @@ class _Schema:
 
 
 class EnvelopeWalker:
-    """Call `finds`, and then `masked` if that has found an envelope."""
+    """Masks JsonConverter envelopes. Call `finds` first, and `masked` only if `finds` has returned True."""
 
     def __init__(self, root: Spot, texts: JsonTexts, growth: Growth) -> None:
         self._schema_spot = root.member(b"schema", 0, 6)
@@ -82,7 +88,9 @@ class EnvelopeWalker:
         self._payload_end: i64 = 0
 
     def finds(self, data: bytes) -> bool:
-        """Whether `data` has exactly these two members, and a schema that the converter could take."""
+        """Whether `data` is an object with exactly `schema` and `payload`, and a schema that the converter
+        would accept.
+        """
         first = _FIRST.match(data)
         if first is None or b'"schema"' not in data:
             return False
@@ -99,7 +107,7 @@ class EnvelopeWalker:
             raise
 
     def masked(self, data: bytes, hook: TextHook | None) -> bytes | None:
-        """What replaces the envelope, or None if it stays. Raises NotUnderstood."""
+        """Returns the masked envelope, or None if it is unchanged. Raises NotUnderstood."""
         schema, walker = self._schema, self._walker
         text = schema.masked
         if text is None or hook is not None:
@@ -117,7 +125,9 @@ class EnvelopeWalker:
         return b"".join([data[:start], payload, data[end:at], text, data[stop:]])
 
     def is_flat(self, data: bytes) -> bool:
-        """Whether the payload is a scalar, or has only declared scalars. Other names in it could be data."""
+        """Whether the payload is a scalar, or has only scalar fields that the schema declares. Undeclared
+        field names could be data.
+        """
         text = data[self._payload_at : self._payload_end]
         if text[:1] != b"{" or len(text) > SCHEMA_BYTES_MAX:
             return text[:1] not in (b"{", b"[")
@@ -129,7 +139,7 @@ class EnvelopeWalker:
         )
 
     def _member(self, data: bytes, name: re.Match[bytes]) -> i64:
-        """Notes the value behind `name`, and returns where it ends."""
+        """Record the position of the value after the key `name`, and return where that value ends."""
         at: i64 = name.end()
         if name[1] == b"payload":
             self._payload_at = at
@@ -142,7 +152,7 @@ class EnvelopeWalker:
         return at + len(self._schema.text)
 
     def _parsed(self, text: bytes) -> _Schema:
-        """Raises ValueError for what is no schema."""
+        """Parse and cache an embedded schema. Raises ValueError if the text is not a Connect schema."""
         if len(text) > SCHEMA_BYTES_MAX:
             raise ValueError
         self._growth.spend(_SCHEMA_WORK * len(text))
@@ -157,7 +167,9 @@ class EnvelopeWalker:
         return schema
 
     def _guides(self, schema: Any, spot: Spot, parent: str) -> tuple[Guide, Guide]:
-        """The guide through a schema itself, and that through its values, which are at `spot`."""
+        """Returns two guides: for masking the schema's own JSON, and for masking its values, which are at
+        `spot`.
+        """
         if not isinstance(schema, dict) or schema.get("type") not in _TYPES:
             raise ValueError
         kind, name = schema["type"], _text(schema.get("name"))
@@ -182,7 +194,7 @@ class EnvelopeWalker:
         elif kind == "array":
             own.members[b"items"], item = self._guides(schema.get("items"), spot.item(), "")
             value.items.append(item)
-        elif kind == "map":  # With keys that are no texts, it is an array of pairs.
+        elif kind == "map":  # A map whose keys are not strings is an array of pairs.
             named = isinstance(schema.get("keys"), dict) and schema["keys"].get("type") == "string"
             below = spot.item() if named else spot.item().item()
             own.members[b"keys"], key = self._guides(schema.get("keys"), below, "")
@@ -195,7 +207,9 @@ class EnvelopeWalker:
         return own, value
 
     def _keywords(self, schema: dict[str, Any]) -> Guide:
-        """Keeps the keywords that the converter needs, where their values are too plain to be data."""
+        """Returns a guide that preserves the keywords that the converter needs, if their values are too
+        simple to contain data.
+        """
         own = Guide()
         own.members[b"type"] = self._stays
         if isinstance(schema.get("optional"), bool):
@@ -218,7 +232,9 @@ def _text(value: object) -> str:
 
 
 def _unique(members: list[tuple[str, Any]]) -> dict[str, Any]:
-    """A guide would keep both of two members with one name, although only the last was looked at."""
+    """Raises ValueError for a duplicate key: a guide would preserve both values, although only the last was
+    checked.
+    """
     found = dict(members)
     if len(found) < len(members):
         raise ValueError

@@ -18,7 +18,7 @@ Path = tuple[str, ...]
 """The names that lead to a field. `*` stands for the items of an array and the entries of a map."""
 
 PATHS_MAX: Final = 2_000
-"""The paths of one schema or value among which the nearest name is looked for."""
+"""The most field paths of one schema or value that are searched for the most similar name."""
 
 _FOR_ITEMS: Final = ("items", "prefixItems", "additionalItems", "unevaluatedItems", "contains")
 _FOR_ENTRIES: Final = ("patternProperties", "additionalProperties", "unevaluatedProperties")
@@ -40,7 +40,9 @@ class SchemaGraph:
         self._roots, self._edges = {AVRO: _avro, PROTOBUF: _protobuf, JSON: _json}[shape.type](shape)
 
     def visit(self, root: Spot) -> list[Path]:
-        """Leads a selection to each field, as a walker would, and returns paths. Raises NotUnderstood."""
+        """Step a selection through every field of the schema, as a walker would, and return the field paths.
+        Raises NotUnderstood.
+        """
         waiting = deque[tuple[Any, Spot, Path]]((node, root, ()) for node in self._roots)
         seen: set[tuple[Any, Spot]] = set()
         paths: list[Path] = []
@@ -77,7 +79,9 @@ def _avro(shape: Shape) -> _Graph:
 
 
 def _protobuf(shape: Shape) -> _Graph:
-    """A node is the row of a message, or a field that is repeated."""
+    """Returns the type graph of a Protobuf schema. A node is a message's row in the table, or a repeated
+    field.
+    """
     table = ProtobufTable(*shape.table)
 
     def edges(node: int | FieldRow) -> Iterator[_Edge]:
@@ -95,7 +99,7 @@ def _protobuf(shape: Shape) -> _Graph:
 
 
 def _json(shape: Shape) -> _Graph:
-    """A node is the `id` of a subschema."""
+    """Returns the type graph of a JSON Schema. A node is the Python `id` of a subschema."""
     from rivven.schemas.json.documents import SchemaDocuments, subschemas  # It needs the extra `registry`.
 
     documents = SchemaDocuments(SchemaSource(JSON, *shape.table))
@@ -120,7 +124,9 @@ def _json(shape: Shape) -> _Graph:
 
 
 def paths_in_json(payload: bytes) -> set[Path]:
-    """Also those of JSON inside texts. A name that looks like data becomes `*`."""
+    """Returns the field paths of a JSON value, including those of JSON nested in strings. A name that looks
+    like data becomes `*`.
+    """
     paths: set[Path] = set()
     waiting = deque[tuple[Path, Any]]([((), payload.decode(errors="replace").lstrip())])
     while waiting and len(paths) < PATHS_MAX:

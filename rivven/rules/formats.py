@@ -1,4 +1,4 @@
-"""The walker and the check of each type of schema."""
+"""Chooses the walker and the validator for a schema's type."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ def walker_of(shape: Shape, root: Spot, masking: bool, keys: bool, texts: JsonTe
 
 
 def checker_of(shape: Shape) -> Callable[[bytes], None]:
-    """What raises NotUnderstood for JSON that breaks its schema. Only workers import its library."""
+    """Returns a function that raises NotUnderstood for JSON that violates the schema. Only worker processes
+    import the validator library.
+    """
     from rivven.rules.check_json import JsonChecker
 
     return JsonChecker(shape).check

@@ -1,4 +1,6 @@
-"""How a walker shows texts to patterns. It is not compiled, so that any class can derive from it."""
+"""The callback through which a walker passes strings to pattern matching. This module is not compiled, so
+that any class can subclass the hook.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +8,14 @@ from abc import abstractmethod
 
 
 class TextHook:
-    """Sees the texts that no mask covers, for patterns and detection."""
+    """Receives the strings and numbers that no field mask covers, for pattern masks and PII detection."""
 
     matched: bool = False
-    """Whether a pattern was found in the last text, which then must not be shown as a field's name."""
+    """Whether a pattern matched the last string. If that string is a field name, reports must not show it."""
 
     @abstractmethod
     def text(self, text: bytes, field: str) -> bytes | None:
-        """The replacement of a text or of bytes, or None if they stay."""
+        """Returns the replacement for a string or bytes value, or None if it is unchanged."""
 
     @abstractmethod
     def number(self, digits: bytes, field: str) -> bool:

@@ -1,4 +1,4 @@
-"""Looks for patterns inside texts: first those that mask rules select, then those of detection."""
+"""Searches strings for patterns: first those of mask rules, then those of PII detection rules."""
 
 from __future__ import annotations
 
@@ -64,7 +64,9 @@ class Watches:
 
 
 class Inspector(TextHook):
-    """The hook for keys, or that for values and headers. In a key, a text becomes a token as a whole."""
+    """Masks and detects patterns, either in keys or in values and headers. In a key, a matching string is
+    tokenized as a whole.
+    """
 
     def __init__(self, masking: Watches, detecting: Watches, keys: bool) -> None:
         self._masking = masking
@@ -72,15 +74,19 @@ class Inspector(TextHook):
         self._keys = keys
         self.matched = False
         self.found: dict[Finding, int] = {}
-        """What detection has found since somebody last cleared it."""
+        """The findings of PII detection since the caller last cleared this dictionary."""
         self.masked_number = ""
-        """The rule that has made a number zero, since somebody last cleared it."""
+        """The name of the rule that has replaced a number with zero, since the caller last cleared this
+        field.
+        """
 
     def text(self, text: bytes, field: str) -> bytes | None:
         return self._inspect(text, field, False)
 
     def raw(self, raw: bytes, field: str) -> bytes | None:
-        """For bytes of an unknown format. Masks keep their size, which may be written down elsewhere."""
+        """Inspect bytes of an unknown format. Detection's masks keep the length, because the format may store
+        it elsewhere.
+        """
         return self._inspect(raw, field, True)
 
     def number(self, digits: bytes, field: str) -> bool:
@@ -102,7 +108,7 @@ class Inspector(TextHook):
         return text if changed else None
 
     def _detect(self, text: bytes, field: str) -> list[tuple[int, int, Watch]]:
-        """Notes the findings, and returns those to mask."""
+        """Record the findings, and return the spans whose action is `mask`."""
         spans = self._detecting.find(text, field)
         if not spans:
             return spans
@@ -125,7 +131,8 @@ class Inspector(TextHook):
             index += 1
             alone = True
             while index < len(spans) and spans[index][0] < end:
-                # What one pattern's mask shows may be what another one hides.
+                # Overlapping matches get the plain mask: one pattern's mask could reveal what the other
+                # hides.
                 alone = False
                 end = max(end, spans[index][1])
                 index += 1

@@ -1,7 +1,8 @@
-"""Finds the masks that a change of the rules on data lifts, wholly or in part. Pure.
+"""Finds the masks that a change of the data rules removes or weakens ("lifts"). Pure.
 
-It compares rules and reads no record, so a change that might show more counts as lifting. A rule is compared
-with the rule of the same name: `unmask` is granted by name, so another rule does not replace it.
+Only the rules are compared and no record is read, so any change that might reveal more counts as lifting. A
+rule is compared with the rule of the same name: `unmask` is granted by name, so another rule does not replace
+it.
 """
 
 from __future__ import annotations
@@ -16,20 +17,22 @@ from msgspec import structs
 from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern, Validate
 
 NAMES_SHOWN_MAX: Final = 8
-"""A sentence counts the names of a list beyond this many."""
+"""The most names that a message lists; further names are only counted."""
 
 _STRENGTH: Final = {"warn": 0, "mask": 1, "reject": 2}
 _PLACEHOLDER: Final = re.compile(r"\{[^{}]*\}")
 _COMPARED: Final = frozenset(
     ("when", "fields", "tags", "except_", "patterns", "mask_patterns", "key", "headers", "subjects")
 )
-"""A change of any other setting of a mask counts as lifting it."""
+"""The settings of a mask that are compared in detail. A change of any other setting counts as lifting the
+mask.
+"""
 
 
 class LiftedMask(NamedTuple):
     rule: str
     shows: str
-    """Which readers newly see what, and why."""
+    """A sentence that says which consumers can now see which data, and why."""
 
 
 def lifted_masks(before: Sequence[DataRule], after: Sequence[DataRule]) -> Iterator[LiftedMask]:
@@ -62,7 +65,9 @@ def _losses(old: DataRule, new: DataRule | None) -> Iterator[str]:
 
 
 def _hidden_by(config: Validate | MaskField | DetectPii) -> str:
-    """Empty for a rule that hides nothing: one that validates, or that only warns of personal data."""
+    """Describes the data that a rule hides. Empty for a rule that only validates, or only warns of personal
+    data.
+    """
     if isinstance(config, Validate):
         return ""
     if isinstance(config, DetectPii):
@@ -132,7 +137,9 @@ def _less_masked(old: MaskField, new: MaskField) -> Iterator[str]:
 
 
 def _wider_patterns(old: MaskField, new: MaskField) -> Iterator[str]:
-    """A new entry of `mask_patterns` counts too: its field may lie inside one that was masked throughout."""
+    """Yields the placeholders that reveal more than before. A new entry of `mask_patterns` counts too: its
+    field may lie inside a field that was fully masked.
+    """
     before, after = (
         {key: set(_PLACEHOLDER.findall(pattern)) for key, pattern in config.mask_patterns.items()}
         for config in (old, new)
@@ -140,7 +147,8 @@ def _wider_patterns(old: MaskField, new: MaskField) -> Iterator[str]:
     by_any = set[str]().union(*after.values())
     by_tags = set[str]().union(*(after.get(tag, ()) for tag in new.tags))
     for key in before.keys() - after.keys():
-        # Another entry may take over. One without placeholders is there to overrule the others.
+        # For a removed entry, another entry's pattern may now apply. An entry without placeholders exists to
+        # override the others.
         inherited = by_tags.union(*(after.get(each, ()) for each in _enclosing(key)))
         after[key] = inherited if before[key] else by_any
     for placeholder in sorted(by_any):
@@ -166,7 +174,9 @@ def _strengths(config: DetectPii) -> list[tuple[TextPattern, int]]:
 
 
 def _finds_all(patterns: Iterable[TextPattern], old: TextPattern) -> bool:
-    """Without its check, a pattern finds more."""
+    """Whether one of `patterns` matches everything that `old` does. The same pattern without its check
+    matches more.
+    """
     return any(
         (each.name, each.regex) == (old.name, old.regex) and each.check in (old.check, "none")
         for each in patterns

@@ -1,4 +1,4 @@
-"""What replaces a selected value: a pattern with placeholders, or a keyed token."""
+"""The replacements for masked values: a pattern with placeholders, or a keyed token."""
 
 from __future__ import annotations
 
@@ -18,15 +18,19 @@ PLAIN_MASK: Final = "****"
 TOKEN_MASK: Final = "{token}"  # noqa: S105
 
 RECORD_GROWTH_BYTES_MAX: Final = 4 * 1024 * 1024
-"""What masks may add to one record: a mask can be far longer than the empty text that it replaces."""
+"""The most bytes that masks may add to one record. A mask can be far longer than the empty string that it
+replaces.
+"""
 
 TOKEN_WORK: Final = 32
-"""A token takes so many times as long as another piece of a mask."""
+"""The cost of computing a token, relative to any other piece of a mask pattern."""
 
 SHUFFLED_BYTES_MAX: Final = 64
 _ROUNDS: Final = 10
 _WIDTHS: Final = (31, 32, 53, 63, 64)
-"""A number's token needs as few of these bits as the number, so that it fits every type that holds that."""
+"""The bit widths of integer tokens. A token has the same smallest width as its number, so that it fits every
+type that the number fits.
+"""
 _NO_KEY: Final = "it needs a token, and this node has no key for tokens"
 
 _LITERAL: Final = 0
@@ -40,7 +44,7 @@ _HOST_BYTES_MAX: Final = 253
 
 
 def mask_pattern_problem(pattern: str) -> str | None:
-    """Why a rule cannot have this pattern, or None."""
+    """Returns the reason why a mask pattern is invalid, or None if it is valid."""
     if len(pattern.encode(errors="replace")) > MASK_PATTERN_BYTES_MAX:
         return f"a mask pattern has at most {MASK_PATTERN_BYTES_MAX} bytes"
     for piece in _PIECES.findall(pattern):
@@ -50,7 +54,9 @@ def mask_pattern_problem(pattern: str) -> str | None:
 
 
 class Tokenizer:
-    """The tokens of one namespace and domain. Equal values give equal tokens, and only those do."""
+    """Computes the tokens of one namespace and token domain. Two values get the same token only if they are
+    equal.
+    """
 
     def __init__(self, key: bytes, domain: str) -> None:
         self.domain = domain
@@ -63,7 +69,9 @@ class Tokenizer:
         return b32encode(hmac.digest(self._key, text, "sha256")[:16])[:26]
 
     def of_number(self, number: int, bits: int) -> int:
-        """A number of the same sign, for a type of so many bits. A hash this short would have collisions."""
+        """Returns an integer token of the same sign that fits a type of `bits` bits. It is a permutation,
+        because a hash this short would have collisions.
+        """
         negative, least = number < 0, 0
         number = ~number if negative else number
         for width in _WIDTHS if bits >= 32 else (bits - 1,):
@@ -90,12 +98,14 @@ class Tokenizer:
 
 
 class Growth:
-    """What an engine's masks have added to the current record, and the call's matches and remaining work."""
+    """An engine's counters: the bytes that masks have added to the current record, and the current call's
+    matches and remaining work budget.
+    """
 
     def __init__(self) -> None:
         self.added: i64 = 0
         self.work_left: i64 = -1
-        """Negative in a worker, which has time for all."""
+        """The remaining work budget. Negative in a worker process, where there is no budget."""
         self.used: list[Mask] = []
         self.matched: dict[str, int] = {}
 
@@ -103,7 +113,7 @@ class Growth:
         self.matched[rule] = self.matched.get(rule, 0) + count
 
     def take_matches(self) -> dict[str, int]:
-        """The values that each rule has matched since the last call of this method."""
+        """Returns how many values each rule has matched since the last call of this method."""
         for mask in self.used:
             for rule in mask.rules:
                 self.match(rule, mask.uses)
@@ -143,7 +153,9 @@ class Mask:
         self._growth = growth
         self._keys = keys
         self.any_token = keys and not writing
-        """Whether integers and bytes become tokens. Not on write: the secret can undo a number's token."""
+        """Whether integers and bytes are tokenized. Masks on write do not, because an integer's token can be
+        reversed with the secret.
+        """
         self.shows_part = "{" in pattern.replace(TOKEN_MASK, "")
         pieces: list[str] = [piece for piece in _PIECES.split(pattern) if piece] or [""]
         self._kinds = bytes([_PLACEHOLDERS.get(piece, _LITERAL) for piece in pieces])
@@ -151,13 +163,13 @@ class Mask:
         self._pieces = [piece.encode(errors="replace") for piece in pieces]
 
     def count(self) -> None:
-        """Counts a match. A walker calls this itself only for a selected null, which stays."""
+        """Count a match. A walker calls this directly only for a selected null, which is left unchanged."""
         if self.uses == 0:
             self._growth.used.append(self)
         self.uses += 1
 
     def text(self, text: bytes) -> bytes:
-        """The replacement of a text. Both are UTF-8, without quotes or escapes."""
+        """Returns the masked form of a string. Both are UTF-8, without quotes or escapes."""
         self.count()
         self._growth.spend(self._work)
         masked = self._piece(0, text)
@@ -169,7 +181,9 @@ class Mask:
         return masked
 
     def zero(self) -> None:
-        """A walker calls this before it writes the zero of any type but text."""
+        """Count a match before a walker replaces a non-string value with its type's zero. Raises
+        NotUnderstood in a key.
+        """
         self.count()
         if self._keys:
             raise NotUnderstood(
@@ -183,7 +197,7 @@ class Mask:
         return self.tokens.of_number(number, bits)
 
     def fixed(self, value: bytes) -> bytes:
-        """The token of bytes in a key whose size must stay."""
+        """Returns a token of the same length for fixed-size bytes in a key."""
         self.count()
         self._growth.spend(TOKEN_WORK * _ROUNDS)
         number = self.tokens.shuffled(int.from_bytes(value, "big"), 8 * len(value), False)
@@ -221,7 +235,9 @@ def _after(text: bytes, at: i64) -> i64:
 
 
 def _domain(text: bytes) -> bytes:
-    """What follows the last @, if that can be the name of a host. Other text there might be anything."""
+    """Returns the text after the last @ if it can be a host name, or else nothing, because other text could
+    be sensitive.
+    """
     size: i64 = len(text)
     at = size
     while at > 0 and size - at <= _HOST_BYTES_MAX:

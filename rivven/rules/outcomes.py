@@ -1,4 +1,6 @@
-"""What the engine answers. No text in here holds any part of a key, a value or a header's value."""
+"""The results and exceptions of the rule engine. No report in them quotes any part of a key, a value or a
+header value.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,9 @@ _MARKED: Final = re.compile(MARKED_READER + "([0-9a-f]{16})")
 
 
 def mark_of(client_id: str | None) -> str:
-    """A transform must tell a withheld record from other gaps, so its client id asks for this mark."""
+    """Returns the marker in a transform's client id, or "". With it, the transform gets placeholders for
+    withheld records, which it must tell from other offset gaps.
+    """
     found = _MARKED.fullmatch(client_id or "")
     return found[1] if found else ""
 
@@ -38,27 +42,30 @@ class Finding(NamedTuple):
 
 class RuleCounts(NamedTuple):
     records: int
-    """The records that the rules have seen."""
+    """The number of records that the rules have processed."""
     matched: dict[str, int]
-    """For every rule: the selected values (null too), its patterns' matches, or the invalid payloads."""
+    """A count by rule: of its selected values (including null), its pattern matches, or its invalid payloads.
+    """
 
 
 class Written(NamedTuple):
     batch: bytes | None
-    """What to store in place of the given batch. None if nothing has changed, or if anything is refused."""
+    """The batch to store in place of the produced batch. None if nothing has changed, or if any record is
+    refused.
+    """
     refusals: list[RecordRefusal]
     warnings: list[RecordRefusal]
     """The first records that a `Validate` with `action: warn` would have refused."""
     findings: dict[Finding, int]
     warned: dict[str, int]
-    """How many such records there were, by rule."""
+    """How many records each `Validate` with `action: warn` would have refused."""
     counts: RuleCounts
 
 
 class Masked(NamedTuple):
     batches: bytes
     withheld: dict[str, int]
-    """Records by rule."""
+    """The number of withheld records, by rule."""
     complete: bool
     """False if whole batches at the end were left out to keep the answer small."""
     counts: RuleCounts
@@ -70,7 +77,7 @@ class Scanned(NamedTuple):
     records: int
     findings: dict[Finding, int]
     unread: int
-    """Records of damaged batches."""
+    """The number of records in batches that could not be read."""
 
 
 class SchemasLacking(Exception):
@@ -86,4 +93,6 @@ class NeedsWorker(Exception):
 
 
 class OutOfTime(Exception):
-    """A worker's timer raises this anywhere in the engine, which gives up the batch that it is walking."""
+    """A worker's time limit has passed. A timer raises this anywhere in the engine, which then abandons the
+    current batch.
+    """

@@ -12,22 +12,25 @@ from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
 from rivven.rules.pii_forms import Check
 
 MATCHES_MAX: Final = 1_000
-"""Of one pattern in one text. The last of them reaches to the end of the text."""
+"""The most matches of one pattern in one string. The last match is extended to the end of the string."""
 _CHECKED_BYTES_MAX: Final = 128
 
-# The first group is what stands for itself; the rest are the assertions about a match's surroundings.
+# Group 1 matches the parts of a regex that are kept: literals and character classes. The other alternatives
+# match anchors and word boundaries.
 _ASSERTION: Final = re.compile(
     r"(\\Q.*?(?:\\E|\Z)|\\[pP]\{[^}]*\}|\\[^bBAz]|\[\^?\]?(?:\[:\^?[a-z]+:\]|\\.|[^\]\\])*+\])|\\[bBAz]|[$^]",
     re.DOTALL,
 )
 _FIRST_WORD: Final = re.compile(rb"[0-9A-Za-z]+|.", re.DOTALL)
-# Whether an e-mail address is a false alarm depends on its host, so its name is not tried word by word.
+# Whether an e-mail address is a false positive depends on its host, so its local part is skipped as a whole.
 _NAME_OR_FIRST_WORD: Final = re.compile(rb".*?(?:@|%40)|[0-9A-Za-z]+|.", re.DOTALL)
 _ANOTHER_GROUP: Final = re.compile(rb"[^0-9A-Za-z]{1,6}\d")
 
 
 def _anywhere(regex: str) -> str:
-    """`regex` without its anchors. Within a record, a text has quotes or a length at its ends."""
+    """Returns `regex` without anchors, for searching raw records, in which quotes or a length prefix surround
+    a string.
+    """
     return _ASSERTION.sub(lambda found: found.group(1) or "(?:)", regex)
 
 
@@ -53,7 +56,7 @@ def _searches(name: str, regex: str, checked: bool) -> list[_Lookup]:
     check = forms[0].check if forms and checked else None
     if regex:
         return [_Lookup(regex, check, "", False)]
-    # The further forms are too wide to be used without their checks.
+    # The other spellings match too much to be used without their checks.
     return [
         _Lookup(forms[0].regex, check, forms[0].hint, True),
         *(_Lookup(*form, True) for form in forms[1:]),
@@ -61,7 +64,7 @@ def _searches(name: str, regex: str, checked: bool) -> list[_Lookup]:
 
 
 def _joined(spans: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
-    """In order, and with one finding for those of a pattern that overlap."""
+    """Returns the spans sorted, with overlapping spans of the same pattern merged."""
     joined: list[tuple[int, int, int]] = []
     for index, start, end in sorted((index, start, end) for start, end, index in spans):
         if joined and joined[-1][2] == index and start < joined[-1][1]:
@@ -72,9 +75,10 @@ def _joined(spans: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
 
 
 class Matcher:
-    """Patterns, each given as its name, its expression or "" for the built-in one, and whether it is checked.
+    """Searches for several patterns in one pass.
 
-    Raises ValueError for a pattern that cannot be used.
+    Each pattern is given as its name, its regex ("" for the built-in regex), and whether its matches are
+    checked. Raises ValueError for a pattern that cannot be used.
     """
 
     def __init__(self, patterns: Sequence[tuple[str, str, bool]]) -> None:
@@ -105,11 +109,13 @@ class Matcher:
         return expression
 
     def may_hold(self, raw: bytes | memoryview) -> bool:
-        """False only if no text that stands in `raw` without escapes has a finding."""
+        """A fast prefilter: returns False only if no unescaped string in `raw` can match."""
         return self._set.Match(raw) is not None
 
     def find(self, text: bytes) -> list[tuple[int, int, int]]:
-        """The start, end and pattern's index of each finding, in order. Those of two patterns may overlap."""
+        """Returns (start, end, pattern index) for each match, in order. Matches of different patterns may
+        overlap.
+        """
         candidates = self._set.Match(text)
         if candidates is None:
             return []
@@ -135,8 +141,8 @@ def _spans(expression: Any, search: _Lookup, text: bytes) -> list[tuple[int, int
         # A match that is too long to be checked counts, so that padding hides nothing.
         if search.check is not None and reach - start <= _CHECKED_BYTES_MAX:
             end = search.check(text, start, reach)
-            # A finding may begin within a false alarm, as a card number does behind a year. In a row of
-            # numbers it may also begin within a finding that passed its check by chance.
+            # A true match may begin inside a false positive, as a card number does after a year. In a row of
+            # numbers it may also begin inside a match that passed its check by chance.
             inside = not end or (search.builtin and _ANOTHER_GROUP.match(text, end) is not None)
         word = skipped.match(text, start, reach) if inside else None
         position = word.end() if word else end

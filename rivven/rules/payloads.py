@@ -22,14 +22,16 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 CHECKED_JSON_BYTES_MAX: Final = 16 << 20
-"""A JSON Schema is checked on the decoded value, which can take twenty times as much memory."""
+"""The largest value that is validated against a JSON Schema. Validation decodes the value, which can take
+twenty times as much memory.
+"""
 
 _NO_INDEXES: Final[tuple[int, ...]] = ()
 _FOREIGN: Final = "it has no schema id of the topic's subjects"
 
 
 class _Demand:
-    """The schemas that one rule takes. Without any, it takes plain JSON."""
+    """The schema ids that one rule accepts. A rule without any accepts JSON that has no schema id."""
 
     def __init__(self, rule: str, ids: frozenset[int], warns: bool) -> None:
         self.rule = rule
@@ -81,9 +83,9 @@ class PayloadRules:
                 self._masks.append((demand, config))
                 masking.append(rule)
         self._bound = [demand for demand, config in self._masks if keys or config.tags]
-        """The masks that trust only the schemas of their subjects."""
+        """The masks that accept only schemas of their own subjects: masks on keys, and masks with tags."""
         self.always = bool(self._validating or self._masks)
-        """Whether it must see records in which no pattern matches."""
+        """Whether the rules must process every record, even if no pattern matches in it."""
         self.masks = bool(self._masks)
         self.watches = Watches(masking, plan.token_key, growth)
         self.inspector = Inspector(self.watches, detecting, keys)
@@ -104,7 +106,7 @@ class PayloadRules:
         self._checkers: dict[int, Callable[[bytes], None]] = {}
         self._indexes = MessageIndexes()
         self.schema: KnownSchema | None = None
-        """The schema of the last payload. None if it has none, or has become a token."""
+        """The schema of the last payload. None if the payload has no schema, or was replaced by a token."""
         self._unidentified = False
         self._start: i64 = 0
         self._path = _NO_INDEXES
@@ -116,9 +118,10 @@ class PayloadRules:
             self._envelopes = None
 
     def apply(self, data: bytes, start: i64, end: i64, header: bytes | None, inspect: bool) -> bytes | None:
-        """What replaces `data[start:end]`, or None if it stays. `header` holds its schema id, if any does.
+        """Returns the replacement for `data[start:end]`, or None if it is unchanged. Raises RecordRefused.
 
-        Raises RecordRefused. With `inspect`, patterns are looked for.
+        `header` is the value of the record header with the schema id, if there is one. With `inspect`,
+        strings are searched for patterns.
         """
         failure = self.identify(data, start, end, header)
         schema = self.schema
@@ -144,7 +147,8 @@ class PayloadRules:
         return self._raw(data, start, end) if inspect else None
 
     def identify(self, data: bytes, start: i64, end: i64, header: bytes | None) -> NotUnderstood | None:
-        """Finds the payload's schema and where it begins. Returns why that is impossible."""
+        """Find the payload's schema and the start of its data. Returns the error if that fails, or
+        else None."""
         self.schema = None
         self._start = start
         self._path = _NO_INDEXES
@@ -198,7 +202,9 @@ class PayloadRules:
         return walker.walk(data, self._start, end, self._path, hook)
 
     def _check(self, data: bytes, end: i64) -> None:
-        """The walk has validated Avro and Protobuf, but only the syntax of JSON."""
+        """Validate JSON against its JSON Schema. The walk has fully validated Avro and Protobuf, but only the
+        syntax of JSON.
+        """
         schema = self.schema
         if not self._validating or schema is None or schema.shape.type != "JSON":
             return
@@ -227,7 +233,7 @@ class PayloadRules:
         return walked if self._start == start else data[start : self._start] + walked
 
     def _raw(self, data: bytes, start: i64, end: i64) -> bytes | None:
-        """Detection in what does not parse."""
+        """Run PII detection on the raw bytes of a payload that cannot be parsed."""
         self.inspector.found.clear()
         try:
             changed = self.inspector.raw(data[start:end], "")
@@ -250,15 +256,19 @@ class PayloadRules:
             raise RecordRefused(rule, self._part, error.problem) from None
 
     def _whole_token(self, key: bytes) -> bytes:
-        """A reader that parses the key as JSON can parse its token too.
+        """Returns the token for a whole key. On read a JSON key's token is quoted, so that it still parses as
+        JSON.
 
-        On write the token has no quotes, because compaction must match it with the tokens that are stored.
+        On write the token has no quotes, because compaction must match it with the tokens that are already
+        stored.
         """
         token = self._tokens.of(key)
         return b'"' + token + b'"' if not self._writing and self._is_json(key) else token
 
     def _is_json(self, key: bytes) -> bool:
-        """A lone number counts as a text, so that its token still joins with `{token}` of a field."""
+        """Whether the key is a JSON object, array or string. A bare number counts as plain text, so that its
+        token equals the `{token}` of a field.
+        """
         if key[:1] not in (b"{", b"[", b'"'):
             return False
         try:
@@ -267,7 +277,9 @@ class PayloadRules:
             return False
 
     def _key_envelope(self, key: bytes) -> bytes:
-        """A key of Connect's JsonConverter stays an envelope, and every value in it becomes a token."""
+        """Tokenize a key of Connect's JsonConverter: it stays an envelope, and every value in it becomes a
+        token.
+        """
         walker = self._key_envelopes
         if walker is None:
             selectors = [
@@ -281,7 +293,7 @@ class PayloadRules:
         if self.masks and walker.is_flat(key):
             try:
                 return walker.masked(key, None) or key
-            except NotUnderstood:  # A field's type has no tokens.
+            except NotUnderstood:  # A field's type cannot be tokenized.
                 return token_envelope(self._tokens.of(key))
         return token_envelope(self._tokens.of(key))
 
@@ -289,7 +301,7 @@ class PayloadRules:
         if failure is None:
             return
         for demand in self._validating:
-            if demand.takes(self.schema) or self._unidentified:  # The others have been reported.
+            if demand.takes(self.schema) or self._unidentified:  # `apply` has reported the other rules.
                 self._invalid(demand, failure)
         if masking:
             raise RecordRefused(self._masks[0][0].rule, self._field(failure), failure.problem)
@@ -317,7 +329,7 @@ class PayloadRules:
                 for demand, config in self._masks
             ]
             ids += [list(relatives.siblings), list(relatives.referenced)]
-            # Every version is asked for at once, before a missing one ends this.
+            # Request all versions before failing, so that one retry has every missing schema.
             shapes = [catalog.shapes(each) for each in ids]
             if [len(each) for each in shapes] != [len(each) for each in ids]:
                 raise NotUnderstood("one of its subject's versions cannot be read")

@@ -78,7 +78,8 @@ def _iban(text: bytes, start: int, end: int) -> int:
     left, right = rest_of_word(text, start, stop)
     if not left and not right:
         return 0 if within_uuid(text, start, stop) else stop
-    # A label or a currency may touch an IBAN. One in 97 pieces of a random id has the right remainder too.
+    # A label or a currency may adjoin an IBAN. But one in 97 substrings of a random id also passes the mod-97
+    # check.
     word = left + text[start:stop] + right
     if (len(word) >= _MD5_LENGTH and is_hex(word)) or len(digits_of(plain.encode())) < 12:
         return 0

@@ -33,7 +33,7 @@ _AFTER_VERSION: Final = re.compile(
     rb"\.(?:jar|nupkg|dll|exe|msi|whl|gem|apk|dmg|deb|rpm|RELEASE|Final)\b|-(?:SNAPSHOT|alpha|beta|rc)(?![A-Za-z])"
 )
 _PADDED: Final = re.compile(rb"\d{3}(?:\.\d{3}){3}")
-# A fingerprint, a name in source code, or a slice.
+# Strings that look like IPv6 but are a fingerprint, a name in source code, or a slice.
 _NO_IPV6: Final = re.compile(rb"(?:\w\w:){7}\w\w|[A-Za-z]{1,4}::[A-Za-z]{1,4}|\w\w?::\w\w?")
 _VERSION_FIELD: Final = re.compile(r"(?:(?<![A-Za-z])(?i:version)|Version)\Z")
 
@@ -53,7 +53,7 @@ def _email(text: bytes, start: int, end: int) -> int:
 
 
 def _is_version(text: bytes, start: int, end: int) -> bool:
-    # No host has such an address, and browsers report their version so. A network has its length behind it.
+    # x.0.0.0 is a browser's version and no host's address, unless a prefix length follows.
     if text.endswith(b".0.0.0", start, end) and not text.startswith(b"/", end):
         return True
     if _BEFORE_VERSION.search(text, max(0, start - 16), start) or _AFTER_VERSION.match(text, end):
@@ -88,7 +88,8 @@ def holds_version(field: str, text: bytes) -> bool:
     return text.replace(b".", b"").isdigit() and _VERSION_FIELD.search(field[-16:]) is not None
 
 
-# Scripts that put no spaces between words stay apart, or a finding would take the sentence around it along.
+# Scripts without spaces between words are matched separately, or a match would include the surrounding
+# sentence.
 _LETTERS: Final = r"A-Za-z\x{c0}-\x{dff}\x{1e00}-\x{1fff}"
 _UNSPACED: Final = r"[\x{e00}-\x{e7f}\x{3040}-\x{9fff}\x{ac00}-\x{d7af}]"
 _SIGN: Final = rf"[{_LETTERS}0-9._%+-]"

@@ -1,4 +1,6 @@
-"""What the built-in patterns share: the type of a form, separators, and tests of a match's surroundings."""
+"""Shared parts of the built-in PII patterns: the type `Spelling`, separators, and tests of a match's
+surroundings.
+"""
 
 from __future__ import annotations
 
@@ -7,23 +9,26 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 Check = Callable[[bytes, int, int], int]
-"""Gets a text and a match in it. Returns where the finding ends, or 0 for a false alarm.
+"""Verifies a regex match, given the text and the match's start and end. Returns the end of the finding, or 0
+for a false positive.
 
-The end may lie before that of the match, since an expression cannot tell a number's last group from the next
+The finding may end before the match does, because a regex cannot tell a number's last group from the next
 number. A check reads a bounded part of the text, so that the time stays linear.
 """
 
 
 class Spelling(NamedTuple):
-    """One family of spellings. If the expression has a group, that is the value and the rest its label."""
+    """One way of writing a kind of personal data. If the regex has a group, the group is the value and the
+    rest is its label.
+    """
 
     regex: str
     check: Check
     hint: str = ""
-    """A simpler expression that matches within every finding, for the pass over raw bytes.
+    """A simpler regex that matches inside every finding, for the prefilter over raw bytes.
 
-    That pass runs all patterns as one automaton. With the full expressions its states outgrow RE2's cache,
-    and the pass becomes a hundred times slower.
+    The prefilter runs all patterns as one automaton. With the full regexes its states outgrow RE2's cache,
+    and it becomes a hundred times slower.
     """
 
 

@@ -52,7 +52,7 @@ def _phone(text: bytes, start: int, end: int) -> int:
 
 
 def _dotted(text: bytes, start: int, end: int) -> int:
-    """An international number whose separators also stand in decimals, amounts and paths."""
+    """Check an international number with dots or slashes, which also occur in decimals, amounts and paths."""
     decimal = _DECIMAL.match(text, start, end)
     if decimal and not text.startswith(b".", decimal.end(), end):
         return 0
@@ -60,7 +60,7 @@ def _dotted(text: bytes, start: int, end: int) -> int:
 
 
 def _national(text: bytes, start: int, end: int) -> int:
-    """Without a plus or a label, only a whole number of the usual length counts."""
+    """Check a number without a plus or a label: it must stand alone and have a usual length."""
     digits = digits_of(text[start:end])
     lengths = range(11, 18) if digits.startswith(b"00") else range(10, 13)
     stop = _with_extension(text, end)

@@ -1,4 +1,4 @@
-"""The jobs of worker processes that look at rules before they are applied. Pure."""
+"""The worker jobs that check data rules before the rules are applied. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from rivven.schemas.schema import SchemaSource
 from rivven_keys.extras import importing
 
 SAMPLE_HEADERS_MAX = 1_000
-"""A record with more is left out of a trial, because its headers would be handled on the loop."""
+"""A dry run skips records with more headers than this, because the headers would be processed on the event
+loop.
+"""
 
 
 def first_unusable(sets: bytes) -> tuple[int, str] | None:
@@ -29,7 +31,7 @@ def first_unusable(sets: bytes) -> tuple[int, str] | None:
 
 
 def masks_against_schemas(source: tuple[Any, ...], metadata: str, rules: bytes) -> list[tuple[str, str]]:
-    """The name of each mask rule whose masks break this JSON Schema, with the place."""
+    """Returns (rule name, warning) for each field in which a mask's output violates this JSON Schema."""
     with importing("registry"):
         from rivven.rules.check_json import mask_warnings
 
@@ -44,9 +46,9 @@ def masks_against_schemas(source: tuple[Any, ...], metadata: str, rules: bytes) 
 def newest_records(
     data: bytes, aborted: list[tuple[int, int]], count: int, bytes_max: int
 ) -> tuple[list[Any], int, int]:
-    """The last committed records of the answer to a fetch, the newest first, as far as they fit.
+    """Returns the last `count` committed records of a fetch response that fit into `bytes_max`, newest first.
 
-    Also gives the bytes that are left, and the number of records that did not fit.
+    Also returns the unused bytes, and the number of records that did not fit.
     """
     found: list[Any] = []
     inflated = skipped = 0

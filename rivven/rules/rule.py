@@ -1,4 +1,4 @@
-"""Rules on data as the metadata stores them, and the plan that the engine gets for one topic."""
+"""Data rules as the metadata stores them, and the plan that the engine gets for one topic."""
 
 from __future__ import annotations
 
@@ -7,22 +7,26 @@ from typing import Literal, NamedTuple
 from msgspec import Struct, field
 
 RULE_PATTERNS_MAX = 64
-"""Patterns that all rules of one topic may have together."""
+"""The most patterns that all data rules of one topic may have together."""
 
 MASK_PATTERN_BYTES_MAX = 256
 
 RELATIVES_MAX = 1_000
-"""Versions outside a rule's subjects that a mask reads to follow the renamed fields of one schema."""
+"""The most schema versions outside a rule's subjects that a mask reads to follow the renamed fields of one
+schema.
+"""
 
 
 class TextPattern(Struct, frozen=True, omit_defaults=True):
-    """Something to look for inside texts. A built-in name needs no `regex`, and brings its check."""
+    """A pattern to search for in strings. A built-in name needs no `regex`, and has its own check, such as a
+    checksum.
+    """
 
     name: str
     regex: str = ""
     severity: str = "high"
     check: str = ""
-    """Empty for the check that belongs to the name, or `none`."""
+    """Empty to use the check of the built-in name, or `none` to turn it off."""
 
 
 class SeverityAction(Struct, frozen=True):
@@ -33,19 +37,21 @@ class SeverityAction(Struct, frozen=True):
 class Validate(Struct, frozen=True, omit_defaults=True, tag=True):
     action: Literal["reject", "warn"] = "reject"
     subjects: tuple[str, ...] = ()
-    """Subjects whose schemas count beside the topic's own. Those that end in `-key` count for keys."""
+    """Subjects whose schemas are accepted in addition to the topic's own. Subjects that end in `-key` apply
+    to keys.
+    """
 
 
 class MaskField(Struct, frozen=True, omit_defaults=True, tag=True):
     when: Literal["read", "write"] = "read"
     fields: tuple[str, ...] = ()
-    """Names at any depth, or pointers with `*`."""
+    """The fields to mask: names, which match at any depth, or JSON pointers, which may contain `*`."""
     tags: tuple[str, ...] = ()
     except_: tuple[str, ...] | None = field(default=None, name="except")
-    """Unless it is None, everything but these fields is selected too."""
+    """If not None, the mask also selects every field except these."""
     patterns: tuple[TextPattern, ...] = ()
     mask_patterns: dict[str, str] = {}
-    """By the name of a field, a pointer, a tag or the name of a pattern."""
+    """The mask patterns, keyed by field name, JSON pointer, tag or pattern name."""
     key: Literal["token", "clear"] = "token"
     headers: tuple[str, ...] = ()
     token_domain: str = ""
@@ -64,23 +70,32 @@ class DataRule(Struct, frozen=True):
 
 
 class Relatives(NamedTuple):
-    """The ids of the versions outside a plan's subjects that say something about the fields of a schema."""
+    """The ids of schema versions outside a plan's subjects that can add tags or former names to a schema's
+    fields.
+    """
 
     siblings: tuple[int, ...] = ()
-    """The versions of the subjects that have the schema, such as that of RecordNameStrategy."""
+    """All versions of the subjects under which the schema is registered, for example by RecordNameStrategy.
+    """
     referenced: tuple[int, ...] = ()
-    """All versions of the subjects that it refers to."""
+    """All versions of the subjects that the schema references."""
 
 
 class RulePlan(Struct, frozen=True):
-    """All that the engine needs for one topic, and for writers or one kind of reader, except schemas."""
+    """The engine's configuration for one topic, for producers or for consumers with the same `unmask` rights.
+    Schemas are supplied separately.
+    """
 
     topic: str
-    """The name within its namespace, after which its subjects are named."""
+    """The topic's name without its namespace prefix. Its subjects are named after it."""
     rules: tuple[DataRule, ...]
-    """Only those that apply: the rules on write, or the masks on read that the reader may not lift."""
+    """The data rules that apply: the rules on write, or the masks on read for which the consumer lacks
+    `unmask`.
+    """
     token_key: bytes = b""
-    """The secret of the topic's namespace. Without it, whatever needs a token is refused or withheld."""
+    """The tokenization key of the topic's namespace. Without it, a record that needs a token is refused or
+    withheld.
+    """
     subjects: dict[str, tuple[int, ...]] = {}
     """The schema ids of all versions of TOPIC-value, TOPIC-key and the rules' subjects, where they exist."""
 

@@ -1,10 +1,10 @@
-"""Which fields the rules select, as an automaton that a walker follows down into a value.
+"""Decides which fields the masks select, as an automaton that a walker follows down into a value.
 
-A `Spot` stands for all places in a value that the rules cannot tell apart. Spots are made when they are first
-reached and then kept, so a walker may remember what it has worked out for a node of its schema and a spot.
+A `Spot` is a state of the automaton: it stands for all positions in a value that the rules treat alike. Spots
+are created lazily and then kept, so a walker may cache results by schema node and spot.
 
-Dotted paths, `metadata.tags` and the versions outside a rule's subjects select weakly: their pattern applies
-only to what the rules would otherwise leave in the clear. Stored rules were written when these selected
+Dotted paths, `metadata.tags` and the versions outside a rule's subjects select weakly: their mask pattern
+applies only to fields that would otherwise stay unmasked. Stored rules were written when these selected
 nothing, and a pattern such as `{last4}` must not replace the `****` that such a rule already gives.
 """
 
@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 STEPS_KEPT_MAX: Final = 50_000
-"""Steps from spot to spot that a selection remembers. Pointers with `*` can combine in very many ways."""
+"""The most states and transitions that a selection caches. Pointers with `*` can combine in very many ways.
+"""
 
 _SELECTS: Final = 0
 _EXCEPTS: Final = 1
@@ -44,15 +45,15 @@ class Selector(NamedTuple):
     rule: str
     config: MaskField
     tagged_fields: dict[str, str]
-    """A tag for each name or pointer."""
+    """The tag that selects each field, by the field's name or pointer."""
     tagged_identities: dict[str, str]
     weak_fields: dict[str, str] = {}
-    """A tag for each name, pointer or dotted path."""
+    """The tag that weakly selects each field, by the field's name, pointer or dotted path."""
     weak_identities: dict[str, str] = {}
 
 
 class _Effect(NamedTuple):
-    """What reaching a field means for one rule."""
+    """The effect of a matching field on one rule: it is selected, excepted, or given a mask pattern."""
 
     selector: int
     kind: int
@@ -63,11 +64,11 @@ class _Effect(NamedTuple):
 
 
 class _Cover(NamedTuple):
-    """What one rule says about a spot."""
+    """Whether one rule masks the values at a spot, and with which pattern."""
 
     selected: bool
     rest: bool
-    """Whether it belongs to the rest that `except` leaves."""
+    """Whether the rule has `except` and the spot is not excepted, so that it is masked."""
     pattern: str
     weakly_selected: bool
     weak_pattern: str
@@ -102,7 +103,7 @@ class _Step:
 class Spot:
     def __init__(self, selection: Selection, covers: tuple[_Cover, ...], steps: frozenset[_Step]) -> None:
         self.mask: Mask | None = selection.mask_of(covers)
-        """How a value here is replaced. In a container, ask the spots of its contents."""
+        """The mask for a scalar at this spot, or None. For a container, use the spots of its contents."""
         self.covers = covers
         self.steps = steps
         self._selection = selection
@@ -115,7 +116,9 @@ class Spot:
         self._item: Spot | None = None
 
     def field(self, names: tuple[str, ...], identities: tuple[str, ...]) -> Spot:
-        """The spot of a field that a schema declares, given its name and aliases. Keep the result."""
+        """Returns the spot of a field that a schema declares, given its name and aliases. The caller should
+        cache the result.
+        """
         return self._selection.below(self, [name.encode() for name in names], identities, False)
 
     def member(self, data: bytes, start: i64, end: i64) -> Spot:
@@ -142,7 +145,9 @@ class Spot:
         return item
 
     def lone(self) -> Spot:
-        """The spot of a whole value that is no container. Raises NotUnderstood where masks need fields."""
+        """Returns the spot of a top-level scalar. Raises NotUnderstood for a masked record value, because a
+        scalar has no fields to select.
+        """
         return self._selection.lone()
 
 
@@ -155,7 +160,8 @@ def _other(by_identity: dict[str, list[bytes]], identities: tuple[str, ...], own
 
 
 def _name_bit(data: bytes, start: i64, end: i64) -> i64:
-    """Most names of a record differ in this bit from all that the rules have, and need no look-up."""
+    """Returns a name's bit in a one-word Bloom filter, which spares most field names the
+    dictionary lookup."""
     one: i64 = 1
     if start == end:
         return one
@@ -177,17 +183,19 @@ class Selection:
         other_names: dict[str, list[bytes]] | None = None,
         weak_names: dict[str, list[bytes]] | None = None,
     ) -> None:
-        """`other_names` has, by the identity of a field, what the versions of the rules' subjects call it.
+        """`other_names` maps a field's identity to its names in the versions of the rules' subjects.
 
-        `weak_names` has the same from the versions of other subjects.
+        `weak_names` maps it to its names in the versions of other subjects.
         """
         self._other_names = other_names or {}
         self._weak_names = weak_names or {}
         self._searches = any(selector.config.patterns for selector in selectors)
         self.reached: set[tuple[int, bool, str]] = set()
-        """Each field or tag that has matched: its selector, whether it is in `except`, and its spelling."""
+        """The fields and tags that have matched, each as (selector index, whether it is in `except`, its
+        spelling).
+        """
         self.overruled: set[int] = set()
-        """The selectors with a weak pattern that did not apply somewhere."""
+        """The selectors whose weak mask pattern was overridden for some field."""
         self._selectors = selectors
         self._token_key = token_key
         self._growth = growth or Growth()
@@ -230,7 +238,8 @@ class Selection:
         for field in config.fields:
             self._add(field, _Effect(index, _SELECTS, None, field, False))
             self._add_dotted(field, _Effect(index, _SELECTS, None, field, True))
-        for field in config.except_ or ():  # As a dotted path, it would uncover what stored rules mask.
+        # `except` takes no dotted paths, which would unmask fields that stored rules mask.
+        for field in config.except_ or ():
             self._add(field, _Effect(index, _EXCEPTS, None, field, False))
         for field, pattern in patterns.items():
             self._add(field, _Effect(index, _NAMES_A_PATTERN, pattern, field, False))
@@ -259,7 +268,8 @@ class Selection:
 
     def below(self, spot: Spot, names: list[bytes], identities: tuple[str, ...], item: bool) -> Spot:
         effects = [effect for identity in identities for effect in self._by_identity.get(identity, [])]
-        # Readers resolve a renamed field, so each of its names selects it. Only its own ones except it.
+        # Consumers resolve a renamed field, so each of its names in any version selects it. Only its names in
+        # this schema can except it.
         others = _other(self._other_names, identities, names)
         distant = _other(self._weak_names, identities, names + others)
         effects += [_weak(each) for each in self._selecting(distant)]
@@ -286,7 +296,9 @@ class Selection:
         return [each for name in names for each in self.by_name.get(name, []) if each.kind != _EXCEPTS]
 
     def _without_exceptions(self, step: _Step, weak: bool) -> _Step:
-        """It is made once, or a recursive type would reach a new spot at each level."""
+        """Returns a copy of `step` without `except` effects. The copy is cached, or a recursive type would
+        reach a new spot at each level.
+        """
         if step.dotted:
             return step
         known = step.weak if weak else step.selecting
@@ -334,7 +346,9 @@ class Selection:
         return pattern
 
     def mask_of(self, covers: tuple[_Cover, ...]) -> Mask | None:
-        """Where rules differ, the plain mask shows no more than any of them allows."""
+        """Returns the mask for a spot, or None. If the rules' patterns differ, the plain mask is used, which
+        reveals nothing.
+        """
         masking = [at for at, each in enumerate(covers) if each.selected or each.rest or each.weakly_selected]
         if not masking:
             return None
@@ -351,5 +365,5 @@ class Selection:
 
 
 def _order(effect: _Effect) -> tuple[int, str]:
-    """Sets have no order, and every node must choose the same of two patterns."""
+    """A sort key for effects: sets have no order, and every node must choose the same of two patterns."""
     return effect.kind, effect.pattern or ""

@@ -1,4 +1,4 @@
-"""Collects what one call of the engine has to report, within bounds."""
+"""Collects the refusals, warnings and findings of one call of the engine, up to fixed limits."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from rivven.records.limits import RECORD_ERRORS_MAX
 from rivven.rules.outcomes import Finding, RecordRefusal
 
 FINDINGS_MAX: Final = 256
-"""Different findings of one call. Further ones are counted under the field `*`."""
+"""The most distinct findings of one call. Further findings are counted under the field `*`."""
 
 
 class RecordRefused(Exception):
-    """A record is not stored, or not sent."""
+    """A data rule refuses a record on produce, or withholds it on fetch."""
 
     def __init__(self, rule: str, field: str, problem: str) -> None:
         super().__init__(problem)

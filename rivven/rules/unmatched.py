@@ -1,6 +1,6 @@
-"""The worker's job that finds the fields and tags of masks which match nothing in one topic. Pure.
+"""The worker job that finds a mask's fields and tags that match nothing in one topic. Pure.
 
-It runs the engine's own selection and walkers, so it cannot disagree with what readers get.
+The job runs the engine's own selection and walkers, so its result agrees with what consumers get.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from rivven.schemas.shape import Shape
 from rivven.schemas.shaping import shape_with_metadata
 
 SECONDS_MAX: Final = 5.0
-"""The processor time of one job."""
+"""The limit on the processor time of one job."""
 
 _HINTS_MAX: Final = 20
 _CLOSE: Final = 0.85
@@ -69,7 +69,7 @@ class _TopicFields:
 
     def verdict(self, config: MaskField, ids: tuple[int, ...]) -> MaskVerdict:
         versions = [self._shapes[each] for each in ids]
-        # A field takes the first of its tags only, so each tag is also tried alone.
+        # A field is matched by only the first of its tags, so each tag is also tried alone.
         configs = [config, *(MaskField(tags=(tag,)) for tag in config.tags[1:])]
         configs += [MaskField(tags=config.tags[:1])] if config.tags[1:] else []
         selections = [self._selection(each, versions) for each in configs]
@@ -96,7 +96,9 @@ class _TopicFields:
         return MaskVerdict(misses, selects, bool(selections[0].overruled), self._outdated(config, ids))
 
     def _outdated(self, config: MaskField, ids: tuple[int, ...]) -> list[Miss]:
-        """Nothing links the two names of a field that JSON Schema renames, or Avro without an alias."""
+        """Returns the masked fields that the newest schema has probably renamed. Nothing links the old and
+        new name in JSON Schema, or in Avro without an alias.
+        """
         every = {*ids, *self._given.others}
         newest = every.intersection(self._given.newest)
         if not config.fields or config.except_ is not None or newest == every:
@@ -145,7 +147,9 @@ def _masks(selection: Selection, path: Path) -> bool:
 
 
 def _spelled(miss: Miss, paths: Iterable[Path]) -> set[str]:
-    """The fields in the notation of the entry. `except` takes no dotted paths, so it gets pointers."""
+    """Returns the field paths in the notation of the unmatched entry. `except` takes no dotted paths, so it
+    gets pointers.
+    """
     names = dotted_names(miss.entry)
     if miss.entry.startswith("/") or (names and miss.kind == "except"):
         return {"".join("/" + name.replace("~", "~0").replace("/", "~1") for name in path) for path in paths}
@@ -156,7 +160,7 @@ def _spelled(miss: Miss, paths: Iterable[Path]) -> set[str]:
 
 
 def _nearest(entry: str, candidates: Iterable[str]) -> tuple[str, float]:
-    """The most similar candidate, whatever its case and separators, and how similar it is."""
+    """Returns the most similar candidate, ignoring case and separators, and its similarity."""
     matcher: Any = SequenceMatcher(None, "", _letters(entry), autojunk=False)
     nearest, best = "", -1.0
     for candidate in sorted(candidates):

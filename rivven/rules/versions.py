@@ -1,4 +1,6 @@
-"""What the versions of schemas add to masks: the fields that tags select, and the other names of fields."""
+"""Extends masks with facts from all schema versions: the fields that tags select, and the other names of
+renamed fields.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,9 @@ def selection_of(
     keys: bool = False,
     writing: bool = False,
 ) -> Selection:
-    """`siblings` and `referenced` are the `Relatives` of the schema that is to be walked."""
+    """Build the `Selection` for these masks. `siblings` and `referenced` are the `Relatives` of the schema
+    that will be walked.
+    """
     selectors = [_selector(mask, referenced) for mask in masks]
     fields = [field for mask in masks for field in mask.config.fields]
     wanted = {name for field in fields for name in (*field.split("/"), *dotted_names(field))}
@@ -42,7 +46,9 @@ def selection_of(
 
 
 def _selector(mask: VersionedMask, referenced: Sequence[Shape]) -> Selector:
-    """Tags add up over all versions, so that no new version can unmask a field."""
+    """Build a mask's `Selector`. Tags accumulate over all schema versions, so that no new version can unmask
+    a field.
+    """
     wanted, shapes = mask.config.tags, mask.versions
     selector = Selector(mask.rule, mask.config, {}, {}, {}, {})
     if not wanted:
@@ -63,7 +69,9 @@ def _selector(mask: VersionedMask, referenced: Sequence[Shape]) -> Selector:
 
 
 def _add_weak_tags(selector: Selector, shapes: list[Shape], referenced: Sequence[Shape], mixed: bool) -> None:
-    """The tags in the metadata of all versions, and those of referenced subjects."""
+    """Add the tags from `metadata.tags` of all versions, and the tags of referenced subjects, as weak
+    selections.
+    """
     wanted, fields, identities = selector.config.tags, selector.weak_fields, selector.weak_identities
     every, paths = [*shapes, *referenced], {}
     for place, shape in enumerate(every):
@@ -98,7 +106,9 @@ def _last_name(field: str) -> str:
 
 
 def _full_names(shape: Shape) -> Iterator[tuple[str, str]]:
-    """The identities of all fields that hold a name, each with a full name that `metadata.tags` may use."""
+    """Yields each field identity that is based on a name, with each full name by which `metadata.tags` may
+    refer to it.
+    """
     if shape.type == "JSON":
         return
     spaces: dict[str, list[str]] = {}
@@ -120,7 +130,9 @@ def _follow_renames(tags: dict[str, str], shapes: list[Shape]) -> None:
 
 
 def _renamed_fields(shapes: list[Shape]) -> list[list[str]]:
-    """All identities of each field, also after a later version has dropped the alias that links two."""
+    """Groups the identities that belong to the same field, even if a later version has dropped the alias that
+    links them.
+    """
     links: dict[str, list[str]] = {}
     for group in [group for shape in shapes for group in shape.renamed]:
         for other in group[1:]:
@@ -139,7 +151,7 @@ def _renamed_fields(shapes: list[Shape]) -> list[list[str]]:
 
 
 def _other_names(wanted: set[str], shapes: list[Shape]) -> dict[str, list[bytes]]:
-    """By a field's identity, those of its names in all versions that are wanted."""
+    """Maps a field's identity to those of its names, in any version, that are in `wanted`."""
     found: dict[str, list[bytes]] = {}
     for identities in _renamed_fields(shapes) if wanted else []:
         names = sorted([name.encode() for name in wanted & {each.rpartition(".")[2] for each in identities}])

@@ -1,4 +1,4 @@
-"""Walks a value in Avro's binary encoding: checks all of it, and splices masks in."""
+"""Walks a value in Avro's binary encoding: validates all of it, and splices in the masked values."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 EMPTY_ITEMS_MAX: Final = 100_000
-"""Items that take no bytes, in all arrays of a value. A few bytes could announce billions of them."""
+"""The most zero-length items in all arrays of one value. A few bytes could declare billions of them."""
 
 PLACES_MAX: Final = 200_000
-"""Pairs of a node and a spot that a walker remembers."""
+"""The most (schema node, spot) pairs that a walker caches."""
 
 _WHOLE_POINTERS_MAX: Final = 2_000
 _POINTER_LENGTH_MAX: Final = 200
@@ -53,7 +53,7 @@ _KINDS: Final = {
     "bytes": _BYTES,
     "fixed": _FIXED,
 }
-# What is zero in a logical type whose readers fail on `****` or on no bytes.
+# The masked values of logical types whose deserializers fail on `****` or on empty bytes.
 _LOGICAL_ZEROS: Final = {
     ("string", "uuid"): b"00000000-0000-0000-0000-000000000000",
     ("bytes", "decimal"): b"\0",
@@ -79,7 +79,7 @@ class _AvroPlace:
 
 
 class AvroWalker(Walker):
-    """Avro has nothing that its schema does not name, so `masking` leaves nothing to drop."""
+    """Validates and masks Avro. Avro has no unknown fields to drop, so `masking` has no effect."""
 
     def __init__(
         self, shape: Shape, root: Spot, masking: bool, keys: bool = False, texts: JsonTexts | None = None
@@ -154,7 +154,9 @@ class AvroWalker(Walker):
         return children
 
     def _pointer(self, parent: _AvroPlace, name: str) -> str:
-        """How reports name a field. A recursive type has endless pointers, so late ones are cut."""
+        """Returns a field's pointer for reports. A recursive type has infinitely many pointers, so long or
+        late pointers are abbreviated.
+        """
         if len(self._places) < _WHOLE_POINTERS_MAX and len(parent.field) < _POINTER_LENGTH_MAX:
             return f"{parent.field}/{name}"
         return f".../{name}"
@@ -185,7 +187,7 @@ class AvroWalker(Walker):
         mask = place.mask
         if mask is None:
             return end
-        # The token of a date or a time might lie beyond what its readers can hold.
+        # Logical types are not tokenized: a date's or a time's token might be out of range for deserializers.
         if mask.any_token and (kind == _LONG or kind == _INT) and not place.logical:  # noqa: SIM109
             self._replace(data, at, end, _number_token(mask, data[at:end]))
         else:
@@ -280,7 +282,8 @@ class AvroWalker(Walker):
                 count = -count
                 at = self._read_number(place, data, at)
                 announced_end = self._behind(place, at, self._number)
-                # A mask would make the size wrong. Dropping it is no reason to rewrite a value.
+                # Drop the block's byte size, which a mask would make wrong. This alone does not count as a
+                # change of the value.
                 self._splice(data, header, at, _encoded(count))
             if place.kind == _MAP:
                 at = self._entries(place, item, count, data, at, depth)
@@ -292,13 +295,16 @@ class AvroWalker(Walker):
                 raise NotUnderstood(f"more than {EMPTY_ITEMS_MAX} items take no bytes", place.field)
             else:
                 self._empty_items += count
-            if announced_end >= 0 and at != announced_end:  # A reader that skips would see other fields.
+            # A decoder that skips blocks would see other fields.
+            if announced_end >= 0 and at != announced_end:
                 raise NotUnderstood("a block has another size than it announces", place.field)
 
     def _entries(
         self, place: _AvroPlace, item: _AvroPlace, count: i64, data: bytes, at: i64, depth: i64
     ) -> i64:
-        """The key of an entry selects it as a name does. A key is data, so it never names a field."""
+        """Walk a map's entries. A key selects its entry like a field name, but keys are data, so reports
+        never show them.
+        """
         hook = self._hook
         while count > 0:
             start = self._read_number(place, data, at)
@@ -323,7 +329,9 @@ class AvroWalker(Walker):
         return at
 
     def _read_number(self, place: _AvroPlace, data: bytes, at: i64) -> i64:
-        """Leaves a count, a length or an index in `_number`. None of them needs more than five bytes."""
+        """Read a count, length or index of at most five bytes into `_number`, and return the position after
+        it.
+        """
         number: i64 = 0
         shift: i64 = 0
         while at < self._end:
@@ -384,8 +392,10 @@ def _number_token(mask: Mask, encoded: bytes) -> bytes:
 
 
 def _masked_uuid(mask: Mask, text: bytes, nil: bytes) -> bytes:
-    """A token has 128 bits, so it can be spelled as a UUID, and still joins."""
-    masked = mask.text(text)  # It also counts what the record grows by.
+    """Mask a UUID. A token has 128 bits, so it is formatted as a UUID and still works as a join key. Other
+    masks give the nil UUID.
+    """
+    masked = mask.text(text)  # This call also counts the record's growth.
     if mask.pattern != TOKEN_MASK:
         mask.zero()
         return nil

@@ -1,4 +1,4 @@
-"""Walks JSON as RFC 8259 spells it, splices masks in, and leaves every other byte as it is."""
+"""Walks RFC 8259 JSON, splices in the masked values, and leaves every other byte unchanged."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 TEXT_LEVELS_MAX: Final = 8
-"""JSON in a text, in JSON in a text, and so on."""
+"""How many levels of JSON nested inside JSON strings are parsed and masked."""
 
 _QUOTE: Final = 34
 _PLUS: Final = 43
@@ -43,10 +43,10 @@ _ESCAPE: Final = re.compile(
 _MEANINGS: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 _NEEDS_ESCAPE: Final = re.compile(rb"[\x00-\x1f]")
 _PLAIN: Final = bytes([32 <= byte < 128 and byte not in (_QUOTE, _BACKSLASH) for byte in range(256)])
-"""One for each byte that needs no second look inside a text."""
+"""A lookup table: 1 for each byte that needs no special handling inside a JSON string."""
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 _OPENS: Final = bytes([byte in b'{[ \t\r\n"\\\xef' for byte in range(256)])
-"""One for each byte with which a text that holds JSON can begin."""
+"""A lookup table: 1 for each byte with which a string that contains JSON can begin."""
 _OPENING: Final = re.compile(rb'(?:[ \t\r\n"]|\\+[nrt"]|\xef\xbb\xbf)*+(?:[\[{]|\\+u(?:00[0257]|[fF][eE]))')
 _NAME: Final = re.compile(rb""""([^"]*+)"(?=\s*+:)|'([^'"]*+)'(?=\s*+:)""")
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,19}")
@@ -57,7 +57,7 @@ _REACHED_MAX: Final = 64
 def _replaced(pattern: re.Pattern[bytes], new: Callable[[re.Match[bytes]], bytes], text: bytes) -> bytes:
     if len(text) <= LOOSE_PARTS:
         return pattern.sub(new, text)
-    # `sub` keeps every part until its end.
+    # `re.sub` would keep every fragment in memory until it returns.
     result, copied = bytearray(), 0
     for found in pattern.finditer(text):
         result.extend(text[copied : found.start()] + new(found))
@@ -163,15 +163,15 @@ class Guide:
 
     def __init__(self, spot: Spot | None = None) -> None:
         self.spot = spot
-        """It replaces the spot that the value's place would give it."""
+        """If set, this spot is used in place of the spot that the value's position would give."""
         self.members: dict[bytes, Guide] = {}
         self.others: Guide | None = None
         self.items: list[Guide] = []
-        """They repeat, if an array has more items."""
+        """The guides for an array's items. They are reused cyclically if the array is longer."""
         self.base64_zero: bytes | None = None
-        """The mask of a text that holds bytes. None for any other value."""
+        """The masked form of a base64 string. None for any other value."""
         self.bits: i64 = 64
-        """The size of an integer. 0 if the value cannot become a token."""
+        """The width of an integer in bits, or 0 if the value cannot be tokenized."""
 
     def at(self, spot: Spot) -> Guide:
         copy = Guide(spot)
@@ -181,7 +181,9 @@ class Guide:
 
 
 class JsonTexts:
-    """Handles the texts of any format that no mask covers: masks the JSON in them, and calls the hook."""
+    """Handles the unmasked strings of any format: masks JSON that is nested in them, and passes them to the
+    hook.
+    """
 
     def __init__(self, growth: Growth, selects: bool = False, patterns: TextHook | None = None) -> None:
         """`selects` says whether any mask selects fields. `patterns` is a hook without detection."""
@@ -191,18 +193,20 @@ class JsonTexts:
         self._patterns = patterns
 
     def may_select(self, data: bytes, start: i64, end: i64) -> bool:
-        """False if a mask can select nothing in this text, which may still have its escapes."""
+        """A fast prefilter: False if no mask can select a field inside this string, whose escapes may be
+        unresolved.
+        """
         return self._selects and start < end and _OPENS[data[start]] != 0
 
     def replacement(
         self, text: bytes, spot: Spot, hook: TextHook | None, depth: i64, field: str
     ) -> bytes | None:
-        """What replaces a text, or None if it stays. Raises NotUnderstood."""
+        """Returns the replacement for a string, or None if it is unchanged. Raises NotUnderstood."""
         new: bytes | None = None
         patterns = None if hook is None else self._patterns
         if (self._selects or patterns is not None) and _OPENING.match(text) is not None:
             new = self._inside(text, spot, patterns, depth, field)
-        # A pattern may reach over several members, so the hook sees the whole text too.
+        # A pattern may span several members of the nested JSON, so the hook also gets the whole string.
         hooked = None if hook is None else hook.text(text if new is None else new, field)
         return new if hooked is None else hooked
 
@@ -224,9 +228,9 @@ class JsonTexts:
         return None
 
     def _names_selected(self, text: bytes, spot: Spot) -> bool:
-        """Whether a text that does not parse has a selected name, in quotes and before a colon.
+        """Whether malformed JSON contains a selected field name, in quotes and before a colon.
 
-        Its structure is unknown, so any name counts as lying inside any earlier one.
+        The structure is unknown, so each name is assumed to be nested in every earlier name.
         """
         reached = {spot, spot.item(), spot.item().item()}
         for _ in range(TEXT_LEVELS_MAX):
@@ -249,7 +253,7 @@ class JsonTexts:
 
 
 class JsonWalker(Walker):
-    """It needs no schema. Every duplicate of a name is a field of its own."""
+    """Masks JSON without a schema. Each duplicate of a key is treated as a separate field."""
 
     def __init__(self, root: Spot, texts: JsonTexts | None = None) -> None:
         self._root = root
@@ -260,7 +264,7 @@ class JsonWalker(Walker):
         self._copied: i64 = 0
         self._end: i64 = 0
         self._escapes = False
-        """Whether the last text had any."""
+        """Whether the last string that was scanned has escapes."""
 
     def walk(
         self, data: bytes, start: i64, end: i64, indexes: tuple[int, ...], hook: TextHook | None
@@ -269,7 +273,9 @@ class JsonWalker(Walker):
         return self.part(data[start:end], None, None, hook, 0, "")
 
     def end_of(self, data: bytes, start: i64) -> i64:
-        """Where the member of an object ends whose value begins at `start`. For a walker without masks."""
+        """Returns the end of the object member's value that begins at `start`. Only for a walker without
+        masks.
+        """
         self._end = len(data)
         try:
             return self._value(data, start, self._root, None, 1, "")
@@ -285,7 +291,9 @@ class JsonWalker(Walker):
         depth: i64,
         field: str,
     ) -> bytes | None:
-        """Walks JSON that lies at `spot` inside a key or value. Without a spot, it is the whole of one."""
+        """Walk JSON that lies at `spot` inside a key or value. Without a spot, `data` is the whole key or
+        value.
+        """
         size: i64 = len(data)
         self._end = size
         self._hook = hook
@@ -418,7 +426,7 @@ class JsonWalker(Walker):
         return at + 1
 
     def _content(self, data: bytes, start: i64, end: i64) -> bytes:
-        """What the last text means."""
+        """Returns the unescaped content of the string that was scanned last."""
         raw = data[start + 1 : end - 1]
         return unescaped(raw) if self._escapes else raw
 
@@ -431,19 +439,20 @@ class JsonWalker(Walker):
             hook is not None and self._texts.level and mask.shows_part and hook.text(text, field) is not None
         ):
             mask.count()
-            new = PLAIN_MASK.encode()  # Patterns have always hidden this, so no upgrade may show a part.
+            # Earlier versions hid this through `patterns`, so an upgrade must not reveal a part of it.
+            new = PLAIN_MASK.encode()
         else:
             new = mask.text(text)
         if new is not None:
             spelled = _escaped(new)
-            if len(spelled) > len(new):  # Each level of texts can double the escapes.
+            if len(spelled) > len(new):  # Each level of nested strings can double the escapes.
                 self._texts.growth.add(max(0, len(spelled) - len(new) - (end - start - 2 - len(text))))
             self._splice(data, start + 1, end - 1, spelled)
 
     def _base64(
         self, data: bytes, start: i64, end: i64, spot: Spot, guide: Guide, depth: i64, field: str
     ) -> None:
-        """A text that must still be base64 afterwards."""
+        """Mask a string that must still be valid base64 afterwards."""
         text, mask, hook = self._content(data, start, end), spot.mask, self._hook
         new: bytes | None = None
         if mask is not None and mask.any_token and guide.bits:
@@ -456,7 +465,7 @@ class JsonWalker(Walker):
         else:
             try:
                 raw = b64decode(text, validate=True)
-            except ValueError:  # The schema is wrong, and must not keep masks from a text.
+            except ValueError:  # The schema wrongly says base64; mask it as a plain string.
                 self._text(data, start, end, spot, depth, field)
                 return
             if not guide.base64_zero and self._texts.may_select(raw, 0, len(raw)):
@@ -466,7 +475,9 @@ class JsonWalker(Walker):
             self._splice(data, start + 1, end - 1, new)
 
     def _name(self, data: bytes, start: i64, end: i64, name: bytes, field: str) -> str:
-        """Shows a member's name to the hook, since objects also serve as maps. Returns its pointer."""
+        """Pass a member's name to the hook, because objects also serve as maps whose keys are data. Returns
+        the member's JSON pointer.
+        """
         if self._hook is None:
             return field
         unnamed = field + "/*"
@@ -484,7 +495,7 @@ class JsonWalker(Walker):
 
 
 def _masked_word(mask: Mask, data: bytes, start: i64, end: i64, truth: bool, guide: Guide | None) -> bytes:
-    """What replaces a number or a boolean."""
+    """Returns the replacement for a masked number or boolean."""
     bits: i64 = 64 if guide is None else guide.bits
     if mask.any_token and bits and _INTEGER.fullmatch(data[start:end]) is not None:
         return str(mask.number(int(data[start:end]), bits)).encode()

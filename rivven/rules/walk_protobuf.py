@@ -41,7 +41,7 @@ _BYTES: Final = 2
 _MESSAGE: Final = 3
 _MAP: Final = 4
 _OPAQUE: Final = 5
-"""The contents of an Any, and fields that the schema does not have: no rule can select inside them."""
+"""The kind for the contents of an `Any` and for unknown fields. No rule can select inside them."""
 _KINDS: Final = {
     "string": _STRING,
     "bytes": _BYTES,
@@ -53,10 +53,12 @@ _KINDS: Final = {
 
 _LISTED_NUMBERS: Final = 256
 _SHORT_BYTES: Final = 512
-"""Adding short pieces is faster than joining them. Beyond this size it would copy too much."""
+"""Output up to this size is concatenated, which is faster than a join. Beyond it, concatenation would copy
+too much.
+"""
 _SMALL: Final = [bytes([number]) for number in range(128)]
 _LEFT_OUT: Final = b"left out"
-"""Returned in place of a replacement, and told from one by `is`: the field goes, with its tag."""
+"""A sentinel replacement, compared with `is`: the field is dropped together with its tag."""
 _CUT: Final = "a field reaches beyond its message"
 _UNKNOWN: Final = "(unknown field)"
 
@@ -79,7 +81,7 @@ def _signed(number: int, bits: int) -> int:
 
 
 class _ProtoField:
-    """A field of a message at one spot."""
+    """A field of a message type, at one `Spot` of the selection."""
 
     def __init__(
         self, row: FieldRow, name: str, spot: Spot, mask: Mask | None, closed: frozenset[int]
@@ -104,7 +106,7 @@ class _ProtoField:
 
 
 class _ProtoNode:
-    """A message at one spot."""
+    """A message type at one `Spot` of the selection."""
 
     def __init__(self, slots: list[_ProtoField]) -> None:
         self.slots = {slot.row.number: slot for slot in slots}
@@ -130,7 +132,7 @@ class ProtobufWalker(Walker):
         self._last_node: _ProtoNode | None = None
         self._hook: TextHook | None = None
         self._at: i64 = 0
-        """Where the last size or group that was read ends."""
+        """The position after the last tag, length or group that was read."""
 
     def walk(
         self, data: bytes, start: i64, end: i64, indexes: tuple[int, ...], hook: TextHook | None
@@ -147,7 +149,9 @@ class ProtobufWalker(Walker):
     def _message(
         self, node: _ProtoNode, data: bytes, at: i64, end: i64, depth: i64, closing: i64, name: str
     ) -> bytes | None:
-        """A message up to `end`, or a group with its `closing` tag."""
+        """Walk a message up to `end`, or a group up to its `closing` tag. Returns the masked bytes, or None
+        if they are unchanged.
+        """
         if depth > NESTING_MAX:
             raise NotUnderstood(f"it is nested deeper than {NESTING_MAX} levels", name)
         done: bytes | None = None
@@ -241,7 +245,9 @@ class ProtobufWalker(Walker):
         return new
 
     def _opaque(self, data: bytes, start: i64, end: i64, name: str) -> bytes | None:
-        """A replacement inside unknown bytes might break them, so the whole field goes instead."""
+        """Handle bytes of unknown structure. A replacement might corrupt them, so the whole field is dropped
+        when a mask applies or a pattern matches.
+        """
         hook = self._hook
         found = hook is not None and hook.text(data[start:end], name) is not None
         if self._keys and (found or self._masking):
@@ -249,7 +255,7 @@ class ProtobufWalker(Walker):
         return _LEFT_OUT if found or self._masking else None
 
     def _size(self, data: bytes, at: i64, end: i64, name: str) -> i64:
-        """A tag or a length, which has at most 32 bits."""
+        """Read a tag or a length, which is a varint of at most 32 bits."""
         size: i64 = 0
         shift: i64 = 0
         while at < end and shift < 35:
@@ -265,7 +271,7 @@ class ProtobufWalker(Walker):
         raise NotUnderstood("a tag or a length is cut off or too large", name)
 
     def _skip(self, data: bytes, at: i64, end: i64, tag: i64, depth: i64, name: str) -> i64:
-        """Where the value ends that follows this tag."""
+        """Returns the end of the value that follows this tag."""
         wire = tag & 7
         if tag < 8 or wire == _GROUP_END or wire > _FIXED32:
             raise NotUnderstood("it has a tag that Protobuf does not allow there", name)
@@ -283,7 +289,9 @@ class ProtobufWalker(Walker):
         return self._at
 
     def _entry(self, slot: _ProtoField, data: bytes, at: i64, end: i64, depth: i64) -> _ProtoNode:
-        """The node for one entry of a map. Its key may follow its value, and the last of several counts."""
+        """Returns the node for one map entry, chosen by its key. The key may follow the value, and the last
+        of several keys counts.
+        """
         start: i64 = 0
         stop: i64 = 0
         while at < end:
@@ -308,7 +316,9 @@ class ProtobufWalker(Walker):
         return node
 
     def _entry_node(self, slot: _ProtoField, spot: Spot) -> _ProtoNode:
-        """Keys stay, as the names in JSON do: masked keys would be equal, and entries would be lost."""
+        """Build the node of a map entry. Field masks leave map keys unchanged, like names in JSON: masked
+        keys would collide, and entries would be lost.
+        """
         rows = [FieldRow(*each) for each in MessageRow(*self._messages[slot.row.message]).fields]
         slots = [
             _ProtoField(row, slot.name, spot, None if row.number == 1 else spot.mask, self._enums[row.closed])
@@ -376,7 +386,8 @@ def _masked_number(slot: _ProtoField, data: bytes, start: i64, end: i64) -> byte
     if mask.any_token and slot.row.type.endswith(("32", "64")):
         return _number_token(slot, mask, _integer(slot, data, start, end))
     mask.zero()
-    # A writer leaves a zero out there. A zero that is written would tell that the value was another, or true.
+    # Serializers omit a zero in a field with implicit presence. An explicit zero would reveal that the value
+    # was nonzero or true.
     return _LEFT_OUT if slot.implicit else slot.zero
 
 
@@ -404,7 +415,7 @@ def _packed(slot: _ProtoField, data: bytes, at: i64, end: i64) -> bytes | None:
 
 
 def _key_text(slot: _ProtoField, data: bytes, start: i64, end: i64) -> bytes:
-    """The key of a map that is no string, as Protobuf's JSON spells it."""
+    """Returns a non-string map key in the spelling of Protobuf's JSON mapping."""
     number = _integer(slot, data, start, end)
     if slot.row.type == "bool":
         return b"true" if number else b"false"

@@ -1,4 +1,4 @@
-"""Walks the records of one inflated batch, and splices their new keys, values and headers in."""
+"""Walks the records of one decompressed batch, and splices in their masked keys, values and headers."""
 
 from __future__ import annotations
 
@@ -26,15 +26,17 @@ WRITING: Final = 1
 SCANNING: Final = 2
 
 RECORD_HEADERS_MAX: Final = 100_000
-"""A header of two bytes takes a hundred in memory."""
+"""The most headers in one record. A header of two bytes takes a hundred bytes in memory."""
 
 _KEY_ID: Final = b"__key_schema_id"
 _VALUE_ID: Final = b"__value_schema_id"
 _NULL: Final = b"\x01"
 _INSPECTED_ON_LOOP: Final = 4 << 10
-"""Bytes of records in which patterns match. A text of false alarms takes 6 ms for each KiB."""
+"""The most bytes of records that are searched for patterns on the event loop. A string full of false
+positives takes 6 ms for each KiB.
+"""
 _GROWTH_ON_LOOP: Final = 4
-"""How many times larger than its allowance of work a batch may become on the event loop."""
+"""On the event loop, masks may grow a batch by at most this multiple of the work budget."""
 
 
 def _encode_size(size: i64) -> bytes:
@@ -55,7 +57,9 @@ def _size(size: i64) -> bytes:
 
 
 def withheld_mark(text: str) -> bytes:
-    """No key, no value, and one header with this text."""
+    """Returns the encoded key, value and headers of a withheld record's placeholder: null, null, and one
+    header with this text.
+    """
     fields = [_size(len(part)) + part.encode() for part in (WITHHELD_HEADER, text)]
     return _NULL + _NULL + _size(1) + b"".join(fields)
 
@@ -70,7 +74,7 @@ def _malformed() -> RecordsUnreadable:
 
 
 class RecordWalker:
-    """One way through a plan: for readers, for writers, or for a scan."""
+    """Applies a plan's rules to the records of a batch, in one of the modes READING, WRITING and SCANNING."""
 
     def __init__(self, plan: RulePlan, rules: Sequence[DataRule], catalog: SchemaCatalog, way: int) -> None:
         self.tally = Tally(way == WRITING)
@@ -96,9 +100,11 @@ class RecordWalker:
                 listed = {name.encode() for name in config.headers}
                 self._listed = listed if self._listed is None else listed & self._listed
         self.kept: i64 = 0
-        """The records that the last batch has kept."""
+        """How many records of the last batch remain after withholding."""
         self.mark = b""
-        """The key, value and headers that stand in for a withheld record. Without them it leaves a gap."""
+        """The encoded key, value and headers of a withheld record's placeholder. If empty, a withheld record
+        leaves an offset gap.
+        """
         self._at: i64 = 0
         self._parts: list[bytes] = []
         self._folded: i64 = 0
@@ -112,12 +118,13 @@ class RecordWalker:
         self._seen = 0
 
     def counts(self) -> RuleCounts:
-        """What the rules have seen and matched. Ask once, at the end of a call."""
+        """Returns the counts of processed records and of matches. Call it once, at the end of an
+        engine call."""
         matched = self._growth.take_matches()
         return RuleCounts(self._seen, {name: matched.get(name, 0) for name in self._names})
 
     def walk(self, body: bytes, count: i64, work_max: int | None) -> bytes | None:
-        """The new records, or None if all stay as they are. Raises RecordsUnreadable."""
+        """Returns the rewritten records, or None if all are unchanged. Raises RecordsUnreadable."""
         self.kept = count
         self._seen += count
         matches = self._may_match(body)
@@ -192,7 +199,9 @@ class RecordWalker:
         return False
 
     def _suspect(self, record: bytes, matches: bool) -> bool:
-        """Whether a pattern may match. Its raw bytes tell, unless JSON's escapes hide the text."""
+        """Whether a pattern may match in the record. The raw bytes are searched, and then the bytes with JSON
+        escapes resolved.
+        """
         if matches and self._may_match(record):
             return True
         for _ in range(TEXT_LEVELS_MAX + 1):  # JSON in a text has its own escapes.
@@ -235,7 +244,7 @@ class RecordWalker:
         tail = None if headers is None else self._new_headers(headers, key is not None, inspect)
         if key is None and value is None and tail is None:
             return
-        # The size comes first, and is known last.
+        # The record's length prefix is known only at the end, so a slot is reserved for it.
         parts = self._parts
         self._cut(body, start, end)
         slot = len(parts)
@@ -285,7 +294,8 @@ class RecordWalker:
             return None
         kept: list[tuple[bytes, bytes | None]] = []
         for name, value in headers:
-            # Any bytes can stand under these names, so they count as ids only if they have named a schema.
+            # A producer can put any bytes into these headers, so they pass as schema ids only if they have
+            # resolved to a schema.
             side = self._values if name == _VALUE_ID else self._keys if name == _KEY_ID else None
             if side is not None and side.schema is not None and _holds_id(value):
                 kept.append((name, value))
@@ -321,14 +331,14 @@ class RecordWalker:
         return body[start:stop]
 
     def _field_end(self, body: bytes, end: i64) -> i64:
-        """Reads a size, and returns where so many bytes end, or -1 for null."""
+        """Read a length prefix, and return the position at which the field ends, or -1 for null."""
         size = self._number(body)
         if size < -1 or self._at + max(size, 0) > end:
             raise _malformed()
         return -1 if size < 0 else self._at + size
 
     def _number(self, body: bytes) -> i64:
-        """A size or a count. Longer forms than necessary are valid."""
+        """Read a zigzag varint. Encodings that are longer than necessary are valid."""
         raw: i64 = 0
         shift: i64 = 0
         while shift < 70:
@@ -353,7 +363,9 @@ class RecordWalker:
 
 
 def _schema_header(headers: list[tuple[bytes, bytes | None]], wanted: bytes) -> bytes | None:
-    """Some clients take the first of two such headers and others the last, so those must not differ."""
+    """Returns the value of a schema id header, or b"" (malformed) if duplicates differ. Some clients use the
+    first duplicate and others the last.
+    """
     found: bytes | None = None
     seen = False
     for name, value in headers:

@@ -1,6 +1,6 @@
-"""What the walkers of all formats have in common.
+"""The base class and helpers of the JSON, Avro and Protobuf walkers.
 
-The compiler turns `i64` into a machine integer. Only annotations name it, so nothing imports it at run time.
+mypyc compiles `i64` to a machine integer. Only annotations use the name, so nothing imports it at run time.
 """
 
 from __future__ import annotations
@@ -15,16 +15,18 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 NESTING_MAX: Final = 64
-"""Objects, arrays, records or messages inside each other in one key or value."""
+"""The deepest nesting of objects, arrays, records or messages in one key or value."""
 
 LOOSE_PARTS: Final = 4_096
-"""The parts of a result that a walker collects before it calls `fold`."""
+"""How many output fragments a walker collects before it calls `fold`."""
 
 _HARMLESS_NAME: Final = re.compile(rb"(?=.{1,64}\Z)[A-Za-z_$][A-Za-z_.-]*(?:[0-9][A-Za-z_.-]*){0,3}")
 
 
 class NotUnderstood(Exception):
-    """Bytes that break their format or their schema. Neither text may hold any part of a value."""
+    """A payload violates its format or its schema. Neither `problem` nor `field` may quote any part of a
+    value.
+    """
 
     def __init__(self, problem: str, field: str = "", malformed: bool = False) -> None:
         super().__init__(problem)
@@ -41,16 +43,17 @@ class Walker:
     def walk(
         self, data: bytes, start: i64, end: i64, indexes: tuple[int, ...], hook: TextHook | None
     ) -> bytes | None:
-        """What replaces the payload `data[start:end]`, or None if it stays. Raises NotUnderstood.
+        """Returns the replacement for the payload `data[start:end]`, or None if it is unchanged. Raises
+        NotUnderstood.
 
-        The schema id lies before `start`. `indexes` chooses the message in Protobuf.
+        The schema id lies before `start`. `indexes` selects the message type in Protobuf.
         """
 
 
 def fold(parts: list[bytes], folded: i64) -> i64:
-    """Joins the parts behind the first `folded` into one, and returns how many there are then.
+    """Join all fragments after the first `folded` into one, and return the new length of `parts`.
 
-    A short part takes a hundred times its size while it is joined, so millions must not pile up.
+    A short fragment takes a hundred times its size in memory during a join, so millions must not pile up.
     """
     parts[folded:] = [b"".join(parts[folded:])]
     return len(parts)
@@ -71,5 +74,5 @@ def is_utf8(data: bytes, start: i64, end: i64) -> bool:
 
 
 def shown_name(name: bytes) -> str:
-    """A name from a record as messages may show it. One that looks like data is shown as `*`."""
+    """Returns a field name from a record for use in error messages, or `*` if the name looks like data."""
     return name.decode() if _HARMLESS_NAME.fullmatch(name) else "*"

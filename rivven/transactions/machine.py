@@ -40,29 +40,35 @@ from rivven.transactions.state import (
 )
 
 ID_BYTES = 400
-"""What an id counts for besides its name: its state, timer and entries in both copies of the machine."""
+"""The memory charged for a transactional id besides its name: its state, timer and entries in both copies of
+the state machine.
+"""
 
 PARTITION_BYTES = 160
-"""The same for a partition of an open transaction."""
+"""The memory charged for each partition of an open transaction."""
 
 REPLACEABLE_MS = 3_600_000
-"""At a full share, a new id replaces ids of the same principal that were unused for so long. Flink takes a
-new id for every checkpoint of every task, and would otherwise stop after some days."""
+"""When a principal's memory share is full, a new transactional id evicts the principal's ids that were unused
+for this long. Flink takes a new id for every checkpoint of every task, and would otherwise stop after some
+days.
+"""
 
 IDS_TO_REPLACE = 16
 """How many of a principal's oldest ids are considered for replacement."""
 
 ID_BYTES_MAX = 1_024
-"""Every id stays in memory until it expires."""
+"""The longest transactional id. Every id stays in memory until it expires."""
 
 PARTITIONS_MAX = 20_000
-"""Partitions of one transaction. They are written as one record whenever some are added."""
+"""The most partitions in one transaction. All are written as one record whenever some are added."""
 
 OPEN_BYTES_MAX = 192 << 20
-"""The partitions of all open transactions that a node coordinates: more than a million."""
+"""The memory for the partitions of all open transactions that a node coordinates: enough for more than a
+million.
+"""
 
 IDS_PER_WAKE = 100
-"""Deadlines that are handled in one turn of the event loop."""
+"""The most transaction timeouts and id expiries that are handled in one iteration of the event loop."""
 
 
 class TransactionSettings(Struct, frozen=True):
@@ -73,7 +79,7 @@ class TransactionSettings(Struct, frozen=True):
 
 
 class TransactionRefused(RivvenError):
-    """The machine's own answer, unlike a failure of its journal."""
+    """The state machine has refused a command, as opposed to a failure of its journal."""
 
 
 class MarkersPending(TransactionRefused):
@@ -91,7 +97,10 @@ _Decided = tuple[StoredTransaction | None, Any]
 
 
 class TransactionMachine:
-    """`neighbours` gives the machines of the node, which share its pools."""
+    """The transaction coordinator's state machine for one partition of `__transaction_state`.
+
+    `neighbours` returns the node's other state machines, which share its memory limits.
+    """
 
     def __init__(
         self, settings: TransactionSettings, neighbours: Callable[[], Iterable[TransactionMachine]] = tuple
@@ -195,14 +204,16 @@ class TransactionMachine:
         ), producer
 
     def _make_room(self, command: InitProducer, now_ms: int) -> list[IdExpired]:
-        """The ids that have to go, so that this one fits the share of its principal. Raises Refused."""
+        """Returns the expiry events that make the new id fit its principal's memory share. Raises
+        TransactionRefused if the id cannot fit.
+        """
         if command.transactional_id in self.by_id:
             return []
         ledgers = (machine.id_bytes for machine in {self, *self._neighbours()})
         room = room_on_node(ledgers, command.principal, self._settings.ids_bytes_max)
         missing, replaced = _id_bytes(command.transactional_id) - room, []
         unused_since = now_ms - max(REPLACEABLE_MS, self._settings.timeout_max_ms)
-        # Ids without a principal may be anybody's.
+        # Ids without a principal are never evicted, because they may belong to any user.
         own = self._by_age.get(command.principal, ()) if command.principal else ()
         for key in islice(own, IDS_TO_REPLACE if missing > 0 else 0):
             if missing > 0 and key not in self.open and self.by_id[key].updated_ms <= unused_since:
@@ -315,7 +326,9 @@ def _end(command: EndTransaction, known: StoredTransaction, now_ms: int) -> _Dec
 
 
 def _end_again(command: EndTransaction, known: StoredTransaction) -> _Decided:
-    """The producer has missed the answer that raised its epoch, or its transaction has timed out."""
+    """Handle EndTxn with the previous epoch: the producer missed the response that bumped its epoch, or its
+    transaction has timed out.
+    """
     if known.commits:
         if not command.commit:
             raise _wrong_state(known)

@@ -62,7 +62,7 @@ def routes(metadata: MetadataService) -> list[Route]:
         return page(marks.by_name, str, shown, call.query)
 
     async def step(call: AdminRequest) -> MarkStepDone:
-        # A controller of an older version could not say why it refuses.
+        # Check the level here, because a controller of an older version could not say why it refuses.
         metadata.image.nodes.require_level(MARKS_LEVEL, "named sets")
         body = call.body
         command = MarkStep(body.set, body.after, body.marks, tuple(body.held))

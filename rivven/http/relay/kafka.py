@@ -1,4 +1,6 @@
-"""A Kafka client without sockets. It sends a person's requests to the nodes that lead what they are about."""
+"""An in-process Kafka client. It relays an HTTP caller's Kafka requests to the nodes that lead the
+partitions.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +31,16 @@ from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
 
 PARTITIONS_PER_REQUEST = 500
-"""A request of this size is written in a millisecond."""
+"""A request for this many partitions is encoded in a millisecond."""
 
 Place = tuple[str, int]
 """A topic and the index of a partition."""
 
 
 class Kafka:
-    """Belongs to the event loop."""
+    """Sends Kafka requests on behalf of HTTP callers, and applies their throttle times. Only the event loop
+    uses it.
+    """
 
     def __init__(self, nodes: NodeRelay, metadata: MetadataService) -> None:
         self._nodes = nodes
@@ -44,7 +48,9 @@ class Kafka:
         self._muted_until: dict[Principal, float] = {}
 
     async def send(self, call: AdminRequest, key: ApiKey, request: Any, node: int | None = None) -> Any:
-        """The response of a node, by default this one. Raises RivvenError if it cannot be reached."""
+        """Send a request to a node, by default this node, and return the response. Raises RivvenError if the
+        node cannot be reached.
+        """
         loop, who, turn = asyncio.get_running_loop(), call.subject.principal, this_turn()
         await asyncio.sleep(self._muted_until.get(who, 0) - loop.time())
         if call.session is not None and call.session.ended:
@@ -69,13 +75,15 @@ class Kafka:
         return await turn.through(codec.parse_response_in_pieces(key, version, body, position))
 
     def topic(self, call: AdminRequest, name: str) -> Topic:
-        """The topic under the caller's name. Only for callers who may know whether it exists."""
+        """Returns the topic, named as in the caller's namespace. Call this only if the caller may know
+        whether the topic exists.
+        """
         if (topic := self.metadata.image.topics.get(stored_topic(call, name))) is None:
             raise UnknownTopicOrPartition("there is no such topic")
         return replace(topic, name=name)
 
     async def visible_topics(self, call: AdminRequest) -> list[Topic]:
-        """The topics that the caller may describe, under its names."""
+        """Returns the topics that the caller may describe, named as in the caller's namespace."""
         names = Names(call.access, lambda: self.metadata.image, 0, call.translation)
         topics = names.topics()
         visible = await visible_names(call.access, Operation.DESCRIBE, ResourceType.TOPIC, topics)
@@ -94,7 +102,9 @@ class Kafka:
     async def offsets(
         self, call: AdminRequest, places: Iterable[Place], timestamp: int, isolation: int = 0
     ) -> dict[Place, int]:
-        """ListOffsets. Partitions that cannot be asked now are left out."""
+        """Returns the result of ListOffsets for each partition. Partitions whose leader fails or is
+        unreachable are omitted.
+        """
         found: dict[Place, int] = {}
         kind = m.ListOffsetsRequest
 
@@ -119,8 +129,11 @@ class Kafka:
         value: int,
         since: dict[Place, int] | None = None,
     ) -> tuple[dict[Place, int], dict[Place, int]]:
-        """Each log's start, and its offset that is `earliest`, `latest`, at an `offset` or a `time`, or a
-        `shift` from `since`. That offset lies within the log. Raises RivvenError if a leader is away."""
+        """Returns the log start offset and the target offset of each partition.
+
+        `to` chooses the target: `earliest`, `latest`, an `offset`, a `time`, or a `shift` from `since`. The
+        target is clamped to the log's range. Raises RivvenError if a leader does not answer.
+        """
         starts = await self.offsets(call, places, EARLIEST)
         found = ends = await self.offsets(call, starts, LATEST)
         if to == "time":
@@ -141,7 +154,9 @@ class Kafka:
         return starts, {place: target(place) async for some in this_turn().slices(places) for place in some}
 
     async def sizes(self, call: AdminRequest, places: Iterable[Place]) -> dict[Place, int]:
-        """The bytes of the leaders' copies. Nothing is asked for a caller who would be refused."""
+        """Returns the size in bytes of each partition's leader replica. Empty unless the caller may describe
+        the cluster.
+        """
         found: dict[Place, int] = {}
         kind = m.DescribeLogDirsRequest
 
@@ -172,7 +187,7 @@ class Kafka:
         led = await self.by_leader(call, places)
 
         async def ask_node(node: int) -> None:
-            with suppress(RivvenError):  # The page shows what the other nodes know.
+            with suppress(RivvenError):  # The caller still gets the results of the other nodes.
                 async for some in this_turn().slices(led[node], PARTITIONS_PER_REQUEST):
                     topics: dict[str, list[int]] = {}
                     for name, index in some:
@@ -183,7 +198,7 @@ class Kafka:
 
 
 def stored_topic(call: AdminRequest, name: str) -> str:
-    """Requests carry the caller's names. The metadata and the gate know a topic by its stored name."""
+    """Returns the topic's stored name, with the namespace prefix that the metadata and authorization use."""
     return name if call.translation is None else call.translation.stored_topic(name)
 
 

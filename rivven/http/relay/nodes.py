@@ -1,7 +1,7 @@
-"""What a console asks of one node, be it its own or another.
+"""The requests that the console sends to a node, local or remote, and their handlers.
 
-A node that only answers others imports neither the pages nor the web framework. Its own gate decides about a
-Kafka request. All other questions have passed the gate of the node that asks.
+A node that only serves such requests imports neither the console's pages nor the web framework. The serving
+node authorizes a relayed Kafka request itself. All other requests were authorized by the sending node.
 """
 
 from __future__ import annotations
@@ -60,18 +60,21 @@ VERSIONS = {
 """The Kafka requests that the console and the caches make."""
 
 NOT_RELAYED = "a console does not make this request"
-"""Older nodes say the same about the requests that they lack."""
+"""The error for an API that is not in `VERSIONS`. Older nodes send the same text for the APIs that they lack.
+"""
 
 CALL_SECONDS = 10
 PROCESSES_MAX = 4
-"""A person gets two, so that a search need not wait for a verification of the audit trail."""
+"""The size of the console's worker pool. One user may run two jobs, so that a search need not wait for a
+verification of the audit trail.
+"""
 
 AUDIT_SECONDS = 100
 NICENESS = 5
 
 
 class KafkaCall(Struct, tag="kafka"):
-    """A request in a person's name. The answer is the response frame and the throttle time."""
+    """A Kafka request on behalf of a user. The answer is the response frame and the throttle time."""
 
     subject: Subject
     request_id: str
@@ -104,7 +107,7 @@ class EndSession(Struct, tag="end"):
 
 
 class FindCacheKey(Struct, tag="cache"):
-    """The answer is the offset of the key's record, or -1."""
+    """Looks up a key of a cache. The answer is the offset of the key's record, or -1."""
 
     subject: Subject
     topic: str
@@ -113,23 +116,27 @@ class FindCacheKey(Struct, tag="cache"):
 
 
 class ListIdsLikeStoredNames(Struct, tag="stored-names"):
-    """Asked before the first tenant is made, and so only of nodes that know tenants."""
+    """Lists existing ids that look like a tenant's stored names. It is sent before the first tenant is
+    created, and so only to nodes that support tenants.
+    """
 
 
 class ListFindings(Struct, tag="findings"):
-    """The findings of detection in the topics whose stored names have this prefix."""
+    """Lists the PII findings in the topics whose stored names have this prefix."""
 
     prefix: str
 
 
 class ReadPrinted(Struct, tag="printed"):
-    """The lines of one transform that runners have sent to this node."""
+    """Reads the log lines of one transform that runners have sent to this node."""
 
     key: str
 
 
 class KeepSource(Struct, tag="source"):
-    """A runner's report, which every node keeps, or None to forget the source. From level 7."""
+    """Stores a runner's status report about a source on the receiving node, or with None removes it. Needs
+    cluster level 7.
+    """
 
     key: SourceKey
     facts: SourceFacts | None
@@ -141,7 +148,7 @@ class ReadHistory(Struct, tag="history"):
 
 
 class AbortOngoing(Struct, tag="abort"):
-    """Asked of the coordinator of this stored transactional id."""
+    """Aborts the open transaction of this stored transactional id. It is sent to the id's coordinator."""
 
     id: str
 
@@ -199,10 +206,10 @@ class NodeRelay:
             niceness=NICENESS,
             start_failed=worker_start_failed,
         )
-        """The console has its own processes, so that no producer waits for a search."""
+        """The console has its own worker processes, so that no produce request waits for a search."""
 
     async def ask(self, node_id: int, question: Question) -> Any:
-        """The answer in plain values. Raises RivvenError."""
+        """Send a request to a node, and return its answer as plain Python values. Raises RivvenError."""
         if node_id == self.node_id:
             return await self._answer(question)
         if self._links is None or node_id < 0:
@@ -220,7 +227,7 @@ class NodeRelay:
         if isinstance(question, KafkaCall):
             try:
                 return await self._kafka(question)
-            except NotAuthenticated:  # This node is behind the one that asks, or ahead of it.
+            except NotAuthenticated:  # This node's metadata is older or newer than the sending node's.
                 reason = f"node {self.node_id} does not serve this namespace now"
                 raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE) from None
         if isinstance(question, AbortOngoing):
@@ -240,7 +247,9 @@ class NodeRelay:
         return await answer if inspect.isawaitable(answer) else answer
 
     def _end_session(self, question: EndSession) -> bool:
-        """Only this node knows whose session it is, so it tells the tenant's trail."""
+        """End a session. Only this node knows which tenant owns the session, so it writes the tenant's audit
+        event.
+        """
         for each in self._sessions.all():
             if each.id == question.id and each.subject and (realm := each.subject.principal.realm):
                 event = AuditEvent("session_change", "delete", f"session:{each.id}", reason=question.reason)
@@ -275,7 +284,7 @@ class NodeRelay:
         session.id = call.request_id
         throttles = [0]
         answered: asyncio.Future[Buffers | None] = asyncio.get_running_loop().create_future()
-        frame = memoryview(bytearray(call.frame))  # A batch gets its offset in place.
+        frame = memoryview(bytearray(call.frame))  # Writable, because offsets are patched in place.
         pending = self._dispatch.serve(
             session, frame, answered.set_result, throttles.append, lambda: answered.set_result(None)
         )

@@ -1,6 +1,6 @@
-"""Parses and strictly validates a set of policies, and records the ``@id`` and the line of each.
+"""Parses and strictly validates a set of Cedar policies, and records the ``@id`` and the line of each.
 
-Pure: texts in, a `ValidatedPolicies` out. It must not read files: see `policies`.
+Pure: it turns strings into `ValidatedPolicies`. The module `policies` reads the files.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from rivven.rights.cedar.statements import line_of, split_statements
 from rivven.rights.cedar.vocabulary import CONTEXT
 
 POLICIES_MAX = 10_000
-"""Policies of one directory: parsing them takes seconds and tens of megabytes."""
+"""The most policies in one directory. Parsing this many takes seconds and tens of megabytes."""
 
 PROBLEMS_MAX = 20
-"""Problems told at once; more would bury the first."""
+"""The most problems that are reported at once; more would bury the first."""
 
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/@+-]{0,127}")
-"""What an @id may be: it appears in logs, reasons and audit events, so it is one plain word."""
+"""The syntax of an @id. Ids appear in logs, denial reasons and audit events, so an id is one plain word."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +104,7 @@ class Policy:
 
 
 class ValidatedPolicies:
-    """Policies that belong together, by id, and the schema they were validated against."""
+    """A set of Cedar policies by id, and the schema that they were validated against."""
 
     def __init__(self, policies: Iterable[Policy], schema: Any) -> None:
         self.policies = {policy.id: policy for policy in policies}
@@ -118,9 +118,9 @@ class ValidatedPolicies:
 
 
 def parse_book(texts: Mapping[str, str], source: str, schema: Any) -> ValidatedPolicies:
-    """The policies of files (text by file name) validated against a schema handle.
+    """Parse policy files (text by file name), and validate them against a Cedar schema.
 
-    `source` names all of them together. Raises PoliciesRefused with every problem.
+    `source` names the whole set in error messages. Raises PoliciesRefused with every problem.
     """
     problems: list[PolicyProblem] = []
     policies: dict[str, Policy] = {}
@@ -140,7 +140,7 @@ def parse_book(texts: Mapping[str, str], source: str, schema: Any) -> ValidatedP
 
 def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Policy]:
     found: list[Policy] = []
-    whole: list[str] = []  # the file as the engine may see it
+    whole: list[str] = []  # the file's text as it is passed to Cedar
     end = 0
     statements = split_statements(content)
     for text, line, start in statements:
@@ -169,7 +169,9 @@ def _parse(file: str, content: str, problems: list[PolicyProblem]) -> list[Polic
 
 
 def _same_number(file: str, content: str, number: int, problems: list[PolicyProblem]) -> None:
-    """Check that Cedar counts the same number of policies in the file. A lost one could be a forbid."""
+    """Check that Cedar counts the same number of policies in the file, because a missed policy could be a
+    `forbid`.
+    """
     try:
         whole = binding.count_policies(content)
     except binding.CedarRefused as error:
