@@ -374,11 +374,6 @@ class TopicKeys:
         return {self._metadata_key.kek_id, *(topic.wrapped.key_id for topic in stored)}
 
     @property
-    def open_topics(self) -> int:
-        """The number of topics whose keys are in memory."""
-        return sum(topic.ring is not None for topic in self._held.topics.values())
-
-    @property
     def waiting_topics(self) -> int:
         """The number of topics whose keys are still unavailable."""
         return len(self._held.waiting)

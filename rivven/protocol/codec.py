@@ -105,12 +105,6 @@ def request_header_bytes(header: RequestHeader) -> bytes:
     return _HEADER.pack(header.api_key, header.api_version, header.correlation_id, length) + raw + tags
 
 
-def response_header_bytes(api_key: int, version: int, correlation_id: int) -> bytes:
-    """Response header v0 (correlation id) or v1 (and no tagged fields)."""
-    tags = b"\0" if response_header_version(api_key, version) else b""
-    return _CORRELATION.pack(correlation_id) + tags
-
-
 def parse_response_header(api_key: int, version: int, frame: Buffer) -> tuple[int, int]:
     """(correlation id, position of the body) of a response frame without its size prefix."""
     try:

@@ -113,11 +113,6 @@ class ProtocolCore:
         """An error after the complete frames of the last read. The driver starts those, then closes."""
 
     @property
-    def buffered_bytes(self) -> int:
-        """Bytes received of a frame that is not complete; 0 between frames."""
-        return len(self._prefix) if self._frame is None else 4 + self._filled
-
-    @property
     def missing_bytes(self) -> int:
         """Bytes that the incoming frame still lacks; 0 while its size is unknown."""
         return 0 if self._frame is None else self.expected_bytes - self._filled

@@ -20,7 +20,7 @@ import math
 
 from rivven.protocol import codec, scram
 from rivven.protocol import messages as m
-from rivven.protocol.api import APIS, ApiKey
+from rivven.protocol.api import APIS, ApiKey, response_header_version
 from rivven.protocol.connection import ProtocolCore
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.schema import Struct
@@ -123,7 +123,7 @@ def seeds() -> list[bytes]:
         for version in range(api.decodable_from, api.max + 1):
             header = codec.request_header_bytes(codec.RequestHeader(key, version, 1, "fuzz"))
             found.append(b"\0" + header + codec.write_request(key, version, m.REQUESTS[key]()))
-            answer = codec.response_header_bytes(key, version, 1)
+            answer = (1).to_bytes(4) + bytes(response_header_version(key, version))
             answer += codec.write_response(key, version, m.RESPONSES[key]())
             found.append(bytes([1, index, version - api.decodable_from]) + answer)
     found.append(b"\3" + b"\0\0\0\x05hello" * 3)

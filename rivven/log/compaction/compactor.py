@@ -186,10 +186,6 @@ class Compactor:
         for lane in filter(None, (self._quick, self._long)):
             lane.wake.set()
 
-    async def clean_dirtiest(self) -> bool:
-        """Run the one pass that is most due, if any; returns whether one ran to its end."""
-        return await self._clean_next(self._quick or self._long)
-
     def _lane_of(self, topic_id: UUID) -> _Lane:
         return self._long if self._quick is None or topic_id in self._slow_topics else self._quick
 

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from rivven.protocol.connection import ProtocolCore
 from rivven.protocol.exceptions import ProtocolError
+from tests.unit.internals import buffered_bytes
 
 
 @given(
@@ -27,7 +28,7 @@ def test_chunking_never_changes_the_frames(bodies: list[bytes], chunks: list[int
         turn += 1
     assert [bytes(frame.data) for frame in frames] == bodies
     assert [frame.sequence for frame in frames] == list(range(len(bodies)))
-    assert connection.buffered_bytes == 0
+    assert buffered_bytes(connection) == 0
 
 
 @given(order=st.permutations(range(12)), silent=st.sets(st.integers(0, 11)))

@@ -22,6 +22,7 @@ from rivven.log.retention import delete_records_before
 from rivven.records.batch import parse_header, patch_offset_and_epoch
 from tests.seeds import seeds
 from tests.simulation.log.world import World
+from tests.unit.internals import clean_dirtiest
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
 
 SEEDS = seeds(40)
@@ -129,7 +130,7 @@ class Transacting(World):
             dedupe_buffer_bytes=4096,
             backoff_ms=1,
         )
-        self.seen["passes"] += self.run(compactor.clean_dirtiest())
+        self.seen["passes"] += self.run(clean_dirtiest(compactor))
         assert self.broken or not compactor.totals.failures
         self.seen["dropped markers"] += bool(log.tombstones_end)
         self.compare(log)

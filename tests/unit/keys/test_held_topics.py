@@ -16,6 +16,7 @@ from rivven.keys.topic_keys import TopicKeys
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.testing.files import PowerCut
 from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable, WrappedKey
+from tests.unit.internals import open_topics
 from tests.unit.keys.key_world import PATH, TOPIC, InlineThreads, World, opens, sealed
 from tests.unit.waiting import until
 
@@ -72,7 +73,7 @@ async def test_a_topic_that_is_refused_does_not_hold_up_the_others(world: World)
     world.provider.failure = denied
     async with world.broker() as keys:
         await keys.prepare(topics)
-        assert keys.open_topics == 19 and keys.waiting_topics == 1
+        assert open_topics(keys) == 19 and keys.waiting_topics == 1
         assert keys.failure(unlucky) == "access denied"
 
 
@@ -85,7 +86,7 @@ async def test_calls_are_bounded(world: World) -> None:
     world.provider.failure = slow
     async with world.broker() as keys:
         await keys.prepare({uuid4(): "" for _ in range(50)})
-        assert keys.open_topics == 50
+        assert open_topics(keys) == 50
     assert 2 <= world.provider.at_once <= CALLS_MAX
 
 

@@ -20,6 +20,7 @@ from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.log.encryption.traces import Traces
 from rivven.testing.files import Fault, PowerCut
 from rivven_keys.provider import KeyProviderError
+from tests.unit.internals import open_topics
 from tests.unit.keys.key_world import PATH, TOPIC, InlineThreads, World
 from tests.unit.waiting import until
 
@@ -169,7 +170,7 @@ async def test_a_topic_that_nobody_hosts_keeps_it(world: World) -> None:
     await marked(world)
     async with world.broker() as keys:
         await keys.open_all([TOPIC])
-        assert keys.open_topics == 1 and stored_mark(world)
+        assert open_topics(keys) == 1 and stored_mark(world)
 
 
 # -- taking it away ------------------------------------------------------------------------------------------
@@ -190,7 +191,7 @@ async def test_it_goes_without_a_provider(world: World) -> None:
         world.provider.failure = world.down
         await keys.prepare({TOPIC: None})
         assert keys.may_begin_plain(TOPIC) and not stored_mark(world)
-        assert keys.open_topics == 0, "the control: it gave nothing"
+        assert open_topics(keys) == 0, "the control: it gave nothing"
 
 
 async def test_it_goes_of_many_topics_without_a_provider(world: World) -> None:
@@ -202,7 +203,7 @@ async def test_it_goes_of_many_topics_without_a_provider(world: World) -> None:
     async with world.broker() as keys:
         world.provider.failure = world.down
         await keys.prepare(dict.fromkeys(topics))
-        assert all(map(keys.may_begin_plain, topics)) and keys.open_topics == 0
+        assert all(map(keys.may_begin_plain, topics)) and open_topics(keys) == 0
         assert keys.waiting_topics == len(topics), "their sealed segments wait"
 
 

@@ -10,6 +10,7 @@ from rivven.keys.key_store import FORMER_NAMES_MAX, KEYS_MAX
 from rivven.log.encryption.sealing import FrameRefused, KeyUnavailable
 from rivven.testing.canary import leaks
 from rivven_keys.provider import KeyRefused
+from tests.unit.internals import open_topics
 from tests.unit.keys.key_world import PATH, TOPIC, World, opens, sealed
 
 # -- one topic -----------------------------------------------------------------------------------------------
@@ -156,7 +157,7 @@ async def test_a_forgotten_topic_opens_nothing_even_from_its_file(world: World) 
         with pytest.raises(KeyUnavailable):
             opens(keys, segment)
         await keys.forget(TOPIC)
-        assert keys.kek_ids() == {world.metadata_key.kek_id} and keys.open_topics == 0
+        assert keys.kek_ids() == {world.metadata_key.kek_id} and open_topics(keys) == 0
 
 
 async def test_what_was_asked_to_be_rewritten_is_known_after_a_restart(world: World) -> None:

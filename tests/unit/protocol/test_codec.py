@@ -68,8 +68,7 @@ def test_request_headers_round_trip(key: ApiKey, version: int, client_id: str | 
 def test_header_versions() -> None:
     assert response_header_version(ApiKey.FETCH, 12) == 1
     assert [response_header_version(ApiKey.API_VERSIONS, version) for version in range(5)] == [0] * 5
-    assert codec.response_header_bytes(ApiKey.API_VERSIONS, 4, 7) == bytes([0, 0, 0, 7])
-    assert codec.response_header_bytes(ApiKey.METADATA, 12, 7) == bytes([0, 0, 0, 7, 0])
+    assert response_header_version(ApiKey.METADATA, 12) == 1
 
 
 def test_unknown_tags_in_a_request_header_are_skipped() -> None:

@@ -15,6 +15,7 @@ from rivven.protocol.exceptions import (
     ProtocolError,
     TlsOnPlaintext,
 )
+from tests.unit.internals import buffered_bytes
 
 
 def framed(*bodies: bytes) -> bytes:
@@ -47,10 +48,10 @@ def test_a_size_that_arrives_byte_by_byte() -> None:
     connection = ProtocolCore()
     data = framed(b"hello")
     assert [feed(connection, data[i : i + 1]) for i in range(8)] == [[]] * 8
-    assert connection.buffered_bytes == 8
+    assert buffered_bytes(connection) == 8
     assert connection.expected_bytes == 5
     assert bodies(feed(connection, data[8:])) == [b"hello"]
-    assert connection.buffered_bytes == connection.expected_bytes == 0
+    assert buffered_bytes(connection) == connection.expected_bytes == 0
 
 
 def test_a_frame_owns_its_writable_bytes() -> None:

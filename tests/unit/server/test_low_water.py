@@ -15,6 +15,7 @@ from rivven.server.low_water import MARK_BYTES_MIN, LowWater, is_honoured
 from rivven.server.transport import RECORD_BYTES, PlainTransport
 from rivven.tls.dev_pki import ensure_dev_pki
 from tests.shipped.tls_engines import BOTH, transport_of
+from tests.unit.internals import buffered_bytes
 from tests.unit.server.world import Wired, produce
 from tests.unit.waiting import until
 
@@ -176,9 +177,9 @@ def test_bytes_gather_until_the_timer_lowers_the_mark(engine, pki, run, monkeypa
         async with Sender(engine, pki) as sender:
             stream, connection = sender.stream(produce(1, LARGE), 1000), sender.wired.connection
             await sender.send(stream[:5000])
-            read = connection._core.buffered_bytes
+            read = buffered_bytes(connection._core)
             await sender.send(stream[5000:9000])
-            assert (sender.mark, connection._core.buffered_bytes) == (MARK_BYTES_MAX, read)
+            assert (sender.mark, buffered_bytes(connection._core)) == (MARK_BYTES_MAX, read)
             await sender.send(stream[9000:])
             assert (sender.mark, sender.frames) == (1, 1)
         monkeypatch.setattr(low_water, "MARK_SECONDS_MAX", 0.001)

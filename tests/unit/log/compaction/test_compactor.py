@@ -28,6 +28,7 @@ from rivven.records.batch import Record, build_batch, iterate_batches, parse_hea
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.shipped.dense_batches import many_headers
 from tests.unit.clock import ManualClock
+from tests.unit.internals import clean_dirtiest
 from tests.unit.waiting import until
 
 ENCRYPTED = TopicConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=1 << 20, encryption_enabled=True)
@@ -182,7 +183,7 @@ async def test_the_quick_worker_gives_up_in_the_middle_of_a_batch(tmp_path: Path
     other.write(b"a", b"a")
     cleaner = compactor(dense, other, workers=InlineWorkers(), quick_workers=pool)
     try:
-        assert [await cleaner.clean_dirtiest() for _ in range(3)] == [False, True, False]
+        assert [await clean_dirtiest(cleaner) for _ in range(3)] == [False, True, False]
     finally:
         await pool.close()
     assert other.replaced and not cleaner.totals.failures
@@ -202,7 +203,7 @@ async def test_a_topic_with_many_dirty_partitions_takes_turns_with_others(tmp_pa
     for log in logs:
         log.write(b"a", b"a")
     cleaner = compactor(*logs, workers=Timed(), clock=clock)
-    assert await cleaner.clean_dirtiest() and await cleaner.clean_dirtiest()
+    assert await clean_dirtiest(cleaner) and await clean_dirtiest(cleaner)
     assert other.replaced
 
 
@@ -211,15 +212,15 @@ async def test_a_pass_cleans_and_remembers_how_far(tmp_path: Path) -> None:
     log.write(b"a", b"b")
     log.write(b"a", b"c")
     task = compactor(log, workers=workers)
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
     assert log.values() == {b"b": b"1", b"a": b"2", b"c": b"3"}
     assert log.replaced == [[0, 2]]
     assert log.names() == [".log", "compaction.checkpoint"]
     assert workers.names == ["compaction_begin", "compaction_clean", "compaction_end"]
     assert (task.totals.passes, task.totals.records_removed) == (1, 1)
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
     restarted = compactor(log, workers=workers)
-    assert not await restarted.clean_dirtiest()
+    assert not await clean_dirtiest(restarted)
 
 
 async def test_the_dirtiest_log_is_first_and_a_clean_one_is_left(tmp_path: Path) -> None:
@@ -228,16 +229,16 @@ async def test_the_dirtiest_log_is_first_and_a_clean_one_is_left(tmp_path: Path)
     for log in logs:
         log.write(b"a", b"b", b"c")
     for _ in logs:
-        assert await task.clean_dirtiest()
+        assert await clean_dirtiest(task)
     logs[1].write(b"a" * 400)
     logs[2].write(b"a" * 4000)
     for log in logs:
         log.replaced.clear()
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
     assert [len(log.replaced) for log in logs] == [0, 0, 1]
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
     assert [len(log.replaced) for log in logs] == [0, 1, 1]
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
 
 
 async def test_damage_makes_a_partition_uncleanable_and_others_go_on(tmp_path: Path) -> None:
@@ -250,11 +251,11 @@ async def test_damage_makes_a_partition_uncleanable_and_others_go_on(tmp_path: P
     good.write(b"a", b"a")
     task = compactor(bad, good, workers=InlineWorkers())
     for _ in range(2):
-        await task.clean_dirtiest()
+        await clean_dirtiest(task)
     assert (task.totals.uncleanable_partitions, task.totals.failures, task.totals.passes) == (1, 1, 1)
     assert path.read_bytes() == content
     assert bad.names() == [".log"]
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
     assert task.totals.failures == 1
 
 
@@ -266,14 +267,14 @@ async def test_other_failures_are_tried_again_after_a_pause(tmp_path: Path, erro
     log.write(b"a", b"a")
     task = compactor(log, workers=workers, clock=clock)
     workers.fail_with = error
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
     assert workers.names[-1] == "compaction_end"
     assert (task.totals.failures, task.totals.uncleanable_partitions) == (1, 0)
     clock.ms += FAILURE_PAUSE_MS - 1
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
     assert workers.names[-1] == "compaction_end"
     clock.ms += 1
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
     assert log.values() == {b"a": b"1"}
 
 
@@ -288,8 +289,8 @@ async def test_a_log_that_cannot_be_looked_at_does_not_stop_the_others(tmp_path:
 
     offline.cleanable = refuse  # type: ignore[method-assign]
     task = compactor(offline, good, workers=InlineWorkers())
-    assert await task.clean_dirtiest()
-    assert not await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
+    assert not await clean_dirtiest(task)
     assert len(asked) == 1
 
 
@@ -299,11 +300,11 @@ async def test_a_log_that_changed_meanwhile_keeps_its_files(tmp_path: Path) -> N
     log.replaces = False
     task = compactor(log, workers=InlineWorkers())
     before = log.names()
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
     assert log.names() == before
     assert task.totals.passes == 0
     log.replaces = True
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
 
 
 async def test_unreadable_batches_are_counted_and_kept(tmp_path: Path) -> None:
@@ -313,7 +314,7 @@ async def test_unreadable_batches_are_counted_and_kept(tmp_path: Path) -> None:
     (log.directory / f"{2:020d}.log").write_bytes(broken)
     log.end = 3
     task = compactor(log, workers=InlineWorkers())
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
     assert task.totals.unreadable_batches == 1
     assert broken in next(iter(log.directory.glob("*.log"))).read_bytes()
 
@@ -326,10 +327,10 @@ async def test_forgotten_partitions_leave_no_trace(tmp_path: Path) -> None:
         path.write_bytes(path.read_bytes()[:-1] + b"\x01")
     task = compactor(*logs, workers=InlineWorkers())
     for _ in range(2):
-        assert not await task.clean_dirtiest()
+        assert not await clean_dirtiest(task)
     assert task.totals.uncleanable_partitions == 2
     task._logs = lambda: logs[:1]  # one topic is deleted
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
     assert task.totals.uncleanable_partitions == 1
 
 
@@ -362,7 +363,7 @@ async def test_what_was_sealed_or_is_to_be_is_written_sealed(
         else:
             log.write(b"a", b"b")
     task = compactor(log, workers=InlineWorkers(), keys=keys)
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
     assert log.are_sealed() == [before != "plain" or config is ENCRYPTED]
     (path,) = log.directory.glob("*.log")
     source = SourceSegment(0, log.end, str(path), path.stat().st_size)
@@ -384,7 +385,7 @@ async def test_encrypted_segments_stay_below_what_positions_reach(
     for key in (b"a", b"b", b"c", b"d"):
         log.write(key * 100, b"x")
     task = compactor(log, workers=InlineWorkers(), keys=StaticSegmentKeys())
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
     assert len(log.are_sealed()) == merged
 
 
@@ -398,13 +399,13 @@ async def test_without_keys_an_encrypted_partition_waits_and_is_not_written_in_p
     keys.available = False
     task = compactor(sealed, plain, workers=InlineWorkers(), keys=keys, clock=clock)
     for _ in range(3):
-        assert not await task.clean_dirtiest()
+        assert not await clean_dirtiest(task)
     assert (sealed.names(), plain.names()) == before
     assert (task.totals.failures, task.totals.uncleanable_partitions) == (2, 0)
     keys.available = True
     clock.ms += FAILURE_PAUSE_MS
-    assert await task.clean_dirtiest()
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
+    assert await clean_dirtiest(task)
     assert sealed.are_sealed() == plain.are_sealed() == [True]
 
 
@@ -417,7 +418,7 @@ async def test_a_segment_of_another_partition_is_damage(tmp_path: Path) -> None:
     (place,) = log.directory.glob("*.log")
     place.write_bytes(stolen.read_bytes())
     task = compactor(log, workers=InlineWorkers(), keys=keys)
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
     assert task.totals.uncleanable_partitions == 1
 
 
@@ -425,7 +426,7 @@ async def test_a_partition_that_is_being_rewritten_is_left_alone(tmp_path: Path)
     log, claims = SegmentsOnDisk(tmp_path, 1), {(UUID(int=1), 0)}
     log.write(b"a", b"a")
     task = compactor(log, workers=InlineWorkers(), claims=claims)
-    assert not await task.clean_dirtiest()
+    assert not await clean_dirtiest(task)
     claims.clear()
-    assert await task.clean_dirtiest()
+    assert await clean_dirtiest(task)
     assert claims == set()

@@ -21,6 +21,7 @@ from rivven.log.threads import LoopThreads
 from rivven.log.workers import WorkerPool
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.unit.internals import clean_dirtiest
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
 from tests.unit.log.harness import only_replica
 from tests.unit.waiting import until
@@ -194,11 +195,11 @@ async def test_a_deleted_partition_ends_its_compaction_quietly(private_path: Pat
         writer.append(step)
     compactor = compactor_of(directory, pool, keys)
     await until(lambda: log.cleanable(0) is not None, 30)
-    cleaning = asyncio.create_task(compactor.clean_dirtiest())
+    cleaning = asyncio.create_task(clean_dirtiest(compactor))
     await asyncio.sleep(0.02)
     await directory.delete_partition(TOPIC, 0)
     await asyncio.wait_for(cleaning, 30)
-    assert not await compactor.clean_dirtiest()
+    assert not await clean_dirtiest(compactor)
     assert compactor.totals.uncleanable_partitions == 0
     await directory.close()
     await pool.close()
