@@ -2,7 +2,7 @@
 
 Beyond Kafka, rules may name a group (``Group:staff``) or a role (``Role:producer``) as their principal. A
 resource about which no rule exists follows `allow_everyone_if_no_acl_found`. The chain handles super users,
-and `rule_book` defines the order of rules.
+and `rule_index` defines the order of rules.
 
 Answers are cached per (subject, resource) until the version of the rules or of anybody's roles changes.
 """

@@ -266,7 +266,7 @@ class RoleDirectory:
         return found
 
     def rules(self) -> tuple[int, tuple[AclBinding, ...]]:
-        """What roles permit as rules whose principal is ``Role:name`` (a `rule_book.RuleSource`)."""
+        """What roles permit as rules whose principal is ``Role:name`` (a `rule_index.RuleSource`)."""
         self._refresh()
         return self._rules_version, self._rules
 

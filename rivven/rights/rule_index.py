@@ -32,10 +32,10 @@ class View:
     """The cached decisions for a set of principals at one address. A view is valid until the
     bindings change."""
 
-    __slots__ = ("_answers", "_book", "host", "principals")
+    __slots__ = ("_answers", "_index", "host", "principals")
 
-    def __init__(self, book: RuleIndex, principals: tuple[str, ...], host: str) -> None:
-        self._book = book
+    def __init__(self, index: RuleIndex, principals: tuple[str, ...], host: str) -> None:
+        self._index = index
         self.principals = principals
         self.host = host
         self._answers: dict[tuple[str, int], Decision] = {}
@@ -47,7 +47,7 @@ class View:
         key = (name, resource_type << 8 | operation)
         decision = self._answers.get(key)
         if decision is None:
-            decision = self._book.resolve(self, action)
+            decision = self._index.resolve(self, action)
             if len(name) <= NAME_CHARACTERS_KEPT:
                 self._answers[key] = decision
         return decision

@@ -17,7 +17,7 @@ from rivven.rights.cedar.validated_policies import (
     PoliciesRefused,
     PolicyProblem,
     ValidatedPolicies,
-    parse_book,
+    parse_policies,
 )
 from rivven.rights.cedar.vocabulary import schema_text
 
@@ -65,7 +65,7 @@ def load_policies(directory: Path, schema: Any) -> ValidatedPolicies:
         raise PoliciesRefused(
             [PolicyProblem(str(directory), 0, f"holds no {SUFFIX} file (one may hold a comment alone)")]
         )
-    return parse_book({str(path): _read(path) for path in files}, str(directory), schema)
+    return parse_policies({str(path): _read(path) for path in files}, str(directory), schema)
 
 
 def _read(path: Path) -> str:

@@ -117,7 +117,7 @@ class ValidatedPolicies:
         return frozenset(CONTEXT) if "*" in found else found
 
 
-def parse_book(texts: Mapping[str, str], source: str, schema: Any) -> ValidatedPolicies:
+def parse_policies(texts: Mapping[str, str], source: str, schema: Any) -> ValidatedPolicies:
     """Parse policy files (text by file name), and validate them against a Cedar schema.
 
     `source` names the whole set in error messages. Raises PoliciesRefused with every problem.

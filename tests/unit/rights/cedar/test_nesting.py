@@ -16,7 +16,7 @@ from rivven.rights.cedar.evaluation import Asker
 from rivven.rights.cedar.nesting import NestedTooDeep, joined, shallow
 from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
-from rivven.rights.cedar.validated_policies import PoliciesRefused, parse_book
+from rivven.rights.cedar.validated_policies import PoliciesRefused, parse_policies
 from rivven.types import Operation, ResourceType
 
 POLICY = '@id("x")\npermit(principal, action, resource)\nwhen {{ {} }};'
@@ -42,7 +42,7 @@ DEEP = {
 
 
 def answer(condition: str) -> Verdict:
-    rules = CompiledPolicies(parse_book({"a.cedar": POLICY.format(condition)}, "policies", load_schema()))
+    rules = CompiledPolicies(parse_policies({"a.cedar": POLICY.format(condition)}, "policies", load_schema()))
     return rules.exactly(ALICE, Operation.READ, ResourceType.TOPIC, "t").verdict
 
 
