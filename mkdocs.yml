@@ -169,7 +169,7 @@ nav:
           - adr/0024-tenants.md
           - adr/0025-governance.md
           - adr/0026-compiled-tls.md
-          - adr/0027-day-two.md
+          - adr/0027-no-operator.md
           - adr/0028-connect.md
           - adr/0029-bridges.md
           - adr/0030-remote-storage.md
