@@ -143,6 +143,7 @@ nav:
   - Internals:
       - DESIGN.md
       - formats.md
+      - soak.md
       - Decisions:
           - adr/0001-dependencies.md
           - adr/0002-own-codec.md
