@@ -45,7 +45,7 @@ _log = logging.getLogger("rivven.http")
 
 
 class Administration:
-    """Belongs to the event loop. Does nothing where the configuration wants no Admin API."""
+    """The Admin API and registry servers. Runs on the event loop; idle if neither is configured."""
 
     def __init__(self, s: Services, features: Features) -> None:
         self._services, self._features = s, features
@@ -58,13 +58,13 @@ class Administration:
         self._console: ConsoleParts | None = None
         self._registry_server: AdminServer | None = None
         self.registry_address = ""
-        """The real address of ``schema_registry.bind``, if there is one and schemas can be parsed."""
+        """The bound address of ``schema_registry.bind``; empty if unset or without the extra `registry`."""
         self.address = ""
-        """The real address once it is bound; empty without an Admin API."""
+        """The Admin API's bound address; empty before `bind` and without an Admin API."""
         s.on_stop(Stage.CONNECTIONS, self._close)
 
     def bind(self) -> None:
-        """Take the address. Raises StartFailed."""
+        """Bind the ports of the Admin API and the schema registry. Raises StartFailed."""
         settings = self._config.admin
         if settings is not None and settings.enabled:
             self._server, self.address = _bound("admin", settings.bind)
@@ -81,24 +81,24 @@ class Administration:
 
     @property
     def url(self) -> str:
-        """What clients on this machine use, for the development profile; empty without an Admin API."""
+        """The Admin API's localhost URL, for the development profile; empty without an Admin API."""
         scheme = "http" if self._config.admin_tls is None else "https"
         return f"{scheme}://localhost:{self.address.rpartition(':')[2]}" if self.address else ""
 
     @property
     def console_url(self) -> str:
-        """The console for a browser on this machine; empty without one."""
+        """The console's localhost URL, or empty if no console is served."""
         admin = self._config.admin
         return f"{self.url}/console" if self.url and admin and admin.serves_console else ""
 
     def start_lines(self) -> list[str]:
-        """What a development server says about its console."""
+        """Returns the lines about the console that a development server prints at its start."""
         if not self._config.dev or not self.console_url:
             return []
         return console_lines(self._config.data_dir / DEV_DIRECTORY, self.console_url, DEV_ADMIN)
 
     def open(self) -> None:
-        """Give the routes their services. Raises StartFailed for unusable certificates."""
+        """Connect the HTTP servers to their routes and TLS. Raises StartFailed for bad certificates."""
         s = self._services
         console = self._console = ConsoleParts(s)
         if self._config.dev:
@@ -169,12 +169,12 @@ class Administration:
         server.open(s.admission, context, build, settle_late_imports, networks=networks, early=early)
 
     async def start(self) -> None:
-        """Serve; done after the Kafka listeners accept, so that they do not wait for its imports."""
+        """Serve HTTP. Called after the Kafka listeners accept, so that imports do not delay them."""
         for server in filter(None, (self._server, self._registry_server)):
             await server.start()
 
     async def _close(self) -> None:
-        """Stop accepting, finish, close."""
+        """Stop the HTTP servers, then close the registry, the console and the relay."""
         for server in filter(None, (self._server, self._registry_server)):
             await server.stop()
         await self._features.registry.close()
@@ -183,7 +183,7 @@ class Administration:
         await self._services.close_relay()
 
     def _changes(self, metadata: MetadataService) -> Callable[[], ChangeFeed]:
-        """A single node keeps changes only once somebody asks. In a cluster, a watch may move here."""
+        """The change feed is lazy on a single node. In a cluster it is not: a watch may resume here."""
 
         @cache
         def feed() -> ChangeFeed:
@@ -231,7 +231,7 @@ class Administration:
         tls.trust_changed.append(lambda _why: server.recheck())
 
     def _build_api(self, services: AdminServices) -> AsgiApplication:
-        """Call it on a thread, because it imports the routes and their models."""
+        """Build the Admin API. Call this on a thread, because it imports the routes and their models."""
         from rivven.app.routes import all_routes
         from rivven.http.admin.application import build_application
         from rivven.http.admin.document import OpenApiDocument
@@ -290,7 +290,7 @@ def _early_answers(view: BrokerView) -> dict[bytes, AsgiApplication]:
 
 
 def _networks(config: Config, *, of_admins: bool = True) -> AllowedNetworks:
-    """Who may connect: the broker's list and the Admin API's own."""
+    """Returns the allowed networks: the broker's IP allowlist and, if `of_admins`, the Admin API's."""
     allowlist = config.security.ip_allowlist
     groups = [allowlist.cidrs] if allowlist.enabled else []
     if of_admins and config.admin is not None and config.admin.allowed_cidrs:

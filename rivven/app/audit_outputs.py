@@ -13,7 +13,7 @@ from rivven.tls.contexts import client_context
 
 
 def syslog_sink(output: AuditOutput) -> SyslogSink:
-    """A syslog output."""
+    """Build the sink that sends audit lines to a syslog server."""
     assert output.address is not None
     address = parse_address(output.address)
     server = SyslogServer(
@@ -27,7 +27,7 @@ def syslog_sink(output: AuditOutput) -> SyslogSink:
 
 
 def stream_sink(output: AuditOutput) -> StreamSink:
-    """A topic of another cluster; raises ValueError when its password cannot be read."""
+    """Build the sink for a topic of another cluster. Raises ValueError if the password is unreadable."""
     assert output.bootstrap_servers is not None
     assert output.topic is not None
     protocol = output.security_protocol or ("sasl_ssl" if output.username else "ssl")

@@ -25,7 +25,7 @@ from rivven.errors import ErrorCode, InvalidRequest, NotLeaderOrFollower, Rivven
 from rivven.records.batch import iterate_batches, read_records
 
 PATIENCE_SECONDS = 8.0
-"""Longer than a failover, so that changes wait for a required topic instead of being refused."""
+"""How long a send is retried. It outlasts a failover, so that changes wait instead of being refused."""
 STOPPING_SECONDS = 2.0
 RETRY_SECONDS = 0.1
 LOOK_BACK_RECORDS = 10_000
@@ -34,7 +34,7 @@ _READ_BYTES = 128 << 10
 
 
 class AuditLines(Struct, frozen=True, array_like=True):
-    """The answer is the number of the sender's last line before these, if `first` is set and it is found."""
+    """Audit lines for the leader. If `first`, the reply is the sender's previous sequence number, if any."""
 
     topic: str
     lines: Sequence[bytes]
@@ -42,7 +42,7 @@ class AuditLines(Struct, frozen=True, array_like=True):
 
 
 class AuditRelay:
-    """Every node has one, because it may lead a topic that only the others write to."""
+    """Sends and receives audit lines. Every node runs one, because any node may lead an audit topic."""
 
     def __init__(
         self, metadata: MetadataService, replicas: Replicas, links: Links, clock: Clock, tasks: Tasks
@@ -57,7 +57,7 @@ class AuditRelay:
         links.serve(Call.AUDIT, self._received)
 
     def hurry(self) -> None:
-        """This node stops, and the last nodes of a cluster would wait in vain."""
+        """Shorten the retries at shutdown, because the last nodes to stop would wait for a leader in vain."""
         self._patience = STOPPING_SECONDS
 
     def send(self, topic: str, lines: Sequence[bytes], sent: Sent) -> None:

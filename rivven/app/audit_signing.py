@@ -17,7 +17,7 @@ from rivven.keys.secrets import AUDIT_SIGNING, Secrets
 
 
 class AuditSigning:
-    """Implements `keys.operations.Signing`. One call at a time: each may make the first key."""
+    """Implements `keys.operations.Signing`. Calls are serialised, because each may create the first key."""
 
     def __init__(self, auditing: Auditing, kept: Secrets) -> None:
         self._auditing = auditing
@@ -25,7 +25,7 @@ class AuditSigning:
         self._alone = asyncio.Lock()
 
     async def public_keys(self) -> Sequence[PublicKey]:
-        """The present key first, then those before it. Raises StorageFailed."""
+        """Returns the current public key, followed by the retired ones. Raises StorageFailed."""
         async with self._alone:
             try:
                 return await asyncio.to_thread(self._public_keys)

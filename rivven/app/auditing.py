@@ -69,14 +69,14 @@ _SINKS = Extensions("rivven.audit_sinks", _BUILT_IN)
 """An installed sink is a callable of its options (texts) that returns a `rivven.audit.sinks.AuditSink`."""
 
 AUDIT_TOPIC_CONFIGS = {"cleanup.policy": "delete", "retention.ms": str(30 * 86_400_000)}
-"""Ordinary settings are enough: the file is the authoritative record, and the topic is for consumers."""
+"""The audit topic needs no special durability: the file is authoritative, and the topic is for consumers."""
 
 KEY_DIRECTORY = "audit"
-"""Below the data directory: the public keys, and the log unless the configuration puts it elsewhere."""
+"""The data directory's subfolder for the public keys and, by default, the audit log."""
 
 
 class Auditing:
-    """Owns the trail between `start` and `close`; belongs to the event loop."""
+    """Owns the audit trail between `start` and `close`. Use it only on the event loop."""
 
     def __init__(self, config: Config, files: Files, clock: Clock, metrics: Metrics) -> None:
         self._config = config
@@ -168,7 +168,7 @@ class Auditing:
     async def serve_topics(self, metadata: MetadataService, storage: Storage) -> None:
         """Let required topics use the disk reserve. Call this before their partitions are opened."""
         for name in self._required_topics:
-            with suppress(RivvenError):  # `connect_topics` says what is wrong
+            with suppress(RivvenError):  # `connect_topics` reports the error.
                 topic = await _audit_topic(metadata, name)
                 if topic.internal:
                     storage.serve(topic.topic_id)
@@ -176,7 +176,7 @@ class Auditing:
     async def connect_topics(
         self, metadata: MetadataService, replicas: Replicas, relay: AuditRelay | None = None
     ) -> None:
-        """Give the topic outputs their topics. Raises StartFailed when a name is taken already."""
+        """Connect each topic output to its audit topic. Raises StartFailed if the name is in use."""
         for name, delivery in self._topics.items():
             try:
                 topic = await _audit_topic(metadata, name)
@@ -219,7 +219,7 @@ class Auditing:
         return search
 
     async def _on_thread(self, name: str, work: Callable[[], T]) -> T:
-        """Run blocking work beside the loop; raises its OSError, SinkFailed or RivvenError."""
+        """Run blocking work on a thread. Re-raises its OSError, SinkFailed or RivvenError."""
         done: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         worker = self._threads.worker(f"audit-{name}")
 
@@ -282,12 +282,12 @@ class Auditing:
         return self._config.audit.file_path(self._config.data_dir) is not None
 
     def ready(self, facts: Mapping[str, Fact]) -> None:
-        """Record the start, once clients can come."""
+        """Record the broker's start event. Called once the listeners accept clients."""
         self._announced = self._started
         self.trail.event(AuditEvent(LIFECYCLE, "start", "broker", details=facts))
 
     async def sign(self, secrets: Secrets) -> None:
-        """Load or make the key; from then on checkpoints are signed."""
+        """Load or create the signing key, and sign audit checkpoints from then on."""
         if not self._started:
             return
         try:
@@ -298,7 +298,7 @@ class Auditing:
         self.trail.sign_with(signer.sign, signer.key_id)
 
     async def signer(self, secrets: Secrets) -> Signer:
-        """The key in force, which tenants need even if the trail is switched off. Raises RivvenError."""
+        """Returns the current signer, which tenants need even if auditing is off. Raises RivvenError."""
         async with self._loading:
             if self._signer is not None:
                 return self._signer
@@ -353,7 +353,7 @@ async def _audit_topic(metadata: MetadataService, name: str) -> Topic:
 
 
 async def _last_number(partition: Partition) -> int | None:
-    """The number of the last line in the audit topic."""
+    """Returns the sequence number of the audit topic's last line, or None if there is none."""
     end = partition.log_end_offset
     if end <= partition.local_start_offset:
         return None

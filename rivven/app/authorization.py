@@ -52,7 +52,7 @@ def engine_failed(name: str, error: Exception) -> None:
 
 
 def build_chain(s: Services) -> AuthorizerChain:
-    """The chain every request is decided by. Raises StartFailed."""
+    """Build the chain of authorizers that decides every request. Raises StartFailed."""
     config, metadata, roles, trail = s.config, s.metadata, s.roles, s.trail
     metrics, clock, tasks, realms = s.metrics, s.clock, s.tasks, s.realms
     policies = open_policies(config.authorization.cedar, "authorization.cedar", roles, metrics, clock)

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 
 class Broker:
-    """Belongs to one event loop; started once, stopped once."""
+    """One broker. It runs on one event loop, and is started and stopped only once."""
 
     def __init__(self, config: Config, *, config_path: Path | None = None) -> None:
         self.services = Services(config, config_path)
@@ -49,14 +49,14 @@ class Broker:
         self.role = ProcessRole()
         self.stopping = asyncio.Event()
         self.failure: StartFailed | None = None
-        """Why the broker itself has set `stopping`."""
+        """The error for which the broker stops itself, if any."""
         self.start_lines: list[str] = []
-        """What must be shown once: the development profile's first password."""
+        """Lines to print once at the start, such as the development profile's first password."""
 
     # -- starting --------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Become ready. Raises StartFailed; then call `abort`."""
+        """Start every part and accept clients. Raises StartFailed, after which the caller must `abort`."""
         s, f = self.services, self.features
         s.network.bind()
         self._bind_metrics()
@@ -109,7 +109,7 @@ class Broker:
         s.auditing.ready(s.network.addresses())
 
     def _await_kept_topics(self) -> None:
-        """Another node may have a grace period, or this one may have had it before."""
+        """Start purging kept topics once needed. Even a node without a grace period may find some."""
         s = self.services
 
         @cache
@@ -200,14 +200,14 @@ class Broker:
         self.stopping.set()
 
     async def start_metrics(self) -> None:
-        """Serve HTTP; done after the Kafka listeners accept, so that they do not wait for its imports."""
+        """Serve HTTP. Called after the Kafka listeners accept, so that imports do not delay them."""
         await self.services.auditing.sign(self.services.storage.secrets)
         if self._metrics_server is not None:
             await self._metrics_server.start()
         await self._administration.start()
 
     def ready_facts(self) -> dict[str, object]:
-        """What the ready line says: identity and real addresses."""
+        """Returns the fields of the ready line: the node's identity and its bound addresses."""
         s = self.services
         return {
             "event": "ready",

@@ -13,7 +13,7 @@ from rivven_keys.tls import client_context
 
 
 def build_sink(config: ClientMetricsConfig, metrics: Metrics) -> MetricsSink | None:
-    """Raises StartFailed for what the worker process would find out only at the first push."""
+    """Build the sink, if configured. Raises StartFailed now for errors that would fail the first push."""
     if config.endpoint is None:
         return None
     try:

@@ -1,7 +1,7 @@
 """Builds the parts of a broker that make it a node of a cluster. A single node never imports this.
 
-ask for a place, or found -> read the metadata log -> ask whether the place still holds
-  -> vote and catch up -> (the broker opens its partitions) -> replicate -> register
+The order: enrol in or found a cluster -> read the metadata log -> confirm membership with the peers -> vote
+and catch up -> (the broker opens its partitions) -> replicate -> register.
 """
 
 from __future__ import annotations
@@ -68,14 +68,14 @@ SYNC_CHECK_SECONDS = 0.5
 """Anybody may ask /syncedz, so the partitions are not examined more often than this."""
 
 _ROUTINE = (AdvanceFence, AlterSynced, InitialiseCluster, KeepAuditHead, RecordTokenUses, ReserveProducerIds)
-"""Commands that nodes send by themselves all day, and that grant nobody anything."""
+"""Routine commands that nodes send on their own. They grant no access, so forwarding is not audited."""
 
 _SUBJECTS = ("operation", "name", "user", "token_id", "topic_id", "node_id", "fingerprint")
-"""The fields that say what a command is about. None of them is secret."""
+"""The command fields that are copied into audit events. None of them is secret."""
 
 
 class Cluster:
-    """Every step of the start raises StartFailed. `failed` gets the reason if the node has to end later."""
+    """This node's cluster parts. Start steps raise StartFailed; later fatal errors go to `failed`."""
 
     def __init__(
         self,
@@ -120,11 +120,11 @@ class Cluster:
         self.audit_relay: AuditRelay | None = None
         self._log: MetadataLog | None = None
         self.former_ids: list[UUID] = []
-        """The topics that this node knew before it caught up."""
+        """The ids of the topics in this node's metadata before it caught up with the leader."""
         self.membership: NodeMembership | None = None
 
     async def open_storage(self) -> None:
-        """A new node must learn the cluster's id before its data directory gets an identity."""
+        """Open the data directory. A joining node first enrols, because it needs the cluster's id."""
         storage, roster = self._storage, self._roster
         if self._settings.join and storage.is_new:
             with storage.locked():
@@ -134,7 +134,7 @@ class Cluster:
                 return
             storage.open(roster.cluster_id)
             try:
-                storage.become_member()  # Or it could found a second cluster with the same id.
+                storage.become_member()  # Otherwise the node could found a second cluster with the same id.
             except OSError as error:
                 raise self._storage_failure(str(error)) from None
         elif storage.is_new:
@@ -150,7 +150,7 @@ class Cluster:
             storage.open()
 
     async def _join_or_found(self) -> None:
-        """Get a place in the cluster of the others, or learn that this node is to found it."""
+        """Enrol in the existing cluster, or learn that this node has to found it."""
         self._listen()
         may_found = self._settings.found and self._is_first
         self._roster.use(MemberState(await self.greeter.enrol(may_found=may_found)))
@@ -159,7 +159,7 @@ class Cluster:
             require_founder(self._config, self._config_path, has_user=False)
 
     def _listen(self) -> None:
-        """Called late: until a member has read its log, it and the others would refuse each other."""
+        """Accept peers. Called late: until a member has read its log, it and its peers refuse each other."""
         if not self._listening:
             self.links.open(self._roster, self._tasks, self._trail)
             self._listening = True
@@ -193,7 +193,7 @@ class Cluster:
             if has_own:
                 self._founds |= self._is_first
             elif self._settings.found and not self._founds:
-                await self._join_or_found()  # A crash has ended a first start, which may have joined.
+                await self._join_or_found()  # A crash interrupted the first start, which may have enrolled.
             if self._founds:
                 self._listen()
                 await found(
@@ -274,7 +274,7 @@ class Cluster:
         return storage_failure(reason, self._config.node.id)
 
     async def claim_keys(self, metadata: MetadataService, replicas: Replicas) -> NodeKeys | None:
-        """Compare this node's encryption with the others', before it stores anything of a topic."""
+        """Check this node's encryption against the cluster's and claim its KEKs, before it stores data."""
         node_id, encryption = self._config.node.id, self._storage.encryption
         try:
             metadata.image.nodes.check_encryption(node_id, self._config.storage.encryption.enabled)
@@ -290,7 +290,7 @@ class Cluster:
         return keys
 
     async def replicate(self, metadata: MetadataService, replicas: Replicas, metrics: Metrics) -> None:
-        """Prepare to lead and to follow. Other nodes went on changing topics while the logs were opened."""
+        """Apply the topic changes made while the logs were opening, then start replication."""
         assert self.membership is not None
         self.audit_relay = AuditRelay(metadata, replicas, self.links, self._clock, self._tasks)
         await replicas.reconfigure_all(metadata.topic_defaults, metadata.image)
@@ -351,7 +351,7 @@ class Cluster:
         signing: SigningSecret,
         agreed: tuple[AgreedSecret, ...],
     ) -> SecretSharing:
-        """Judge tokens and unknown users as the other nodes do. Call this before the first login."""
+        """Share token and decoy secrets with the other nodes. Call this before the first login."""
         owners = MissingOwners(authentication.users, metadata, self.links)
         tokens.owner_gone = owners.add
         self._tasks.spawn(owners.follow(), "owners of tokens")
@@ -372,8 +372,8 @@ class Cluster:
         return not (self._settings.isolated == "stop" and self.membership and self.membership.isolated)
 
     def has_synced(self) -> bool:
-        """Whether all copies that have a leader were synced at some moment since the start. A rolling restart
-        waits for this. Later lag does not count, or a busy cluster would have no ready node."""
+        """Whether every local replica with a leader was in sync at some moment since the start. Rolling
+        restarts wait for this. Later lag is ignored, or a busy cluster would have no ready node."""
         assert self._log is not None
         if not self._synced and self._clock.monotonic() >= self._next_sync_check:
             self._next_sync_check = self._clock.monotonic() + SYNC_CHECK_SECONDS
@@ -387,7 +387,7 @@ class Cluster:
         return self._synced
 
     async def _enrol(self, command: EnrolNode | ReplaceNode) -> None:
-        """Submit what a node without a place has asked for."""
+        """Submit a node's request to join the cluster or to replace a member, and audit it."""
         assert self._log is not None
         before, name = self._log.committed.image.nodes.by_id.get(command.node_id), f"node:{command.node_id}"
         node: Node = await self._log.submit(command)
@@ -399,7 +399,7 @@ class Cluster:
             self._trail.event(AuditEvent("cluster_change", action, name, principal=name, details=details))
 
     def _audit_forwarded(self, peer: Peer, command: Any, reply: Any) -> None:
-        """The client's node has recorded who asked. This line remains even if that node is not honest."""
+        """Audit a forwarded command, so that a record exists even if the forwarding node omits its own."""
         if isinstance(command, _ROUTINE):
             return
         about = command.order if isinstance(command, GiveOrder) else command
@@ -419,7 +419,7 @@ class Cluster:
         )
 
     async def close(self, close_trail: Callable[[], Awaitable[None]]) -> None:
-        """The trail closes when nothing can be decided here any more, but its last lines can be sent."""
+        """Leave the quorum, close the audit trail while its last lines can be sent, then close links."""
         if self.membership is not None:
             await self.membership.close()
         if self._log is not None:

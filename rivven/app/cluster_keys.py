@@ -25,7 +25,7 @@ from rivven.keys.key_operations import KeyOperations
 
 
 class NodeKeys:
-    """The steps of a start that concern keys."""
+    """The key-related steps of a cluster node's start."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class NodeKeys:
         replicas.before_deletion = self.plans.before_deletion
 
     async def claim(self) -> None:
-        """Raises StartFailed."""
+        """Claim this node's KEKs in the metadata, retrying during elections. Raises StartFailed."""
         while True:
             try:
                 return await self._claims.renew()
@@ -67,9 +67,9 @@ class NodeKeys:
             await asyncio.sleep(RETRY_SECONDS_MIN)
 
     async def serve(self, local: KeyOperations, trail: AuditTrail, tasks: Tasks) -> ClusterKeys:
-        """Do what was ordered while this node was away. What the provider delays is retried later."""
+        """Carry out the key orders that this node missed. Those the provider delays are retried later."""
         encryption = self._encryption
-        # The keys of copies that have moved away are kept, so a rewrap must include them.
+        # The keys of replicas that have moved away are kept, so a rewrap must include them.
         await encryption.topic_keys.open_all(encryption.topic_keys.stored())
         worker = OrderWorker(
             local=local,

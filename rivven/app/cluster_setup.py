@@ -71,7 +71,7 @@ async def found(
     replicas = Replicas(storage.directory, metadata.topic_defaults, storage.topic_keys)
     replicas.has_bucket = config.storage.remote is not None
     await replicas.sync_with(image)  # Recovery may raise leader epochs for the last time.
-    counter = image.nodes.counter  # A restore has left the old nodes and their rows.
+    counter = image.nodes.counter  # After a restore, the image still has the old nodes and partition states.
     node = Node(
         node_id,
         member_of(node_id, counter + 1),
@@ -94,7 +94,7 @@ async def found(
             for index, row in enumerate(placed)
         )
         image.apply(Placed(topic.topic_id, tuple(enumerate(rows))))
-    # All copies need the same topic defaults, so those of this node become those of the cluster.
+    # All replicas need the same topic defaults, so those of this node become those of the cluster.
     own = dict(image.broker_configs.get(str(node_id), {}))
     moved = {name: own.pop(name) for name in TOPIC_SYNONYMS.intersection(own)}
     image.apply(BrokerConfigsChanged("", {**image.broker_configs.get("", {}), **moved}))
@@ -108,7 +108,7 @@ async def found(
 def _take_over_security(
     image: MetadataImage, node: Node, storage: Storage, replicas: Replicas, links: Links
 ) -> None:
-    """This is part of the first snapshot, so that no node that joins can be earlier."""
+    """Put the audit head, secrets and key claims into the first snapshot, before any node can join."""
     if head := image.of(AuditHeads).head():
         image.apply(AuditHeadKept(head.sequence, head.hash, node.member))
     image.apply(sealed_secret(TOKEN_HASH, token_key(storage.secrets), links))
@@ -129,7 +129,7 @@ def _take_over_security(
 
 
 class Recovery(NamedTuple):
-    """What a recovery starts from. Changes of the metadata after `last_index` are lost."""
+    """The state that a cluster recovery starts from. Metadata changes after `last_index` are lost."""
 
     last_index: int
     other_nodes: list[int]
@@ -153,7 +153,7 @@ async def _recover(config: Config, dry_run: bool) -> Recovery:
         try:
             if not (storage.is_member and file.state.member and storage.has_quorum_journal):
                 raise StorageFailed(f"{config.data_dir} is not the data directory of a member")
-            # The trial comes first, so that a node which cannot be recovered stays as it is.
+            # A dry run comes first, so that a node which cannot be recovered stays unchanged.
             recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run=True)
             if not dry_run:
                 file.state.outdated = True  # A node that is only half recovered must not start.

@@ -55,7 +55,7 @@ class ConsoleParts:
         authentication: RequestAuthentication,
         dispatch: AdminDispatch,
     ) -> Console:
-        """Call it on a thread, because it imports the console."""
+        """Build the console. Call this on a thread, because it imports the console's modules."""
         from rivven.http.console.application import Console
         from rivven.http.console.sso import SingleSignOn
 

@@ -29,7 +29,7 @@ _Bounds = dict[UUID, dict[int, tuple[int, int]]]
 
 
 class ConsumerLag:
-    """Belongs to the event loop. It has no timer, and scrapes that overlap share one measurement."""
+    """Measures consumer lag on the event loop at each scrape. Overlapping scrapes share a measurement."""
 
     def __init__(self, s: Services) -> None:
         self._s = s
@@ -41,7 +41,7 @@ class ConsumerLag:
         await asyncio.wait([self._measuring])
 
     async def answer(self, _peer: Peer, request: memoryview) -> Buffers:
-        """The handler of the call BOUNDS."""
+        """Answer a peer's BOUNDS call with the start offsets and high watermarks of partitions led here."""
         return [msgpack.encode(await self._own_bounds(decoded(request, list[UUID])))]
 
     async def _measure(self) -> None:
@@ -82,7 +82,7 @@ class ConsumerLag:
                         await turn.next()
 
     async def _bounds(self, ids: list[UUID]) -> _Bounds:
-        """If a leader does not answer, as an older version cannot, an in-sync replica here will do."""
+        """Returns start offsets and high watermarks. A local in-sync replica covers for a silent leader."""
         s, asked = self._s, defaultdict[int, list[UUID]](list)
         async for (topic_id,) in this_turn().slices(ids, 1):
             if topic := s.metadata.image.topics_by_id.get(topic_id):
@@ -122,7 +122,7 @@ def _series(lag: TopicLag) -> tuple[tuple[str, ...], int]:
 
 
 def _label(name: str) -> str:
-    """Clients choose the names of groups. One that has to be cut or escaped must still differ from others."""
+    """Returns a group name as a metric label. A truncated name gets a checksum, so that it stays unique."""
     shown = name[:LABEL_CHARACTERS]
     if visible(shown) == name:
         return name

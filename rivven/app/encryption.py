@@ -66,7 +66,7 @@ ORPHANS_NAMED_MAX = 5
 
 
 class OpenedKeys(NamedTuple):
-    """What a provider gave access to."""
+    """The key provider, with the key store and metadata key that it opened."""
 
     provider: ObservedProvider
     store: KeyStore
@@ -76,7 +76,7 @@ class OpenedKeys(NamedTuple):
 
 
 class Encryption:
-    """The keys of one broker between `open_encryption` and `close`; belongs to the event loop."""
+    """A broker's keys between `open_encryption` and `close`. Use them only on the event loop."""
 
     def __init__(
         self,
@@ -143,7 +143,7 @@ class Encryption:
         metrics.watch_keys(calls, lambda: keys.waiting_topics, lambda: keys.data_keys)
 
     def close(self) -> None:
-        """Overwrite the keys in memory and let go of the key store."""
+        """Wipe the keys in memory, and close the key store and the provider."""
         self.topic_keys.close()
         self.metadata_key.wipe()
         self.store.close()
@@ -151,17 +151,17 @@ class Encryption:
 
 
 class KnownKeys:
-    """Implements `api.encryption_rule.KeyNames`. Belongs to the event loop."""
+    """Checks key names with the provider, on the event loop. Implements `api.encryption_rule.KeyNames`."""
 
     def __init__(self, provider: BuiltInProvider) -> None:
         self._provider = provider
         self._turn = asyncio.Lock()
         """Anyone who may create topics can cause a check, so the provider gets only one at a time."""
         self.of_a_tenant: Callable[[str, str], bool] = lambda _name, _kek: False
-        """Whether a name leads to a KEK that a tenant has under another name."""
+        """Whether a key name resolves to a KEK that a tenant uses under another name."""
 
     async def check(self, name: str) -> None:
-        """Raises InvalidConfig when the provider has no such key, ProviderUnavailable when it cannot say."""
+        """Raises InvalidConfig for an unknown or tenant's key, ProviderUnavailable without an answer."""
         async with self._turn:
             try:
                 kek = await asyncio.to_thread(self._provider.current_id, name)
@@ -179,9 +179,9 @@ class KnownKeys:
 async def open_encryption(
     config: Config, files: Files, cluster_id: str, *, journal_sealed: bool, clock: Clock, tasks: Tasks
 ) -> Encryption:
-    """The keys of a data directory that is encrypted, was, or is to be. Raises StartFailed.
+    """Open the keys of a data directory that is, was or will be encrypted. Raises StartFailed.
 
-    `files` refuse what other users can read; `journal_sealed` says whether there is a sealed journal already.
+    `files` rejects files that other users can read. `journal_sealed` says whether the journal is encrypted.
     """
     settings = config.storage.encryption
     settings = settings.model_copy(update={"key_directory": settings.key_directory_of(config.data_dir)})

@@ -42,9 +42,9 @@ def loop_factory(environment: Mapping[str, str]) -> Callable[[], asyncio.Abstrac
 
 
 def _log_unless_closed(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """uvloop's TLS client may still write to a connection that has just closed, and reports that as a fault.
+    """Log a loop error, unless uvloop's TLS client only wrote to a connection that had just closed.
 
-    The connection's owner hears of the loss in the usual way.
+    The connection's owner still gets the usual notice that the connection was lost.
     """
     in_tls = context["message"] == "Fatal error on SSL protocol"
     if not (in_tls and "the handler is closed" in str(context.get("exception"))):

@@ -52,7 +52,7 @@ def start_transactions(s: Services) -> None:
 async def open_groups(
     metadata: MetadataService, replicas: Replicas, clock: Clock, tasks: Tasks
 ) -> GroupCoordinator:
-    """Make the topic if there is none, and start the coordinator over its partitions."""
+    """Create the offsets topic if it is missing, and start the group coordinator on its partitions."""
     count = metadata.static_broker_values["offsets.topic.num.partitions"]
     assert isinstance(count, int)
     topic = await metadata.create_internal_topic(GROUP_TOPIC, count, GROUP_TOPIC_CONFIGS)
@@ -87,14 +87,14 @@ def _follow_roles(replicas: Replicas, groups: GroupCoordinator) -> None:
 def _forget_offsets_of_deleted_topics(
     metadata: MetadataService, groups: GroupCoordinator, tasks: Tasks
 ) -> None:
-    """A topic of the same name that comes later must not inherit the offsets."""
+    """Delete a deleted topic's committed offsets, so that a new topic of that name does not inherit them."""
     names = {topic_id: topic.name for topic_id, topic in metadata.image.topics_by_id.items()}
 
     def committed(events: tuple[Any, ...]) -> None:
         image = metadata.image
         gone = [event.topic_id for event in events if isinstance(event, TopicDeleted)]
         lost = {names.pop(topic_id) for topic_id in gone if topic_id in names}
-        # After a purge, or under a name that several topics have had, the move tells offsets apart by id.
+        # After a purge, or if several topics have had the name, `topics_renamed` sorts the offsets by id.
         deleted = frozenset(name for name in lost if name not in image.former_names and not is_kept(name))
         named = (event for event in events if isinstance(event, TopicCreated | TopicRenamed))
         names.update((event.topic_id, event.name) for event in named)

@@ -201,7 +201,7 @@ def _token_handlers(metadata: MetadataService, tokens: TokenService) -> Delegati
 def _auto_create(
     metadata: MetadataService, replicas: Replicas, trail: AuditTrail, shares: PartitionShares
 ) -> AutoCreate | None:
-    """Topics made on first mention, with the broker's defaults; audited before and after."""
+    """Returns the audited function that auto-creates a topic with the defaults, or None if that is off."""
     if not metadata.static_broker_values["auto.create.topics.enable"]:
         return None
 

@@ -11,7 +11,7 @@ from rivven.telemetry.history import NODE, STEP_MS, Charts, History
 
 
 class Recorder:
-    """Belongs to the event loop."""
+    """Samples the figures of the node and of each meter at every step. Runs on the event loop."""
 
     def __init__(self, s: Services) -> None:
         self._s = s

@@ -1,4 +1,4 @@
-"""Says at a start what the machine or the container lacks. None of these checks refuses a start."""
+"""Warns at the start about problems of the machine or container. No check here fails the start."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OWN_MEMORY_BYTES = 256 << 20
 """An allowance for the interpreter, the worker processes and a modest number of partitions."""
 
 DESCRIPTORS_MIN = 1024
-"""From here on, `limiting.connections_max` can leave the log all the descriptors that it needs."""
+"""With this many descriptors, `limiting.connections_max` can leave the log all that it needs."""
 
 CLOCK_SLACK_SECONDS = 60
 EARLIEST_TIME = 1_735_689_600
@@ -27,7 +27,7 @@ _log = logging.getLogger("rivven.app")
 def warn_about_host(
     config: Config, descriptors: int, clock: Clock, processes: int, *, first: bool = True
 ) -> None:
-    """Call this before anything is written to the data directory. `first` is the machine's first process."""
+    """Log the host's problems, before any write to the data directory. `first`: the first process."""
     for problem in (
         _memory_problem(config, processes),
         _descriptor_problem(descriptors),
@@ -39,7 +39,7 @@ def warn_about_host(
 
 
 def memory_limit(root: Path = Path("/")) -> int | None:
-    """The lowest limit of this process's control group and those above it, in either version of cgroups."""
+    """Returns the lowest memory limit of this process's cgroup and its ancestors (v1 or v2), or None."""
     try:
         lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
     except OSError:
@@ -87,7 +87,7 @@ def clock_problem(data_dir: Path, now: float) -> str | None:
 
 
 def key_store_problem(config: Config) -> str | None:
-    """A broker has a key store if encryption is on or ever was."""
+    """Returns a warning if a key store is in use and is on the same volume as the data."""
     encryption = config.storage.encryption
     store = encryption.key_directory_of(config.data_dir)
     in_use = encryption.enabled or os.path.exists(store / "secrets")

@@ -57,7 +57,7 @@ def start_tokens(s: Services, rotated: tuple[AgreedSecret, ...], permanent: Agre
 
 
 def _all_tokens(s: Services) -> Iterator[Token]:
-    """Those of the tenants too, because they are hashed under the same keys."""
+    """Yields the root's API tokens and the tenants', because all are hashed under the same keys."""
     image = s.metadata.image
     for each in (image, *map(image.realms.images.__getitem__, image.realms.tenants)):
         yield from each.of(Tokens)
@@ -68,7 +68,7 @@ def open_realms(
     source: Callable[[], RealmSource],
     judge_transform: Callable[[Realm | None, Credential], str | None],
 ) -> None:
-    """A transform's token is valid only while its deployment is, and a bridge's only within its regions."""
+    """Set up the realms. A transform's token needs a valid deployment, and a bridge's a permitted region."""
 
     def check_tokens(realm: Realm | None) -> None:
         tokens = s.authentication.services.tokens if realm is None else realm.authentication.tokens

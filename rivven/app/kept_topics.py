@@ -23,16 +23,16 @@ from rivven.protocol.namespaces import local, realm_of
 LOOK_SECONDS = 0.5
 
 SCARCE_PART, SCARCE_BYTES_MAX = 0.05, 10 << 30
-"""A disk is filling once it has less than this free beyond log.dir.reserve.bytes."""
+"""A disk counts as filling once its free space beyond log.dir.reserve.bytes is below both bounds."""
 
 REMOVAL_POLLS = 600
-"""How often a purge for the disk's sake looks whether the files are gone, before the next one may begin."""
+"""How many times a purge for disk space checks that the files are gone before the next purge may begin."""
 
 _log = logging.getLogger("rivven.log")
 
 
 class GracePeriods:
-    """Belongs to the event loop."""
+    """The background task that purges kept topics. Runs on the event loop."""
 
     def __init__(self, s: Services) -> None:
         self._s = s

@@ -14,9 +14,9 @@ from rivven.keys.keyring_file import KEYRING_NAME
 
 
 def make_keys(config: Config) -> dict[str, str]:
-    """Create the keyring, key store and bootstrap file, and seal the metadata. Returns what is where.
+    """Create the keyring, key store and bootstrap file, and seal the metadata. Returns ids and paths.
 
-    Raises StartFailed, also where there are keys already.
+    Raises StartFailed, also if keys exist already.
     """
     settings = config.storage.encryption
     bootstrap = config.data_dir / BOOTSTRAP_NAME

@@ -26,8 +26,8 @@ from rivven.telemetry import Metrics
 from rivven.types import QuotaEntity
 
 OTHER_DESCRIPTORS = 128
-"""What is neither a segment nor a connection of a Kafka client: listeners, journals, outputs of the audit
-trail, pipes of worker processes, a few callers of the Admin API and of /metrics."""
+"""File descriptors reserved for everything but segments and Kafka connections: listeners, journals, audit
+outputs, pipes of worker processes, and a few callers of the Admin API and of /metrics."""
 
 CONNECTIONS_MIN = 16
 """This many connections are allowed, however few descriptors there are."""
@@ -104,7 +104,7 @@ def request_rates(config: Config) -> RequestRates:
 
 
 def record_limits(config: Config) -> RecordLimits:
-    """The configured limits on records; where two keys limit the same, the smaller holds."""
+    """Returns the configured limits on records. Of the two limits on key size, the smaller applies."""
     key, headers = config.validation.key, config.validation.headers
     sizes = [size for size in (key.max_size, config.limits.max_key_size) if size is not None]
     return RecordLimits(

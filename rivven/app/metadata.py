@@ -51,7 +51,7 @@ def make_metadata(
 
 
 async def open_metadata(metadata: MetadataService, storage: Storage) -> None:
-    """Read what the journal holds. Raises StartFailed."""
+    """Load the metadata from its journal and check the cluster id. Raises StartFailed."""
     try:
         await metadata.start()
         await storage.metadata_opened()
@@ -71,7 +71,7 @@ async def open_metadata(metadata: MetadataService, storage: Storage) -> None:
 
 
 def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks) -> None:
-    """Effects follow commit: one task at a time brings the partitions up to the newest image."""
+    """Start the task that applies committed metadata changes to the local partitions."""
     changed = asyncio.Event()
     topic_ids: set[UUID] = set()
     defaults = metadata.topic_defaults

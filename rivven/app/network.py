@@ -94,12 +94,12 @@ class Network:
             listener.start()
 
     def bound_port(self) -> int:
-        """The port of the first address, known before anything accepts."""
+        """Returns the first listener's port. Call this between `bind` and `open`."""
         port: int = self._bound[0][1][0].getsockname()[1]
         return port
 
     def endpoints(self) -> dict[str, tuple[str, int]]:
-        """What clients will be told, by listener. It is known before anything accepts."""
+        """Returns the advertised host and port by listener name. Call this between `bind` and `open`."""
         infos = [_info(settings, sockets) for settings, sockets in self._bound]
         return {info.name: (info.advertised_host, info.advertised_port) for info in infos}
 
@@ -116,7 +116,7 @@ class Network:
             await listener.stop()
 
     def close(self) -> None:
-        """Give back addresses that were bound but never opened."""
+        """Close the sockets that were bound but never passed to a listener."""
         for _, sockets in self._bound:
             for sock in sockets:
                 sock.close()
@@ -124,7 +124,7 @@ class Network:
 
 
 def whole(config: Config, name: str) -> int:
-    """A broker setting that is a number."""
+    """Returns the value of an integer broker setting."""
     value = config.broker[name]
     assert isinstance(value, int)
     return value

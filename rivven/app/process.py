@@ -15,11 +15,11 @@ the default of 5 ms would show in the loop's latency whenever one of them does n
 
 
 MAPPED_BLOCK_BYTES = 4 << 20
-"""Blocks from this size on are mapped one by one. Batches of the usual 1 MiB stay in the heap, where they
-cost no page faults."""
+"""Allocations of this size or more use mmap. Batches of the usual 1 MiB stay in the heap, where they cost no
+page faults."""
 
 OBJECTS_TO_SETTLE = 10_000
-"""The garbage collector scans so many objects in about 5 ms."""
+"""The number of new long-lived objects that triggers a freeze. The collector scans as many in about 5 ms."""
 
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
@@ -55,14 +55,14 @@ def descriptor_limit() -> int:
 
 
 def bound_allocator() -> None:
-    """Keep what large frames and answers leave behind out of the heap (glibc only).
+    """Fix glibc's mmap threshold, so that freed large buffers go back to the system.
 
-    By default glibc stops mapping large blocks one by one after the first is freed, up to 32 MiB; a burst of
-    15 MiB frames then leaves holes that stay resident. Above the threshold a block goes back to the system.
+    By default glibc raises the threshold, up to 32 MiB, once the first large block is freed. A burst of 15
+    MiB frames then leaves holes in the heap that stay resident.
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except (AttributeError, OSError):  # not glibc: its allocator has its own ways
+    except (AttributeError, OSError):  # Only glibc has these settings.
         return
     mallopt(_M_MMAP_THRESHOLD, MAPPED_BLOCK_BYTES)
     mallopt(_M_TRIM_THRESHOLD, 2 * MAPPED_BLOCK_BYTES)
@@ -81,10 +81,10 @@ def settle_late_imports() -> None:
 
 
 async def settle_after_growth(lasting_objects: Callable[[], int]) -> None:
-    """Until cancelled, settle instead of a full collection if many lasting objects are new.
+    """Until cancelled, call `gc.freeze` before a full collection if many long-lived objects are new.
 
-    Partitions, users and rules can be a million objects. Scanning those would stall clients for several
-    tenths of a second. `lasting_objects` estimates their number, and any thread may call it.
+    Partitions, users and ACLs can be a million objects. Scanning those would stall clients for several tenths
+    of a second. `lasting_objects` estimates their number, and any thread may call it.
     """
     settled = lasting_objects()
 

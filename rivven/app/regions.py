@@ -10,7 +10,7 @@ from rivven.errors import RivvenError
 
 
 async def claim_region(s: Services) -> None:
-    """Call this before the node stores or uploads anything of a topic. Raises StartFailed."""
+    """Check the node's and bucket's regions, before any topic data is stored. Raises StartFailed."""
     location, node_id, image = location_of(s.config), s.config.node.id, s.metadata.image
     try:
         check_location(image, node_id, location)

@@ -59,7 +59,7 @@ from rivven.rights.explain import Explainer
 
 
 def all_routes(services: AdminServices, features: Features, document: OpenApiDocument) -> list[Route]:
-    """The table. Raises ValueError when two rows have the same method and path."""
+    """Returns the Admin API's route table. Raises ValueError if two routes share method and path."""
     users_known = services.authentication.users
     explainer = Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
     rows = [
@@ -120,7 +120,7 @@ def all_console_routes(
 
 
 def _security(services: AdminServices) -> list[Route]:
-    """The rows about what the root and every realm each have of their own."""
+    """Returns the security routes, which the root and each realm serve from their own state."""
     entropy, iterations = services.entropy, services.scram_iterations
     parts: list[Callable[[AdminServices | Realm], list[Route]]] = [
         lambda own: tokens.routes(own.tokens),

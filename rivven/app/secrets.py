@@ -32,7 +32,7 @@ _IF_UNREADABLE: Final = {
 
 
 def decoy_key(secrets: Secrets) -> bytes:
-    """The key that makes answers about unknown users stable across restarts. Raises StartFailed."""
+    """Returns the key for SCRAM decoys, which keeps them stable across restarts. Raises StartFailed."""
     return _key(secrets, SCRAM_DECOY, "restore the file, or remove it: unknown users then get other answers")
 
 

@@ -59,7 +59,7 @@ def run_broker(
 
 
 def drop_unwritable_output() -> None:
-    """Python exits with code 120 if it cannot flush its output, as happens once the terminal is closed."""
+    """Redirect a dead stdout or stderr to /dev/null, or Python's last flush would exit with code 120."""
     for descriptor in (1, 2):
         try:
             os.write(descriptor, b"")
@@ -68,7 +68,7 @@ def drop_unwritable_output() -> None:
 
 
 def print_failure(failure: StartFailed) -> None:
-    """One line and a hint on standard error."""
+    """Print the reason and the hint of a failed start to standard error."""
     sys.stderr.write(f"rivven: {failure.reason}\n  hint: {failure.hint}\n")
 
 
@@ -135,7 +135,7 @@ def _give_up_after(seconds: float) -> None:
 
 
 async def _start(broker: Broker, stop: asyncio.Event) -> bool:
-    """Start, or give up when a signal comes first: a start may wait a minute for a key provider."""
+    """Start the broker; returns False if `stop` is set first. A key provider can take a minute."""
     tasks = Tasks()
 
     async def give_up() -> None:

@@ -61,7 +61,7 @@ class Stage(Enum):
     """The stages of a stop, in their order. Within a stage, what was registered last stops first."""
 
     NOTICE = auto()
-    """Tells a part not to keep the later stages waiting."""
+    """Tells parts that the broker is stopping, so that they shorten their waits."""
     CONNECTIONS = auto()
     REQUESTS = auto()
     WORK = auto()
@@ -73,7 +73,7 @@ class Stage(Enum):
 
 
 class Services:
-    """What a feature's start takes. The constructor opens nothing, and raises StartFailed."""
+    """The services that features share. The constructor opens nothing, but may raise StartFailed."""
 
     # `Broker.start` sets these, in this order. A feature starts after the ones that it uses.
     metadata: MetadataService
@@ -142,7 +142,7 @@ class Services:
 
     @property
     def node_relay(self) -> NodeRelay:
-        """If the event loop and the thread that builds the console race here, both get the first instance."""
+        """The relay to other nodes, built lazily. If two threads race here, both get the first instance."""
         from rivven.http.relay.nodes import NodeRelay
 
         if not self._node_relays:
@@ -182,7 +182,7 @@ class Services:
         return AgreedSecret(secrets, self.metadata, os.urandom, name, purpose, stored, before_rotation)
 
     def on_stop(self, stage: Stage, stop: Stop) -> None:
-        """Register a stop. A start that fails runs it too, so register it before the next step that can."""
+        """Register a stop callback. A failed start runs it too, so register before anything else can fail."""
         self._stops[stage].append(stop)
 
     async def stop(self) -> None:
@@ -203,8 +203,8 @@ class Services:
         }
 
     def live(self) -> bool:
-        """What /livez says: false after a failed sync, which only a restart cures. A restart mends neither a
-        damaged partition nor a full disk, and brings back neither keys nor a quorum."""
+        """The result of /livez: false after a failed fsync, which only a restart cures. A restart would not
+        repair a damaged partition or a full disk, or bring back keys or a quorum."""
         return self.storage.online and not self.auditing.failed
 
     def ready(self) -> bool:

@@ -26,7 +26,7 @@ def share_handler(
     budget: MemoryBudget,
     metrics: Metrics,
 ) -> Handler:
-    """One handler for all their APIs."""
+    """Returns one handler for all share group APIs."""
 
     @cache
     def relay() -> Relay:

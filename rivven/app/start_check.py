@@ -153,7 +153,7 @@ def _authorizers(
 
 
 class _UnknownRoles(RoleDirectory):
-    """A roles file may also name roles that the metadata defines, and those only a start knows."""
+    """Skips the check of role names: a roles file may name stored roles, which only a start can read."""
 
     def stored_names(self) -> None:
         return None

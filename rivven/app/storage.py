@@ -46,17 +46,17 @@ METADATA_JOURNAL = "metadata.journal"
 QUORUM_JOURNAL = "quorum.journal"
 
 BOOTSTRAP_NAME = "encryption.key"
-"""The same as `keys.bootstrap` says, which is not imported where nothing is encrypted."""
+"""A copy of the name in `keys.bootstrap`, so that an unencrypted broker need not import that module."""
 
 RESTORING_NAME = "restoring"
 """This file lies in the data directory until `rivven cluster restore` has finished."""
 
 SEALED_MARK = "secrets/metadata-journal"
-"""In the key store, where `app.encryption` puts it: the metadata is sealed."""
+"""The key store file that `app.encryption` writes once the metadata is encrypted."""
 
 OPEN_FILES_MIN, OPEN_FILES_MAX = 64, 4096
-"""Few enough for the smallest limits in use (1,024), many enough that the hot partitions of a large node stay
-open; each costs about 200 bytes."""
+"""Bounds on the log's open files. The minimum suits a descriptor limit of 1,024. The maximum keeps a large
+node's hot partitions open, at about 200 bytes each."""
 
 
 class Storage:
@@ -82,7 +82,7 @@ class Storage:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Create and hold the directory without opening it. Raises StartFailed."""
+        """Create and lock the data directory without opening its logs. Raises StartFailed."""
         try:
             lock = lock_directory(OsFiles(), str(self._config.data_dir))
         except DirectoryRefused as error:
@@ -191,7 +191,7 @@ class Storage:
         return self._opened().identity.member
 
     def become_member(self) -> None:
-        """From here on the directory is never a single node again. Raises OSError."""
+        """Mark the directory as a cluster member's, for good. Raises OSError."""
         if not self.is_member:
             directory = self._opened()
             directory.identity = become_member(self.files, directory.path, directory.identity)
@@ -208,11 +208,11 @@ class Storage:
         )
 
     def remove_quorum_journal(self) -> None:
-        """A new member begins without votes and entries. Raises OSError."""
+        """Delete the Raft journal, so that a new member has no votes or entries. Raises OSError."""
         self._remove(QUORUM_JOURNAL)
 
     def remove_metadata_journal(self) -> None:
-        """A member would neither seal this file nor remove anything from it. Raises OSError."""
+        """Delete the single-node journal, which a member would never encrypt or prune. Raises OSError."""
         self._remove(METADATA_JOURNAL)
 
     def _remove(self, journal: str) -> None:
@@ -236,14 +236,14 @@ class Storage:
         )
 
     async def metadata_opened(self) -> None:
-        """The journal has been read, and is sealed now if there is a key. Raises RivvenError."""
+        """Record in the key store, if there is one, that the journal is encrypted. Raises RivvenError."""
         if self.encryption is not None:
             await self.encryption.journal_is_sealed()
 
     async def forget_unknown(self, known_ids: Iterable[UUID], former_ids: Iterable[UUID] = ()) -> None:
-        """Remove partitions and keys of topics that are gone: deletions that this node missed or began.
+        """Remove the partitions and keys of topics whose deletion this node missed or did not finish.
 
-        `former_ids` are the topics that it knew before. It may have their keys without any partition.
+        `former_ids` are the topics that the node knew before. It may have their keys without any partition.
         """
         known = list(known_ids)
         removed = await self._opened().retain_only(known)

@@ -12,7 +12,7 @@ from rivven.protocol.api import ApiKey
 
 
 def streams_handler(coordinator: GroupCoordinator, dispatch: Callable[[], Dispatch]) -> Handler:
-    """One handler for both APIs. The dispatch exists only after all handlers have been built."""
+    """Returns one handler for both streams group APIs. `dispatch` is lazy, because it is built later."""
 
     @cache
     def handlers() -> dict[int, Handler]:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Tracing:
-    """Raises StartFailed if the packages are missing. Nothing runs before `traced`."""
+    """Traces requests once `traced` is called. Raises StartFailed if OpenTelemetry is needed but missing."""
 
     def __init__(self, config: Config) -> None:
         self._config = config

@@ -49,8 +49,8 @@ def start_compaction(s: Services) -> None:
     s.tasks.spawn(examiner.run(), "examination")
 
     def compactable() -> Iterable[PartitionLog]:
-        """Where min.compaction.lag.ms protects records, their true times must be known. Nothing is compacted
-        on a full disk, because new segments would use up the reserve for deletions."""
+        """Returns the logs to compact. With min.compaction.lag.ms, a log waits until its true timestamps are
+        known. A full disk allows none, because new segments would use up the reserve for deletions."""
         if s.storage.is_full():
             return []
         logs = (partition.log for partition in s.replicas if not partition.kept)

@@ -43,7 +43,7 @@ _PR_SET_PDEATHSIG = 1
 
 
 class SupervisedBroker(Broker):
-    """A broker that answers to its supervisor."""
+    """A broker that runs under the process supervisor and answers its health and metrics queries."""
 
     def __init__(
         self, config: Config, config_path: Path | None, role: ProcessRole, link: socket.socket
@@ -82,7 +82,7 @@ class SupervisedBroker(Broker):
         os._exit(ExitCode.FORCED)  # The supervisor was killed.
 
     def _members(self) -> list[int]:
-        """The further processes in the metadata. One that has not registered yet names no machine."""
+        """Returns this machine's additional node ids. Unregistered nodes are found by their directory."""
         stored = stored_ids(self.services.config)
         return [
             node_id
@@ -91,7 +91,7 @@ class SupervisedBroker(Broker):
         ]
 
     async def _remove_emptied(self) -> dict[int, int]:
-        """Remove surplus processes that have deleted their copies. Returns how many the others have."""
+        """Remove surplus processes that hold no replicas. Returns the replica count of each remaining one."""
         wanted, left = node_ids(self.services.config.node.id, self.role.wanted), {}
         for node_id in set(self._members()).difference(wanted):
             left[node_id] = self.services.metadata.image.of(Topics).replica_counts[node_id]
@@ -117,7 +117,7 @@ class SupervisedBroker(Broker):
 
 
 def _with_current_secrets(config: Config, path: Path | None, role: ProcessRole) -> Config:
-    """The secret may have been rotated since the supervisor read the file.
+    """Re-read the cluster secrets, which may have been rotated since the supervisor read the file.
 
     A file that cannot be read is an error, because the older settings may name a secret that was retired.
     """
@@ -160,7 +160,7 @@ def main() -> int:
 
 if __name__ == "__main__":
     codes: list[int] = []
-    # Python 3.11 can crash if a daemon thread wakes while it takes itself apart, which it does after this.
+    # Skip interpreter finalisation, during which Python 3.11 can crash if a daemon thread wakes.
     atexit.register(lambda: os._exit(codes[0]) if codes else None)
     codes.append(main())
     sys.exit(codes[0])

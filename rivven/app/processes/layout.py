@@ -29,12 +29,12 @@ def settings_of(config: Config) -> dict[str, Any]:
 
 
 def use_new_secret() -> None:
-    """The processes of a machine that is alone start together, so their secret need not be on a disk."""
+    """Put a new cluster secret into the environment. One machine's processes need none on disk."""
     os.environ[SECRET_VARIABLE] = new_secret()
 
 
 def as_only_process(config: Config) -> Config:
-    """A directory that has had several processes remains a cluster, of one node."""
+    """Returns the configuration for one process. A directory that had several stays a one-node cluster."""
     had_several = all((config.data_dir / name).exists() for name in (PROCESSES_NAME, QUORUM_JOURNAL))
     if config.cluster is not None or not had_several:
         return config
@@ -63,7 +63,7 @@ def _refused(reason: str, hint: str = "see docs/operate/processes.md") -> StartF
 
 
 def stored_ids(config: Config) -> list[int]:
-    """The further processes that have a directory."""
+    """Returns the node ids of the additional processes that have a data directory."""
     ids = node_ids(config.node.id, PROCESSES_MAX)[1:]
     return [node_id for node_id in ids if os.path.lexists(_below(config.data_dir, node_id))]
 
@@ -158,7 +158,7 @@ def _give_own_files(config: Config, settings: dict[str, Any], node_id: int) -> N
 
 
 def _give_own_keys(config: Config, settings: dict[str, Any], node_id: int) -> None:
-    """Two nodes must not share a KEK, because one would destroy it for the other."""
+    """Give a process its own key store and KEK, because a node could destroy a KEK that it shared."""
     encryption, keys = config.storage.encryption, config.processes.keys
     own = settings.setdefault("storage", {}).setdefault("encryption", {})
     own["key_directory"] = str(_below(encryption.key_directory_of(config.data_dir), node_id))

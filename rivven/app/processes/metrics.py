@@ -16,7 +16,7 @@ from rivven.http.metrics_server import MetricsListener
 
 
 class _Answers(Collector):
-    """What each process has said to one question, or None."""
+    """Each process's answer to one health or metrics query; None for a process that did not answer."""
 
     def __init__(self, answers: Mapping[Process, Any], serving: bool) -> None:
         self._answers = answers
@@ -49,7 +49,7 @@ class _Answers(Collector):
         }
 
     def live(self) -> bool:
-        """A process that hangs needs a restart of the service. One that has ended or is starting does not."""
+        """False if a serving process hangs or is not live. Ended and starting processes are ignored."""
         return all(
             answer["live"] if answer else not process.facts for process, answer in self._answers.items()
         )
@@ -59,7 +59,7 @@ class _Answers(Collector):
 
 
 class MachineMetrics(MetricsListener):
-    """`processes` are those that should serve now."""
+    """Serves the merged metrics and probes of `processes`, which returns those that should be serving."""
 
     def __init__(
         self, bind: str, processes: Callable[[], list[Process]], serving: Callable[[], bool]

@@ -1,4 +1,4 @@
-"""What a node knows about the other processes of its machine, and the starts that this forbids."""
+"""A node's role among the processes of its machine, and the start checks that follow from the role."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ def node_ids(first: int, count: int) -> range:
 
 
 def position(first: int, node_id: int) -> int:
-    """0 for the first process of a machine."""
+    """Returns the index of a process on its machine, which is 0 for the first."""
     return (node_id - first) // ID_STEP
 
 
 class ProcessRole(NamedTuple):
-    """The default is that of an ordinary node."""
+    """A node's role among the processes of its machine. The defaults describe an ordinary node."""
 
     alone: bool = False
     """The operator has written no section `cluster`, so there is no other machine."""
@@ -30,7 +30,7 @@ class ProcessRole(NamedTuple):
     surplus: bool = False
 
     def check_alone(self, nodes: Nodes) -> None:
-        """Raises StartFailed."""
+        """Raises StartFailed if there is no section `cluster` but the metadata names several machines."""
         if self.alone and len({node.machine for node in nodes.by_id.values() if node.software}) > 1:
             raise StartFailed(
                 "this data directory belongs to a cluster of several machines",
@@ -39,7 +39,7 @@ class ProcessRole(NamedTuple):
             )
 
     def check_further(self, nodes: Nodes, own: int) -> None:
-        """Compare the further processes that should run with those in the metadata. Raises StartFailed."""
+        """Check the additional processes that should run against the metadata. Raises StartFailed."""
         if not self.wanted and (further := [node.node_id for node in nodes.further(own)]):
             raise StartFailed(
                 f"nodes {further} are processes of this machine, and their directories are missing",

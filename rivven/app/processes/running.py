@@ -22,7 +22,7 @@ _LINE_BYTES = 1 << 28
 
 
 class Process:
-    """It can be run many times, always with the same configuration. `changed` follows each of its reports."""
+    """A child broker process, restartable with the same configuration. Each report calls `changed`."""
 
     def __init__(
         self, config: Config, path: Path | None, role: ProcessRole, changed: Callable[[], None]
@@ -30,12 +30,12 @@ class Process:
         self.node_id = config.node.id
         self.role = role
         self.facts: dict[str, Any] = {}
-        """Its ready line, while it serves."""
+        """The fields of the child's ready line; empty unless the child is serving."""
         self.members: list[int] = []
         self.restarts = 0
         self.ending = asyncio.Event()
         self.woken = asyncio.Event()
-        """Ends the wait that follows a final exit code."""
+        """Set to retry a child whose exit code rules out an automatic restart, or to end it."""
         self._changed = changed
         self._order = {
             "settings": settings_of(config),
@@ -48,7 +48,7 @@ class Process:
         self._asked: dict[str, asyncio.Future[Any]] = {}
 
     async def run(self) -> int:
-        """Return its exit code, or minus the signal that ended it. Raises OSError if it cannot be started."""
+        """Run the child. Returns its exit code or negated signal. Raises OSError if it cannot start."""
         ours, theirs = socket.socketpair()
         reader, self._writer = await asyncio.open_connection(sock=ours, limit=_LINE_BYTES)
         with closing(self._writer):
@@ -85,7 +85,7 @@ class Process:
         self._changed()
 
     async def ask(self, question: str) -> Any:
-        """None if it does not answer. A process that hangs is asked only once."""
+        """Returns the child's answer, or None without one. An unanswered question is not sent again."""
         if not self.facts:
             return None
         if question not in self._asked:
@@ -95,7 +95,7 @@ class Process:
         return done.pop().result() if done else None
 
     def send_signal(self, number: int) -> None:
-        # The method of asyncio could reap the process, and its exit code would be lost.
+        # asyncio's `send_signal` could reap the process, and its exit code would be lost.
         if self._process is not None and self._process.returncode is None:
             with suppress(ProcessLookupError):
                 os.kill(self._process.pid, number)

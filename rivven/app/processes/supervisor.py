@@ -39,9 +39,9 @@ _log = logging.getLogger("rivven.processes")
 
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.25, 30.0
 STEADY_SECONDS = 60.0
-"""A process that has run for this long gets the shortest pause again."""
+"""After a process has run for this long, its restart backoff is reset."""
 HEAD_START_SECONDS = 4.0
-"""At a stop the further processes go first, because they may need the first one's vote to sign off."""
+"""Additional processes stop this much earlier, because they may need the first one's vote to deregister."""
 
 _MISCONFIGURED = (ExitCode.CONFIG, ExitCode.ADDRESS, ExitCode.NO_CREDENTIALS, ExitCode.KEYS)
 
@@ -81,7 +81,7 @@ def _run_only_process(config: Config, config_path: Path | None, ready_file: Path
 
 
 class ProcessSupervisor:
-    """Runs once."""
+    """Starts, restarts and stops the broker processes of one machine. An instance runs only once."""
 
     def __init__(self, config: Config, config_path: Path | None, ready_file: Path | None) -> None:
         self._config = config
@@ -106,12 +106,12 @@ class ProcessSupervisor:
         return bool(self._announced) and not self._stop.is_set()
 
     async def run(self) -> int:
-        """Raises StartFailed."""
+        """Supervise the processes until they stop, and return the exit code. Raises StartFailed."""
         serve.install_signals(self._stop, self._hang_up)
         self._try_addresses()
         config = self._config
         if config.cluster and not config.cluster.join and is_new(config):
-            require_founder(config, self._config_path, has_user=False)  # Even the lock would be left behind.
+            require_founder(config, self._config_path, has_user=False)  # Before the lock leaves its file.
         try:
             lock = lock_directory(OsFiles(), str(self._config.data_dir / PROCESSES_NAME))
         except DirectoryRefused as error:
@@ -131,7 +131,7 @@ class ProcessSupervisor:
         return self._code if self._code >= 0 else ExitCode.UNFINISHED
 
     def _try_addresses(self) -> None:
-        """A port in use is reported before the first process changes the data directory."""
+        """Bind each address once, to report a port in use before the data directory is changed."""
         configs = layout.wanted_configs(self._config)
         name, bind = "metrics", self._config.metrics.bind
         try:
@@ -210,7 +210,7 @@ class ProcessSupervisor:
                 _log.error("node %d cannot be started: %s", node_id, error)
                 code = ExitCode.UNEXPECTED
             if self._stop.is_set() or self._is_fatal(process, code):
-                # SIGTERM ends a process before it has a handler, and so before it has opened anything.
+                # A process that SIGTERM killed had no handler yet, so it had opened nothing.
                 removed = process.role.surplus and code == ExitCode.CLUSTER
                 self._code = self._code or (0 if removed or code == -signal.SIGTERM else code)
                 if not self._stop.is_set():
@@ -238,7 +238,7 @@ class ProcessSupervisor:
                 _log.error("%s", error)
 
     def _is_fatal(self, process: Process, code: int) -> bool:
-        """A further process with a damaged directory is not, because its repair needs the others."""
+        """Whether this exit stops all processes. An additional one's damaged directory does not."""
         if process.role.beside is None:
             refused = not self._announced and code in FINAL_CODES
             return not self._all_launched or refused or code == ExitCode.CLUSTER
@@ -246,7 +246,7 @@ class ProcessSupervisor:
 
     def _hang_up(self) -> None:
         for process in self._active():
-            if process.facts:  # One that is starting may have no handler yet.
+            if process.facts:  # A process that is starting may have no SIGHUP handler yet.
                 process.send_signal(signal.SIGHUP)
             else:
                 process.woken.set()
