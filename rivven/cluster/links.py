@@ -137,7 +137,7 @@ class Links(Protocol):
         """Sends a one-way message. Returns False if the message was dropped."""
         ...
 
-    async def greet(self, address: str, request: Buffers, seconds: float) -> tuple[Peer, memoryview]:
+    async def handshake(self, address: str, request: Buffers, seconds: float) -> tuple[Peer, memoryview]:
         """Sends the handshake (GREET) to whichever node is at `address`, on a connection of its own."""
         ...
 

@@ -118,7 +118,7 @@ class PeerNetwork:
     def cast(self, node_id: int, call: Call, message: bytes) -> bool:
         return self._listener is not None and self._lane(node_id, call).cast(call, message)
 
-    async def greet(self, address: str, request: Buffers, seconds: float) -> tuple[Peer, memoryview]:
+    async def handshake(self, address: str, request: Buffers, seconds: float) -> tuple[Peer, memoryview]:
         self._check_open()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds

@@ -1315,7 +1315,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
         ),
         Pool(
             "ACLs, in the root or in one tenant",
-            "cluster.metadata.acls:RULES_MAX",
+            "cluster.metadata.acls:ACLS_MAX",
             "`POLICY_VIOLATION` (44)",
             share=ADMINISTRATORS,
         ),

@@ -54,7 +54,7 @@ class HandshakeRequest(Struct, frozen=True):
     region: str = ""
 
 
-class Welcome(Struct, frozen=True):
+class HandshakeResponse(Struct, frozen=True):
     """The handshake response. Only a member gets `nodes`, and the not yet registered addresses in `moved`."""
 
     standing: Standing
@@ -116,13 +116,13 @@ class Handshaker:
         addresses = dict.fromkeys([*self._join, *known, *self._moved.values()])
         return [at for at in addresses if at and at != self._links.address]
 
-    async def _greet(
-        self, address: str, greeting: HandshakeRequest, seconds: float
-    ) -> tuple[Peer, Welcome] | None:
+    async def _handshake(
+        self, address: str, handshake: HandshakeRequest, seconds: float
+    ) -> tuple[Peer, HandshakeResponse] | None:
         try:
-            peer, answer = await self._links.greet(address, [msgpack.encode(greeting)], seconds)
+            peer, answer = await self._links.handshake(address, [msgpack.encode(handshake)], seconds)
             self.problems.pop(address, None)
-            return peer, decoded(answer, Welcome)
+            return peer, decoded(answer, HandshakeResponse)
         except RivvenError as error:
             self.problems[address] = error
             return None
@@ -141,7 +141,7 @@ class Handshaker:
         while True:
             empty = set()  # Node ids, because a stale host name may resolve to the same node as another name.
             for address in addresses:
-                answer = await self._greet(address, self._request, ENROL_SECONDS)
+                answer = await self._handshake(address, self._request, ENROL_SECONDS)
                 if answer is None:
                     raise_if_final(self.problems[address], self._node_id)
                     line = f"waiting to join: {self.problems[address]}"
@@ -204,21 +204,21 @@ class Handshaker:
             for member, seen in roster.state.seen.items()
             if self._last_address(node_of(member)) == address
         }
-        answer = await self._greet(
+        answer = await self._handshake(
             address, HandshakeRequest(LEVELS, roster.state.outdated, seen), ANSWER_SECONDS
         )
         if answer is None:
             return
-        peer, welcome = answer
+        peer, response = answer
         # A replaced node that rejoined may have kept its key, and trust is tied to the key.
         node = roster.newest.nodes.get(peer.node_id)
         renewed = node and 0 < node.member < hello_of(peer).member and node.fingerprint == peer.fingerprint
         if not renewed and (standing := roster.standing(peer)) is not Standing.MEMBER:
             self.problems[address] = InvalidRequest(f"node {peer.node_id} at {address} is {standing.value}")
             return
-        self._judge(welcome.standing)
-        roster.learn(welcome.nodes or NodeList())
-        self._moved |= welcome.moved
+        self._judge(response.standing)
+        roster.learn(response.nodes or NodeList())
+        self._moved |= response.moved
 
     def _judge(self, standing: Standing) -> None:
         if standing in _VERDICTS:
@@ -228,38 +228,38 @@ class Handshaker:
         """Answers a handshake before this node has a metadata log. The login has sent the cluster id."""
         if self._roster.cluster_id:
             raise Unreachable(f"node {self._node_id} is still starting")
-        return [msgpack.encode(Welcome(Standing.UNKNOWN))]
+        return [msgpack.encode(HandshakeResponse(Standing.UNKNOWN))]
 
     async def answer(
         self, submit: Callable[[Any], Awaitable[Any]], peer: Peer, request: memoryview
     ) -> Buffers:
-        roster, hello, greeting = self._roster, hello_of(peer), decoded(request, HandshakeRequest)
+        roster, hello, handshake = self._roster, hello_of(peer), decoded(request, HandshakeRequest)
         if hello.member:
-            standing = roster.standing(peer, outdated=greeting.outdated)
-            if (seen := greeting.seen.get(roster.state.member)) and roster.is_behind(seen):
+            standing = roster.standing(peer, outdated=handshake.outdated)
+            if (seen := handshake.seen.get(roster.state.member)) and roster.is_behind(seen):
                 self._judge(Standing.OUTDATED)
         else:
             _check_address(hello.address)
-            self._check_region(peer, greeting.region[:64])
+            self._check_region(peer, handshake.region[:64])
             enrolment = EnrolNode(
                 peer.node_id,
                 peer.fingerprint,
                 hello.address,
-                greeting.levels,
+                handshake.levels,
                 not self._approve,
-                greeting.encrypts,
+                handshake.encrypts,
             )
             node = roster.newest.nodes.get(peer.node_id)
             if not self._approve or node is None or node.member or node.fingerprint != peer.fingerprint:
-                await self._give_place(submit, enrolment, replaces=greeting.replaces)
+                await self._admit(submit, enrolment, replaces=handshake.replaces)
             node = roster.newest.nodes.get(peer.node_id)  # The node may have been removed again meanwhile.
             admitted = node and node.member and node.fingerprint == peer.fingerprint
             standing = Standing.MEMBER if admitted else Standing.WAITING
         if standing is not Standing.MEMBER:
-            return [msgpack.encode(Welcome(standing))]
+            return [msgpack.encode(HandshakeResponse(standing))]
         nodes = roster.newest.nodes.items()
         moved = {key: at for key, node in nodes if (at := roster.address_of(key)) and at != node.address}
-        return [msgpack.encode(Welcome(standing, roster.newest, moved))]
+        return [msgpack.encode(HandshakeResponse(standing, roster.newest, moved))]
 
     def _check_region(self, peer: Peer, region: str) -> None:
         """Refuses a node from another region. At its registration it would already have the metadata."""
@@ -272,7 +272,7 @@ class Handshaker:
             self.refused(peer, error.message)
             raise
 
-    async def _give_place(
+    async def _admit(
         self, submit: Callable[[Any], Awaitable[Any]], enrolment: EnrolNode, *, replaces: bool
     ) -> None:
         """Enrols a node. With `replaces`, it displaces the member with its node id, but only from that

@@ -54,7 +54,7 @@ class HeartbeatAnswer(Struct, frozen=True):
     term: int = 0
 
 
-class Heard(Struct):
+class ReceivedHeartbeat(Struct):
     """The newest heartbeat of a node."""
 
     heartbeat: NodeHeartbeat
@@ -85,7 +85,7 @@ class Heartbeats:
         self._links = links
         self._clock = clock
         self._tasks = tasks
-        self.heard: dict[int, Heard] = {}
+        self.heard: dict[int, ReceivedHeartbeat] = {}
         self.fencing: dict[int, int] = {}
         """By node id: the node epoch that this controller is in the process of fencing."""
         self._lease = _Sent()
@@ -190,7 +190,7 @@ class Heartbeats:
         node = self._log.committed.image.nodes.by_id.get(node_id)
         if node is None or heartbeat.epoch < node.epoch:
             return False
-        heard = self.heard.setdefault(node_id, Heard(heartbeat))
+        heard = self.heard.setdefault(node_id, ReceivedHeartbeat(heartbeat))
         heard.heartbeat, heard.at = heartbeat, self._clock.monotonic()
         heard.clock_offset_ms = heartbeat.now_ms - self._clock.now_ms()
         if heartbeat.applied < heard.target:

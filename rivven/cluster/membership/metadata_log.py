@@ -71,12 +71,12 @@ class _Waiting:
     """True if the command's request has a deadline, which then limits the wait."""
     before: Topic | None = None
     under_way: bool = False
-    doubts: int = 0
+    retries: int = 0
     """The number of earlier attempts whose outcome is unknown."""
 
     def give_up(self) -> None:
         refusal = NotLeading("nothing can be changed now: most voters cannot be reached")
-        self.answer(_unknown() if self.under_way or self.doubts else refusal)
+        self.answer(_unknown() if self.under_way or self.retries else refusal)
 
     def answer(self, reply: Any) -> None:
         if not self.future.done():
@@ -155,7 +155,7 @@ class MetadataLog:
             await self.member.close()
             await self._tasks.cancel_all()
             for waiting in (*self._queue, *self._batch):
-                unknown = waiting.under_way or waiting.doubts
+                unknown = waiting.under_way or waiting.retries
                 waiting.answer(_unknown() if unknown else NotLeading("this node is stopping"))
 
     def _machine(self) -> MetadataMachine:
@@ -248,7 +248,7 @@ class MetadataLog:
             batch = self._batch = [waiting for waiting in batch if not waiting.future.done()]
             for waiting in batch:
                 waiting.under_way = True
-            commands = [repeat_of(waiting.command, waiting.doubts) for waiting in batch]
+            commands = [repeat_of(waiting.command, waiting.retries) for waiting in batch]
             replies = await self._attempt(commands) if batch else []
             if again := [
                 each for each, reply in zip(batch, replies, strict=True) if self._goes_on(each, reply)
@@ -262,16 +262,16 @@ class MetadataLog:
         code = reply.code if isinstance(reply, RivvenError) else None
         timed = waiting.timed and self.patience >= PATIENCE_SECONDS  # A stopping node ignores deadlines.
         if code is ErrorCode.REQUEST_TIMED_OUT and timed and isinstance(waiting.command, REPEATABLE):
-            waiting.doubts += 1
-            if waiting.doubts <= REPEATS_MAX:
+            waiting.retries += 1
+            if waiting.retries <= REPEATS_MAX:
                 return True
         if code is ErrorCode.NOT_CONTROLLER:
             if timed or self.stalls.ran_since(max(waiting.since, self._progress)) < self.patience:
                 return True
             waiting.give_up()
-        elif waiting.doubts:
+        elif waiting.retries:
             image = self.committed.image
-            waiting.answer(reply_of_repeat(waiting.command, waiting.doubts, reply, waiting.before, image))
+            waiting.answer(reply_of_repeat(waiting.command, waiting.retries, reply, waiting.before, image))
         else:
             waiting.answer(reply)
         return False

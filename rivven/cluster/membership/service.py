@@ -51,7 +51,7 @@ class NodeMembership:
         config: ClusterConfig,
         file: MemberFile,
         roster: NodeRoster,
-        greeter: Handshaker,
+        handshaker: Handshaker,
         log: MetadataLog,
         links: Links,
         clock: Clock,
@@ -68,18 +68,18 @@ class NodeMembership:
         self.balancer: Balancer | None = None
         self._file = file
         self._roster = roster
-        self._greeter = greeter
+        self._handshaker = handshaker
         self._log = log
         self._links = links
         self._clock = clock
         self._failed = failed
         self._tasks = Tasks()
         self._registration = Tasks()
-        self._leaving = self._insisting = False
+        self._leaving = self._submitting = False
         self._alive = log.committed.image.nodes.alive
         self._heartbeats = Heartbeats(log, roster, links, clock, self._tasks)
-        self._supervisor = Supervisor(config, log, self._heartbeats, greeter, links, clock, self._tasks)
-        self._hearing = ChangePropagation(self.node_id, log, links, self.quorum)
+        self._supervisor = Supervisor(config, log, self._heartbeats, handshaker, links, clock, self._tasks)
+        self._propagation = ChangePropagation(self.node_id, log, links, self.quorum)
         log.on_commit.append(self._committed)
         links.serve(Call.QUORUM, self._describe)
         self._tasks.spawn(self._watch_standing(), "this node's standing")
@@ -111,7 +111,7 @@ class NodeMembership:
         return sorted(map(node_of, self._log.member.status().voters))
 
     async def unheard(self) -> list[int]:
-        return await self._hearing.unheard()
+        return await self._propagation.unheard()
 
     async def disks(self) -> Disks:
         return await self.survey.ask() if self.survey else Disks()
@@ -136,10 +136,13 @@ class NodeMembership:
     async def catch_up(self) -> None:
         """Waits until the image has every change committed before this call, by submitting a no-op command. A
         stale image must not decide which partitions are deleted. Raises StartFailed."""
-        await self._insist(InitialiseCluster(self._roster.cluster_id))
+        await self._submit_until_committed(InitialiseCluster(self._roster.cluster_id))
         # When all nodes start together, the peers that know this node's counter may not have answered yet.
-        if self._greeter.problems and (standing := await self._greeter.ask_standing()) is not Standing.MEMBER:
-            raise self._lose_place(standing)
+        if (
+            self._handshaker.problems
+            and (standing := await self._handshaker.ask_standing()) is not Standing.MEMBER
+        ):
+            raise self._lose_membership(standing)
 
     def balance(self, balancer: Balancer) -> None:
         """Starts the balancer, which is cancelled when this node begins to leave."""
@@ -153,21 +156,21 @@ class NodeMembership:
         self._registration.spawn(self._beat(), "heartbeats")
         self._registration.spawn(self._count(), "the counter of the member file")
 
-    async def _insist(self, command: Any) -> Any:
-        self._insisting = True
+    async def _submit_until_committed(self, command: Any) -> Any:
+        self._submitting = True
         while True:
             try:
                 reply = await self._log.submit(command)
-                self._insisting = False
+                self._submitting = False
                 return reply
             except RivvenError as error:
                 raise_if_final(error, self.node_id)
-                others = "; ".join(map(str, self._greeter.problems.values()))
+                others = "; ".join(map(str, self._handshaker.problems.values()))
                 _log.warning("waiting for a majority of the voters: %s", others or error)
                 await asyncio.sleep(HEARTBEAT_SECONDS)
 
     async def _register(self, node: Node) -> None:
-        self.epoch = await self._insist(RegisterNode(node, self._file.state.clean))
+        self.epoch = await self._submit_until_committed(RegisterNode(node, self._file.state.clean))
         self._file.state.clean, self._file.state.nodes = True, None
         for listener in self.on_registered:
             listener()
@@ -253,20 +256,24 @@ class NodeMembership:
                 return
 
     async def _watch_standing(self) -> None:
-        standing, doubts = Standing.MEMBER, 0
+        standing, unleased_beats = Standing.MEMBER, 0
         while standing is Standing.MEMBER:
             await asyncio.sleep(HEARTBEAT_SECONDS)
             # A Raft learner never forgets its leader, so a known controller proves nothing while a command
             # waits.
-            opening = not self.epoch and not self._insisting and self.controller >= 0
-            doubts = 0 if self.leased or self._leaving or opening else doubts + 1
+            opening = not self.epoch and not self._submitting and self.controller >= 0
+            unleased_beats = 0 if self.leased or self._leaving or opening else unleased_beats + 1
             if self._heartbeats.highest_counter > self._file.state.counter:
                 standing = Standing.OUTDATED
             else:
-                standing = await self._greeter.ask_standing() if doubts % 5 == 3 else self._greeter.verdict
-        self._failed(self._lose_place(standing))
+                standing = (
+                    await self._handshaker.ask_standing()
+                    if unleased_beats % 5 == 3
+                    else self._handshaker.verdict
+                )
+        self._failed(self._lose_membership(standing))
 
-    def _lose_place(self, standing: Standing) -> StartFailed:
+    def _lose_membership(self, standing: Standing) -> StartFailed:
         self._log.withdraw()
         self._file.state.outdated = standing is Standing.OUTDATED
         return failure_of(standing, self.node_id)

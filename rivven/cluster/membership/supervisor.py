@@ -55,7 +55,7 @@ class Supervisor:
         config: ClusterConfig,
         log: MetadataLog,
         heartbeats: Heartbeats,
-        greeter: Handshaker,
+        handshaker: Handshaker,
         links: Links,
         clock: Clock,
         tasks: Tasks,
@@ -63,7 +63,7 @@ class Supervisor:
         self._config = config
         self._log = log
         self._heartbeats = heartbeats
-        self._greeter = greeter
+        self._handshaker = handshaker
         self._links = links
         self._clock = clock
         self._tasks = tasks
@@ -184,7 +184,7 @@ class Supervisor:
     async def _remind_silent(self) -> None:
         while True:
             await asyncio.sleep(1)
-            await self._greeter.remind(
+            await self._handshaker.remind(
                 node.node_id for node in self._nodes if not node.alive and self._log.runner.leads
             )
 

@@ -30,7 +30,7 @@ from rivven.types import (
     ResourceType,
 )
 
-RULES_MAX = 100_000
+ACLS_MAX = 100_000
 """The limit on ACLs in the cluster. Each takes about 300 bytes of memory, and a change reindexes all."""
 
 PRINCIPAL_TYPES = frozenset({"User", "Group", "Role"})
@@ -156,8 +156,8 @@ def create_acls(image: Image, command: CreateAcls) -> tuple[tuple[Any, ...], lis
         try:
             check_binding(binding)
             if not image.of(Acls).has(binding):
-                if image.of(Acls).count + len(added) >= RULES_MAX:
-                    raise RivvenError(f"there can be at most {RULES_MAX} ACLs", ErrorCode.POLICY_VIOLATION)
+                if image.of(Acls).count + len(added) >= ACLS_MAX:
+                    raise RivvenError(f"there can be at most {ACLS_MAX} ACLs", ErrorCode.POLICY_VIOLATION)
                 added[binding] = None
             results.append(None)
         except RivvenError as error:

@@ -390,7 +390,7 @@ def plan_rebalance(
     return _Planner(nodes, disks or Disks(), scope).plan(topics)
 
 
-def plan_copies(nodes: Nodes, topics: Topics, topic: Topic, copies: int) -> Planning:
+def plan_replication_factor(nodes: Nodes, topics: Topics, topic: Topic, copies: int) -> Planning:
     """Plans a change of the replication factor to `copies`. Raises RivvenError if there are too few nodes."""
     assigner, by_id, moves = Assigner(nodes, topics.replica_counts, topics.first_counts), nodes.by_id, []
     kept = Counter(row.leader for row in topic.rows)

@@ -11,7 +11,7 @@ from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTop
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridges, ForMirror
 from rivven.cluster.metadata.mirrors.inherited_cleanup import ended_inheritances
-from rivven.cluster.metadata.ownership.cleanup import ended_marks
+from rivven.cluster.metadata.ownership.cleanup import dropped_labels
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.cluster.metadata.tenants.keys import with_tenant_key
 from rivven.cluster.metadata.tenants.topics import check_stored_names
@@ -49,7 +49,7 @@ class MetadataMachine:
         events = self.image.of(Bridges).beside(asked, events, self.image, now_ms)
         events = (*events, *self.image.of(RemoteFolders).beside(events, self.image, now_ms))
         events = (*events, *ended_inheritances(events, self.image, now_ms))
-        return Outcome(events=(*ended_marks(events, self.image), *events), replies=((ticket, reply),))
+        return Outcome(events=(*dropped_labels(events, self.image), *events), replies=((ticket, reply),))
 
     def apply(self, event: Any) -> None:
         self.image.apply(event)

@@ -73,18 +73,20 @@ def known_types() -> dict[str, type]:
     return by_name
 
 
-def repeat_of(command: Any, doubts: int) -> Any:
-    """Returns the command to send after `doubts` attempts with an unknown outcome.
+def repeat_of(command: Any, retries: int) -> Any:
+    """Returns the command to send after `retries` attempts with an unknown outcome.
 
     A retried `CreateTopic` gets a new topic id, since an earlier attempt's topic may be deleted by now. A
     replica that missed that deletion would take its old records for those of the new topic.
     """
-    if doubts and isinstance(command, CreateTopic):
-        return structs.replace(command, topic_id=UUID(int=command.topic_id.int ^ (doubts << 32)))
+    if retries and isinstance(command, CreateTopic):
+        return structs.replace(command, topic_id=UUID(int=command.topic_id.int ^ (retries << 32)))
     return command
 
 
-def reply_of_repeat(command: Any, doubts: int, reply: Any, before: Topic | None, image: MetadataImage) -> Any:
+def reply_of_repeat(
+    command: Any, retries: int, reply: Any, before: Topic | None, image: MetadataImage
+) -> Any:
     """Returns the reply to a retry, turning an error caused by an earlier attempt's success into success.
 
     `before` is the command's `subject_of` at submission, and `image` already includes the retry.
@@ -96,7 +98,7 @@ def reply_of_repeat(command: Any, doubts: int, reply: Any, before: Topic | None,
     topic = subject_of(command, image)
     match command:
         case CreateTopic() if made := image.topics.get(command.name):
-            if any(repeat_of(command, each).topic_id == made.topic_id for each in range(doubts)):
+            if any(repeat_of(command, each).topic_id == made.topic_id for each in range(retries)):
                 return made
         case DeleteTopic() if before is not None and topic is None:
             return before

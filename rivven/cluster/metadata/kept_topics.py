@@ -16,7 +16,7 @@ from rivven.cluster.metadata.family import Decided, Image
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
 from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
-from rivven.cluster.metadata.ownership.cleanup import ended_marks
+from rivven.cluster.metadata.ownership.cleanup import dropped_labels
 from rivven.cluster.metadata.registry.records import in_context
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.tenants.realms import KEPT_PARTITIONS, RealmEvent
@@ -85,7 +85,7 @@ def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
     )
     former = (*topic.former, FormerName(topic.name, deleted_ms))[-FORMER_NAMES_MAX:]
     renamed = TopicRenamed(topic.topic_id, kept_name(topic.name, topic.topic_id), former, kept)
-    return (*ended_marks(deleted, image), *_ended_sharing(topic, image), renamed), topic
+    return (*dropped_labels(deleted, image), *_ended_sharing(topic, image), renamed), topic
 
 
 def _ended_sharing(topic: Topic, image: MetadataImage) -> Iterator[Any]:

@@ -55,7 +55,7 @@ class PartitionRow(Struct, frozen=True, gc=False):
         return without(self.replicas, self.removing)
 
     @property
-    def only_copy_moves(self) -> bool:
+    def only_replica_moves(self) -> bool:
         return bool(self.removing) and len(self.replicas) - len(self.removing) == 1
 
     def floor(self, min_insync: int) -> int:
@@ -69,7 +69,7 @@ class PartitionRow(Struct, frozen=True, gc=False):
         return tuple(node for node in self.synced if node in alive and node not in self.failed)
 
 
-class RowRules(Struct, frozen=True):
+class PartitionRules(Struct, frozen=True):
     """The inputs of ISR and leader decisions for one topic: the nodes' status, and the topic's configs."""
 
     alive: frozenset[int]
@@ -105,13 +105,13 @@ def throttled(row: PartitionRow, rate: int | None) -> PartitionRow:
     return changed(row, throttle=rate) if row.adding and rate not in (None, row.throttle) else row
 
 
-def first_row(replicas: tuple[int, ...], rules: RowRules) -> PartitionRow:
+def first_row(replicas: tuple[int, ...], rules: PartitionRules) -> PartitionRow:
     """Returns the state of a new partition. All replicas are in sync, because the log is empty."""
     row = settled(PartitionRow(replicas, replicas, replicas[0]), rules)
     return replace(row, leader_epoch=0, partition_epoch=0) if row.partition_epoch else row
 
 
-def settled(row: PartitionRow, rules: RowRules) -> PartitionRow:
+def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     """Completes a finished reassignment, drops dead ISR members down to the minimum, and elects a leader."""
     if row.moving:
         row = _ended_if_complete(row, rules)
@@ -128,7 +128,7 @@ def settled(row: PartitionRow, rules: RowRules) -> PartitionRow:
     return elected_uncleanly(row, rules) if rules.unclean else row
 
 
-def elected_uncleanly(row: PartitionRow, rules: RowRules) -> PartitionRow:
+def elected_uncleanly(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     """Runs an unclean election: the first live replica leads, whatever records it lacks."""
     for node in without(row.replicas, row.failed):
         if node in rules.alive and not predecessors(row, node, rules):
@@ -137,7 +137,7 @@ def elected_uncleanly(row: PartitionRow, rules: RowRules) -> PartitionRow:
 
 
 def altered(
-    row: PartitionRow, joining: Collection[int], leaving: Collection[int], rules: RowRules
+    row: PartitionRow, joining: Collection[int], leaving: Collection[int], rules: PartitionRules
 ) -> PartitionRow:
     """Applies as much of a leader's ISR change as is safe. The partition epoch rises in any case, which tells
     the leader that no retry of its request can take effect later."""
@@ -149,7 +149,7 @@ def altered(
     return _shrunk(row, without(leaving, (row.leader,)), rules)
 
 
-def predecessors(row: PartitionRow, node: int, rules: RowRules) -> tuple[int, ...]:
+def predecessors(row: PartitionRow, node: int, rules: PartitionRules) -> tuple[int, ...]:
     """Returns the replicas on the same machine as `node` that the reassignment replaces with it."""
     if not (row.removing and rules.beside) or node not in row.target:
         return ()
@@ -157,7 +157,7 @@ def predecessors(row: PartitionRow, node: int, rules: RowRules) -> tuple[int, ..
     return tuple(old for old in row.removing if firsts.get(old, old) == firsts.get(node, node))
 
 
-def _succeeded(row: PartitionRow, node: int, rules: RowRules) -> PartitionRow:
+def _succeeded(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Replaces the old replica as soon as a new one on the same machine joins the ISR. So a machine never
     counts twice for `min.insync.replicas`."""
     if not (old := predecessors(row, node, rules)):
@@ -167,7 +167,7 @@ def _succeeded(row: PartitionRow, node: int, rules: RowRules) -> PartitionRow:
     return changed(row, replicas=without(row.replicas, old), adding=adding, leader=leader)
 
 
-def restarted(row: PartitionRow, node: int, rules: RowRules, *, clean: bool) -> PartitionRow:
+def restarted(row: PartitionRow, node: int, rules: PartitionRules, *, clean: bool) -> PartitionRow:
     """Returns the state after a node has registered. If that node led, a new leader epoch begins."""
     row = settled(row, replace(rules, alive=rules.alive - {node}, unclean=False))
     if node in row.failed:
@@ -181,19 +181,19 @@ def restarted(row: PartitionRow, node: int, rules: RowRules, *, clean: bool) -> 
     return settled(row, rules)
 
 
-def failed(row: PartitionRow, node: int, rules: RowRules) -> PartitionRow:
+def failed(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after a replica was damaged. The last ISR member stays, as an operator may repair it.
     The new leader epoch makes the leader forget that replica's log end offset."""
     synced = without(row.synced, (node,)) or row.synced
     return settled(changed(row, synced=synced, failed=(*row.failed, node), leader=row.leader), rules)
 
 
-def lost(row: PartitionRow, node: int, rules: RowRules) -> PartitionRow:
+def lost(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after a node's disk was lost. The node leaves the ISR even as its last member."""
     return settled(changed(row, synced=without(row.synced, (node,))), rules)
 
 
-def reassigned(row: PartitionRow, target: tuple[int, ...], rules: RowRules) -> PartitionRow:
+def reassigned(row: PartitionRow, target: tuple[int, ...], rules: PartitionRules) -> PartitionRow:
     """Starts a reassignment to `target`. The old replicas stay until the new ones are in sync."""
     original = without(row.replicas, row.adding)
     # An in-sync replica of an earlier reassignment may be needed, so it leaves like an original one.
@@ -206,7 +206,7 @@ def reassigned(row: PartitionRow, target: tuple[int, ...], rules: RowRules) -> P
     return settled(changed(row, replicas=replicas, adding=adding, removing=removing, **epoch), rules)
 
 
-def _ended_if_complete(row: PartitionRow, rules: RowRules) -> PartitionRow:
+def _ended_if_complete(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     target = row.target
     staying = without(row.in_sync(rules.alive), row.removing)
     before = len(without(row.synced, row.adding))
@@ -220,7 +220,7 @@ def _ended_if_complete(row: PartitionRow, rules: RowRules) -> PartitionRow:
     return changed(row, replicas=target, adding=(), removing=(), leader=leader)
 
 
-def _shrunk(row: PartitionRow, leaving: Collection[int], rules: RowRules) -> PartitionRow:
+def _shrunk(row: PartitionRow, leaving: Collection[int], rules: PartitionRules) -> PartitionRow:
     spare = max(0, len(row.synced) - row.floor(rules.min_insync))
     gone = [node for node in row.synced if node in leaving][:spare]
     return changed(row, synced=without(row.synced, gone)) if gone else row

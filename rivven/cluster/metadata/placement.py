@@ -21,7 +21,7 @@ from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, NodeRemoved, Nodes
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, RowRules, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, PartitionRules, without
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
 from rivven.cluster.metadata.topics import BrokerConfigs, Placed, Topics, check_node_room, rules_of
@@ -185,7 +185,7 @@ class _Draft:
         self.first_events: list[Any] = []
         self._alive, self._draining = self.nodes.alive, self.nodes.draining
         self._rows: dict[UUID, dict[int, PartitionRow]] = {}
-        self._rules: dict[tuple[tuple[str, str], ...], RowRules] = {}
+        self._rules: dict[tuple[tuple[str, str], ...], PartitionRules] = {}
 
     def put_node(self, node: Node) -> None:
         own = {node.node_id}
@@ -194,7 +194,7 @@ class _Draft:
         self._draining = self._draining | own if node.draining else self._draining - own
 
     def change(
-        self, partition: PartitionId, decide: Callable[[PartitionRow, RowRules], PartitionRow]
+        self, partition: PartitionId, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
     ) -> RivvenError | None:
         """Applies `decide` to one partition's state. Returns the error if that is refused, else None."""
         topic_id, index = partition
@@ -211,10 +211,10 @@ class _Draft:
         return None
 
     def change_all(
-        self, node_id: int | None, decide: Callable[[PartitionRow, RowRules], PartitionRow]
+        self, node_id: int | None, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
     ) -> None:
         """Applies `decide` to a node's partitions, or to all. Equal partition states are decided once."""
-        decided: dict[tuple[PartitionRow, RowRules], PartitionRow] = {}
+        decided: dict[tuple[PartitionRow, PartitionRules], PartitionRow] = {}
         for topic in self.topics.by_id.values():
             rules = self._rules_of(topic.configs)
             for index, row in enumerate(topic.rows):
@@ -237,7 +237,7 @@ class _Draft:
         placed = tuple(Placed(topic_id, tuple(changed.items())) for topic_id, changed in self._rows.items())
         return (*self.first_events, *placed)
 
-    def _rules_of(self, configs: Mapping[str, str]) -> RowRules:
+    def _rules_of(self, configs: Mapping[str, str]) -> PartitionRules:
         key = tuple(configs.items())
         if key not in self._rules:
             rules = rules_of(self.image, configs)
@@ -306,7 +306,7 @@ def _drain(draft: _Draft, command: DrainNode) -> None:
             changing.add(node.node_id)
             draft.put_node(new)
 
-    def drained(row: PartitionRow, rules: RowRules) -> PartitionRow:
+    def drained(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         return partition_state.settled(
             row if changing.isdisjoint(row.removing) else partition_state.throttled(row, rate), rules
         )
@@ -337,7 +337,7 @@ def _remove(draft: _Draft, command: RemoveNode) -> None:
     if not command.force and (names := draft.names_where(lambda row: node_id in row.replicas)):
         raise InvalidRequest(f"node {node_id} has replicas of {names}; drain it first, or use force")
 
-    def removed(row: PartitionRow, rules: RowRules) -> PartitionRow:
+    def removed(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         # A partition with no replica left gets an empty one, which only an unclean election makes leader.
         replicas = without(row.replicas, (node_id,)) or (others[0],)
         adding = row.adding if without(replicas, row.adding) else ()
@@ -366,7 +366,7 @@ def _recover(draft: _Draft, command: RecoverCluster) -> None:
     for node in nodes.by_id.values():
         draft.put_node(replace(node if node is survivor else replace(node, member=0, epoch=0), alive=False))
 
-    def leaped(row: PartitionRow, _rules: RowRules) -> PartitionRow:
+    def leaped(row: PartitionRow, _rules: PartitionRules) -> PartitionRow:
         epoch = row.leader_epoch + RECOVERY_LEAP
         return partition_state.changed(
             replace(row, leader_epoch=epoch), leader=NO_LEADER, unclean_epoch=epoch
@@ -378,7 +378,7 @@ def _recover(draft: _Draft, command: RecoverCluster) -> None:
 def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
     lives = {(node.node_id, node.epoch) for node in draft.nodes.by_id.values() if node.alive}
 
-    def alter(change: SyncedChange, row: PartitionRow, rules: RowRules) -> PartitionRow:
+    def alter(change: SyncedChange, row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         if (row.leader, row.partition_epoch) != (command.node_id, change.partition_epoch):
             return row
         joining = [node for node, epoch in change.joining if (node, epoch) in lives]
@@ -410,7 +410,7 @@ def _elect(draft: _Draft, command: ElectLeaders) -> list[RivvenError | None]:
     return [draft.change(partition, elect) for partition in command.partitions]
 
 
-def _elect_preferred(row: PartitionRow, rules: RowRules) -> PartitionRow:
+def _elect_preferred(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     first = row.replicas[0]
     if row.leader == first:
         raise RivvenError("the preferred replica leads", ErrorCode.ELECTION_NOT_NEEDED)
@@ -422,7 +422,7 @@ def _elect_preferred(row: PartitionRow, rules: RowRules) -> PartitionRow:
     return partition_state.changed(row, leader=first)
 
 
-def _elect_any(row: PartitionRow, rules: RowRules) -> PartitionRow:
+def _elect_any(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     if row.leader != NO_LEADER:
         raise RivvenError("the partition has a leader", ErrorCode.ELECTION_NOT_NEEDED)
     elected = partition_state.elected_uncleanly(row, rules)
@@ -437,7 +437,7 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
     if not command.targets and command.throttle is not None:
         draft.change_all(None, lambda row, _rules: partition_state.throttled(row, command.throttle))
 
-    def reassign(target: tuple[int, ...] | None, row: PartitionRow, rules: RowRules) -> PartitionRow:
+    def reassign(target: tuple[int, ...] | None, row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         nonlocal added
         if target is None:
             if not row.moving:

@@ -36,7 +36,13 @@ from rivven.cluster.metadata.config_changes import (
 )
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.nodes import ENCRYPTED, Nodes
-from rivven.cluster.metadata.partition_state import PartitionRow, RowRules, first_row, pack_rows, unpack_rows
+from rivven.cluster.metadata.partition_state import (
+    PartitionRow,
+    PartitionRules,
+    first_row,
+    pack_rows,
+    unpack_rows,
+)
 from rivven.cluster.metadata.topic_names import (
     RESERVED_TOPICS,
     TRANSACTION_TOPIC,
@@ -433,12 +439,14 @@ class BrokerConfigs:
         return (BrokerConfigsChanged(scope, configs) for scope, configs in self.by_scope.copy().items())
 
 
-def rules_of(image: Image, configs: Mapping[str, str]) -> RowRules:
+def rules_of(image: Image, configs: Mapping[str, str]) -> PartitionRules:
     """Returns the inputs of ISR and leader decisions for a topic with these config overrides."""
     config = running_config(configs, image.broker.topic_defaults(image.of(BrokerConfigs).by_scope))
     nodes, unclean = image.of(Nodes), config.unclean_leader_election_enable
     beside = tuple((key, node.beside) for key, node in nodes.by_id.items() if node.beside is not None)
-    return RowRules(nodes.alive, nodes.draining, config.min_insync_replicas, unclean, config.durable, beside)
+    return PartitionRules(
+        nodes.alive, nodes.draining, config.min_insync_replicas, unclean, config.durable, beside
+    )
 
 
 def creation(topic: Topic) -> tuple[Any, ...]:

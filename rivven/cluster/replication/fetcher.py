@@ -31,7 +31,7 @@ PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.5, 5.0
 COMPLAIN_AFTER_SECONDS = 10.0
 """How long fetches fail before a warning is logged. A dead leader is replaced sooner, and causes none."""
 POSITIONS_PER_FETCH = 512
-APPENDS_PER_TURN = 32
+APPENDS_PER_SLICE = 32
 
 _log = logging.getLogger("rivven.replication")
 
@@ -47,7 +47,7 @@ class FollowerContext:
     metrics: Metrics
     review: Callable[[Replica], None]
     sessions: Iterator[int]
-    mending: asyncio.Semaphore
+    truncations: asyncio.Semaphore
 
 
 class _FollowedReplica:
@@ -223,7 +223,7 @@ class Fetcher:
                 self._report(followed)
             elif part.diverged is not None or part.restart is not None:
                 replica.busy = followed.paused = True
-                context.tasks.spawn(self._mend(followed, part), f"mend {replica}")
+                context.tasks.spawn(self._truncate_or_reset(followed, part), f"mend {replica}")
             else:
                 replica.commit(follower_state.learnt_high_watermark(log, part.high_watermark))
                 start = min(part.log_start, replica.high_watermark)
@@ -236,7 +236,7 @@ class Fetcher:
                     context.tasks.spawn(self._trim(followed, log, start), f"trim {replica}")
                 if part.size:
                     await self._append(followed, part, batches)
-                    if (appends := appends + 1) % APPENDS_PER_TURN == 0:
+                    if (appends := appends + 1) % APPENDS_PER_SLICE == 0:
                         await asyncio.sleep(0)
 
     async def _append(self, followed: _FollowedReplica, part: Part, batches: memoryview) -> None:
@@ -247,7 +247,7 @@ class Fetcher:
             followed.end = await replica.log.writer.append_replica(
                 batches, part.offset, context.clock.now_ms(), part.epochs, internal=internal
             )
-            if not replica.log.config.durable and replica.row is not None and replica.row.only_copy_moves:
+            if not replica.log.config.durable and replica.row is not None and replica.row.only_replica_moves:
                 await replica.log.writer.flush()  # A reassignment will delete the old, flushed replica.
         except RivvenError as error:
             replica.busy, followed.got_damage = False, error.code != ErrorCode.KAFKA_STORAGE_ERROR
@@ -262,12 +262,12 @@ class Fetcher:
 
     # -- beside the cycle ------------------------------------------------------------------------------------
 
-    async def _mend(self, followed: _FollowedReplica, part: Part) -> None:
+    async def _truncate_or_reset(self, followed: _FollowedReplica, part: Part) -> None:
         context, replica = self._context, followed.replica
         try:
-            async with context.mending:
+            async with context.truncations:
                 if self._is_current(followed) and part.diverged is not None:
-                    await follower_truncation.cut_back(
+                    await follower_truncation.truncate(
                         context.replicas, replica, part.diverged, context.metrics
                     )
                     followed.newest_shared = part.diverged.epoch

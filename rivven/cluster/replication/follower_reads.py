@@ -92,15 +92,15 @@ class SharedReads:
         return result
 
 
-class Feed:
+class FollowerCursor:
     """The leader's fetch state for one follower and partition: the position, and the offsets last sent."""
 
     __slots__ = (
         "_cold",
         "_skip",
         "allowance",
+        "awaits_batches",
         "diverged",
-        "hungry",
         "leadership",
         "node",
         "position",
@@ -122,7 +122,7 @@ class Feed:
         self.leadership = leadership
         self.position = position
         self.diverged = diverged
-        self.hungry = True
+        self.awaits_batches = True
         """True while no batches have been sent for this position, and none are being read from the disk."""
         self.told = position.high_watermark, position.log_start, position.remote_end
         self.rates: Sequence[ByteRate] = ()
@@ -139,7 +139,7 @@ class Feed:
     def due(self) -> bool:
         """Whether the follower needs a response now: batches, or an order to truncate or reset its log."""
         behind = self.position.end < self.replica.log.written_end
-        return self.hungry and (behind or self.diverged is not None or self._restarts)
+        return self.awaits_batches and (behind or self.diverged is not None or self._restarts)
 
     @property
     def stale(self) -> bool:

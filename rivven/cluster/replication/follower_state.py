@@ -32,7 +32,7 @@ def learnt_high_watermark(log: LogView, told: int) -> int:
     return min(told, log.acknowledgeable_end)
 
 
-def cut_offset(log: LogView, diverged: Diverged) -> int:
+def truncation_offset(log: LogView, diverged: Diverged) -> int:
     """Returns the offset to truncate a diverged log to. The next fetch checks the rest for divergence."""
     return min(diverged.end, log.epoch_end_offset(min(diverged.epoch, log.leader_epoch))[1])
 

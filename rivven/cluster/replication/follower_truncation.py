@@ -14,12 +14,12 @@ from rivven.telemetry import Metrics
 _log = logging.getLogger("rivven.replication")
 
 
-async def cut_back(replicas: Replicas, replica: Replica, diverged: Diverged, metrics: Metrics) -> None:
+async def truncate(replicas: Replicas, replica: Replica, diverged: Diverged, metrics: Metrics) -> None:
     """Truncates the log to the point at which it diverges from the leader's. Raises RivvenError."""
     log, row, committed = replica.log, replica.row, replica.high_watermark
     assert row is not None
     log.usable()
-    offset = follower_state.cut_offset(log, diverged)
+    offset = follower_state.truncation_offset(log, diverged)
     if log.log_start_offset <= offset < committed:
         # The leader's offset may lie inside a local batch, which is then truncated whole.
         offset = min(offset, (await replica.read_from(offset, 1)).first_offset)

@@ -15,11 +15,11 @@ from itertools import islice
 from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Peer
 from rivven.cluster.metadata.nodes import Node
-from rivven.cluster.replication.follower_reads import READ_BYTES, Feed, SharedReads
+from rivven.cluster.replication.follower_reads import READ_BYTES, FollowerCursor, SharedReads
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_request, encode_parts
 from rivven.cluster.replication.replica import Replica
-from rivven.cluster.replication.throttle import ByteAccounts, CopyRates
+from rivven.cluster.replication.throttle import ByteAccounts, ReplicationRates
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
@@ -40,7 +40,7 @@ PARTS_PER_ANSWER = 1024
 COLD_READS_MAX = 4
 """The limit on disk reads of one fetch session that are in progress or not yet sent."""
 HELD_PER_TICK = 64
-"""Each tick retries this many throttled feeds, longest waiting first. Each lag check retries all."""
+"""Each tick retries this many throttled cursors, longest waiting first. Each lag check retries all."""
 
 _log = logging.getLogger("rivven.replication")
 
@@ -53,16 +53,15 @@ class _Session:
         self.heard_at = 0.0
         self.answered_at = self.followed_at = self.wanted_at = -math.inf
         """Monotonic times. `answered_at`: the last response. `followed_at`: the follower is known to have
-        followed all `feeds` after it. `wanted_at`: a waiting read needs `followed_at` to pass it."""
+        followed all `cursors` after it. `wanted_at`: a waiting read needs `followed_at` to pass it."""
         self.positions: dict[bytes, Position] = {}
         """Positions that are not accepted yet, because this node may not know of their leader epoch yet."""
-        self.feeds: dict[bytes, Feed] = {}
-        self.due: dict[Feed, None] = {}
-        """The feeds that need a response, in arrival order. For fairness, a served feed rejoins at the end.
-        """
-        self.stale: dict[Feed, None] = {}
-        self.cold: dict[Feed, None] = {}
-        self.reading: set[Feed] = set()
+        self.cursors: dict[bytes, FollowerCursor] = {}
+        self.due: dict[FollowerCursor, None] = {}
+        """The cursors that need a response, in arrival order. A served one rejoins at the end."""
+        self.stale: dict[FollowerCursor, None] = {}
+        self.cold: dict[FollowerCursor, None] = {}
+        self.reading: set[FollowerCursor] = set()
         self.hurried = False
         self.parked: asyncio.Future[None] | None = None
 
@@ -74,19 +73,19 @@ class _Session:
         self.hurried = True
         self.wake()
 
-    def offer(self, feed: Feed) -> None:
-        if self.feeds.get(feed.position.partition) is feed:
-            feed.hungry = True
-            self.due[feed] = None
+    def offer(self, cursor: FollowerCursor) -> None:
+        if self.cursors.get(cursor.position.partition) is cursor:
+            cursor.awaits_batches = True
+            self.due[cursor] = None
             self.wake()
 
     def drop(self, key: bytes) -> None:
         self.positions.pop(key, None)
-        if (feed := self.feeds.pop(key, None)) is not None:
-            self.due.pop(feed, None)
-            self.stale.pop(feed, None)
-            self.cold.pop(feed, None)
-            self.reading.discard(feed)
+        if (cursor := self.cursors.pop(key, None)) is not None:
+            self.due.pop(cursor, None)
+            self.stale.pop(cursor, None)
+            self.cold.pop(cursor, None)
+            self.reading.discard(cursor)
 
 
 class Leader:
@@ -103,7 +102,7 @@ class Leader:
         stranded_seconds: float,
         clock: Clock,
         tasks: Tasks,
-        rates: CopyRates,
+        rates: ReplicationRates,
     ) -> None:
         self._nodes = nodes
         self._ask = ask
@@ -115,15 +114,15 @@ class Leader:
         self.replicas: dict[bytes, Replica] = {}
         self._sessions: dict[int, _Session] = {}
         self._watched: dict[Replica, None] = {}
-        self._failed: list[tuple[_Session, Feed]] = []
+        self._failed: list[tuple[_Session, FollowerCursor]] = []
         self.full: set[int] = set()
         """The ids of the nodes whose disks are full, which may include this node."""
         self.has_keys: Callable[[Leadership, int], bool] = lambda _leadership, _node: True
         self._reads = SharedReads()
         self._rates = rates
         self._allowances = ByteAccounts()
-        self._held: dict[Feed, _Session] = {}
-        """The throttled feeds, in arrival order. Their sessions keep serving other partitions."""
+        self._held: dict[FollowerCursor, _Session] = {}
+        """The throttled cursors, in arrival order. Their sessions keep serving other partitions."""
         self._now = 0.0
         """A clock that counts ticks, so that a stall of this process does not count as follower lag."""
 
@@ -142,7 +141,7 @@ class Leader:
     def remove(self, replica: Replica) -> None:
         del self.replicas[replica.key]
         for session in self._sessions.values():
-            if replica.key in session.feeds:
+            if replica.key in session.cursors:
                 session.drop(replica.key)
 
     def note_disk(self, node: int, *, full: bool) -> None:
@@ -155,7 +154,7 @@ class Leader:
         return [
             node
             for node in (replica.leadership.followers if replica.leadership else ())
-            if self._hears(node) and replica.key in self._sessions[node].feeds
+            if self._hears(node) and replica.key in self._sessions[node].cursors
         ]
 
     def followed(self, replica: Replica, nodes: Collection[int], since: float) -> bool:
@@ -163,8 +162,8 @@ class Leader:
         return all(
             (session := self._sessions.get(node)) is not None
             and session.followed_at > since
-            and (feed := session.feeds.get(replica.key)) is not None
-            and feed.leadership is replica.leadership
+            and (cursor := session.cursors.get(replica.key)) is not None
+            and cursor.leadership is replica.leadership
             for node in nodes
         )
 
@@ -189,10 +188,10 @@ class Leader:
         for node in leadership.followers:
             if (
                 (session := self._sessions.get(node))
-                and (feed := session.feeds.get(replica.key))
-                and feed.stale
+                and (cursor := session.cursors.get(replica.key))
+                and cursor.stale
             ):
-                session.stale[feed] = None
+                session.stale[cursor] = None
 
     def _written(self, replica: Replica) -> None:
         if replica.unwritten and replica.leadership is not None:
@@ -201,10 +200,10 @@ class Leader:
         for node in replica.leadership.followers if replica.leadership else ():
             if (
                 (session := self._sessions.get(node))
-                and (feed := session.feeds.get(replica.key))
-                and feed.hungry
+                and (cursor := session.cursors.get(replica.key))
+                and cursor.awaits_batches
             ):
-                session.due[feed] = None
+                session.due[cursor] = None
                 session.wake()
 
     def _decide(self, replica: Replica, silent: Collection[int] = ()) -> None:
@@ -215,9 +214,9 @@ class Leader:
         for session in self._sessions.values() if self._held else ():
             # Lift the throttle: producers wait for a follower as soon as its joining the ISR is requested.
             if (
-                feed := session.feeds.get(replica.key)
-            ) in self._held and feed.node in feed.leadership.counted:
-                self._held.pop(feed).offer(feed)
+                cursor := session.cursors.get(replica.key)
+            ) in self._held and cursor.node in cursor.leadership.counted:
+                self._held.pop(cursor).offer(cursor)
         self.progressed(replica)
 
     # -- fetches ---------------------------------------------------------------------------------------------
@@ -265,9 +264,9 @@ class Leader:
             session.positions[key] = position
             asyncio.get_running_loop().call_later(PARK_SECONDS, self._add_again, replica)
             return
-        feed = session.feeds[key] = Feed(node, replica, leadership, position, diverged)
-        if feed.due:
-            session.offer(feed)
+        cursor = session.cursors[key] = FollowerCursor(node, replica, leadership, position, diverged)
+        if cursor.due:
+            session.offer(cursor)
         self._watched[replica] = None
         self._decide(replica)
 
@@ -286,10 +285,10 @@ class Leader:
             session.parked = asyncio.get_running_loop().create_future()
             await session.parked
         while session.stale and len(parts) < PARTS_PER_ANSWER:
-            feed = next(iter(session.stale))
-            del session.stale[feed]
-            if feed.valid and feed.stale and feed.hungry and not feed.due:
-                parts.append(feed.news())
+            cursor = next(iter(session.stale))
+            del session.stale[cursor]
+            if cursor.valid and cursor.stale and cursor.awaits_batches and not cursor.due:
+                parts.append(cursor.news())
         session.answered_at = self._clock.monotonic()
         return [encode_parts(parts), *buffers]
 
@@ -299,67 +298,69 @@ class Leader:
             if not session.due or room <= 0:
                 break
             share = max(READ_BYTES // 2, room // len(session.due))
-            feed = next(iter(session.due))
-            del session.due[feed]
-            session.reading.discard(feed)
-            if not (feed.valid and feed.due):
+            cursor = next(iter(session.due))
+            del session.due[cursor]
+            session.reading.discard(cursor)
+            if not (cursor.valid and cursor.due):
                 continue
-            feed.hungry = False
-            if not self._may_send(feed):
-                self._held[feed] = session
+            cursor.awaits_batches = False
+            if not self._may_send(cursor):
+                self._held[cursor] = session
                 continue
             try:
-                taken = feed.take(self._reads, share, self._now)
+                taken = cursor.take(self._reads, share, self._now)
             except RivvenError as error:
-                self._postpone(session, feed, error)
+                self._postpone(session, cursor, error)
                 continue
             if taken is None:
-                session.cold[feed] = None
+                session.cold[cursor] = None
             else:
                 parts.append(taken[0])
                 buffers += taken[1]
                 room -= taken[0].size
-                if feed.allowance:
-                    self._allowances.charge(feed.rates, taken[0].size - feed.allowance)
-                    feed.allowance = 0
+                if cursor.allowance:
+                    self._allowances.charge(cursor.rates, taken[0].size - cursor.allowance)
+                    cursor.allowance = 0
         while session.cold and len(session.reading) < COLD_READS_MAX:
-            feed = next(iter(session.cold))
-            del session.cold[feed]
-            session.reading.add(feed)
-            self._tasks.spawn(self._read_cold(session, feed), "read for a follower")
+            cursor = next(iter(session.cold))
+            del session.cold[cursor]
+            session.reading.add(cursor)
+            self._tasks.spawn(self._read_cold(session, cursor), "read for a follower")
 
-    def _may_send(self, feed: Feed) -> bool:
-        """Returns False if the follower is throttled now. Otherwise grants the feed its byte allowance."""
-        if feed.node in feed.leadership.counted or feed.allowance:
+    def _may_send(self, cursor: FollowerCursor) -> bool:
+        """Returns False if the follower is throttled now. Otherwise grants the cursor its byte allowance."""
+        if cursor.node in cursor.leadership.counted or cursor.allowance:
             return True
-        feed.rates = self._rates.of(feed.leadership.partition, feed.node, self._now)
-        if feed.rates:
-            feed.allowance = self._allowances.grant(feed.rates, READ_BYTES, self._now)
-        return bool(feed.allowance or not feed.rates)
+        cursor.rates = self._rates.of(cursor.leadership.partition, cursor.node, self._now)
+        if cursor.rates:
+            cursor.allowance = self._allowances.grant(cursor.rates, READ_BYTES, self._now)
+        return bool(cursor.allowance or not cursor.rates)
 
-    def _release(self, feed: Feed) -> None:
-        if (session := self._held.get(feed)) is None:
+    def _release(self, cursor: FollowerCursor) -> None:
+        if (session := self._held.get(cursor)) is None:
             return
-        current = self._sessions.get(feed.node) is session and session.feeds.get(feed.replica.key) is feed
-        if not (current and feed.valid):
-            del self._held[feed]
-        elif self._may_send(feed):
-            self._held.pop(feed).offer(feed)
+        current = (
+            self._sessions.get(cursor.node) is session and session.cursors.get(cursor.replica.key) is cursor
+        )
+        if not (current and cursor.valid):
+            del self._held[cursor]
+        elif self._may_send(cursor):
+            self._held.pop(cursor).offer(cursor)
 
-    async def _read_cold(self, session: _Session, feed: Feed) -> None:
+    async def _read_cold(self, session: _Session, cursor: FollowerCursor) -> None:
         """Reads from the disk in its own task, so that one lagging partition does not delay the others."""
         try:
-            await feed.read_cold()
+            await cursor.read_cold()
         except RivvenError as error:
-            session.reading.discard(feed)
-            self._postpone(session, feed, error)
+            session.reading.discard(cursor)
+            self._postpone(session, cursor, error)
         else:
-            session.offer(feed)
+            session.offer(cursor)
         session.wake()
 
-    def _postpone(self, session: _Session, feed: Feed, error: RivvenError) -> None:
-        _log.debug("%s cannot be read for node %d: %s", feed.replica, session.node, error)
-        self._failed.append((session, feed))
+    def _postpone(self, session: _Session, cursor: FollowerCursor, error: RivvenError) -> None:
+        _log.debug("%s cannot be read for node %d: %s", cursor.replica, session.node, error)
+        self._failed.append((session, cursor))
 
     # -- time ------------------------------------------------------------------------------------------------
 
@@ -370,18 +371,18 @@ class Leader:
                 await asyncio.sleep(TICK_SECONDS)
                 self._now += TICK_SECONDS
                 self._reads.clear()
-                for feed in list(islice(self._held, HELD_PER_TICK)):
-                    self._release(feed)
+                for cursor in list(islice(self._held, HELD_PER_TICK)):
+                    self._release(cursor)
                 for session in list(self._sessions.values()):
                     if session.stale or self._now - session.heard_at >= PARK_SECONDS:
                         session.hurry()
                     if self._now - session.heard_at >= SESSION_SECONDS:
                         del self._sessions[session.node]
             while self._failed:
-                session, feed = self._failed.pop()
-                session.offer(feed)
-            async for feed in pausing(list(self._held), 256):
-                self._release(feed)
+                session, cursor = self._failed.pop()
+                session.offer(cursor)
+            async for cursor in pausing(list(self._held), 256):
+                self._release(cursor)
             self._allowances.forget_unused(self._now)
             watched, self._watched = self._watched, {}
             async for replica in pausing(watched, 256):

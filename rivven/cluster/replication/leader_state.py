@@ -79,7 +79,7 @@ class Leadership:
         joining = () if self.asked is None else tuple(node for node, _ in self.asked.joining)
         return self.row.synced + joining
 
-    def rivals(self, running: Collection[int]) -> list[int]:
+    def possible_leaders(self, running: Collection[int]) -> list[int]:
         """Returns the followers in `running` that a clean election could have made the leader."""
         return [node for node in self.counted if node in self.followers and node in running]
 
@@ -177,7 +177,7 @@ class Leadership:
         ]
         return next((node.node_id for node in able if not node.draining and len(able) >= self.floor), None)
 
-    def rescuer(self, nodes: Mapping[int, Node], silent: Collection[int]) -> int | None:
+    def successor_if_stranded(self, nodes: Mapping[int, Node], silent: Collection[int]) -> int | None:
         """Returns the node to take over from a leader that reaches the voters, but that no in-sync follower
         reaches. One `silent` follower is not enough: either end of that link may be at fault."""
         others = [node for node in self.row.synced if node in self.followers]
@@ -202,7 +202,7 @@ class Leadership:
             return False
         successor = self.successor(nodes, full) if self.row.leader in full else None
         if successor is None and silent:
-            successor = self.rescuer(nodes, silent)
+            successor = self.successor_if_stranded(nodes, silent)
         if successor is not None:
             self.asked = SyncedChange(
                 self.partition, self.row.partition_epoch, (), (self.row.leader,), successor

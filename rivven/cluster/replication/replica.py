@@ -54,11 +54,11 @@ class Replica(Partition):
         "busy",
         "disputed",
         "epoch_start",
-        "keeper",
         "key",
         "leadership",
         "leads",
         "led_since",
+        "manager",
         "node_epoch",
         "row",
         "unwritten",
@@ -68,13 +68,12 @@ class Replica(Partition):
         super().__init__(topic_name, topic_id, index, log)
         self.key = topic_id.bytes + index.to_bytes(4)
         self.leads = False
-        """Whether the replica serves clients as leader. After `let_go` it is False, but `leadership` stays.
-        """
+        """Whether the replica serves clients as leader. `stop_serving` clears it, but keeps `leadership`."""
         self.led_since = 0.0
         self.row = None
         self.epoch_start = 0
         self.leadership: Leadership | None = None
-        self.keeper: ReplicaManager | None = None
+        self.manager: ReplicaManager | None = None
         self.node_epoch = 0
         """The node epoch in which the replica got its role."""
         self.busy = False
@@ -114,9 +113,9 @@ class Replica(Partition):
         self._inherited.clear()
         self.unwritten.clear()
         self.log.leading_epoch, self.log.copied_end, self.log.written_listener = -1, None, None
-        self.let_go()
+        self.stop_serving()
 
-    def let_go(self) -> None:
+    def stop_serving(self) -> None:
         """Stops serving clients, who get NOT_LEADER_OR_FOLLOWER. Followers may still fetch the log."""
         self.leads = False
         for waiters in (self._store_waiters, self._commit_waiters):
@@ -124,7 +123,7 @@ class Replica(Partition):
                 waiters.fail(NotLeaderOrFollower())
         self._wake_fetches()
 
-    def take_back(self) -> None:
+    def resume_serving(self) -> None:
         """Resumes serving clients in the same leader epoch, since no other node has written to this log."""
         self.leads = True
         self._wake_fetches()
@@ -146,8 +145,8 @@ class Replica(Partition):
             yield
         finally:
             self.busy = False
-            if self.keeper is not None:
-                self.keeper.review(self)
+            if self.manager is not None:
+                self.manager.review(self)
 
     def retire(self) -> None:
         self.resign()
@@ -167,9 +166,9 @@ class Replica(Partition):
         self.log.usable()
 
     def check_replicas(self) -> None:
-        if not self.leads or self.leadership is None or self.keeper is None:
+        if not self.leads or self.leadership is None or self.manager is None:
             raise NotLeaderOrFollower
-        count, floor = len(self.leadership.row.in_sync(self.keeper.alive)), self.leadership.floor
+        count, floor = len(self.leadership.row.in_sync(self.manager.alive)), self.leadership.floor
         if count < floor:
             raise RivvenError(
                 f"{count} of the {floor} replicas that min.insync.replicas asks for are in sync",
@@ -178,21 +177,21 @@ class Replica(Partition):
 
     @property
     def leased(self) -> bool:
-        return self.leads and self.keeper is not None and self.keeper.holds_lease(self)
+        return self.leads and self.manager is not None and self.manager.holds_lease(self)
 
     async def confirm(self, since: float | None = None) -> None:
-        if self.keeper is None:
+        if self.manager is None:
             raise NotLeaderOrFollower
         if since is not None or not self.leased:
-            await self.keeper.confirm(self, since)
+            await self.manager.confirm(self, since)
 
     def follower_end(self, node_id: int) -> int:
         follower = None if self.leadership is None else self.leadership.followers.get(node_id)
         return -1 if follower is None else follower.end
 
     async def wait_log_start(self, offset: int) -> None:
-        while self.leads and (leadership := self.leadership) is not None and self.keeper is not None:
-            nodes = leadership.row.in_sync(self.keeper.alive)
+        while self.leads and (leadership := self.leadership) is not None and self.manager is not None:
+            nodes = leadership.row.in_sync(self.manager.alive)
             if all(
                 known.log_start >= offset for node, known in leadership.followers.items() if node in nodes
             ):
@@ -242,7 +241,7 @@ class Replica(Partition):
 
     def when_stored(self, last_offset: int, callback: Committed) -> None:
         def stored(error: RivvenError | None) -> None:
-            if error is not None or (self.keeper is not None and self.keeper.holds_lease(self)):
+            if error is not None or (self.manager is not None and self.manager.holds_lease(self)):
                 callback(error)
             else:
                 self.when_committed(last_offset, callback)
@@ -269,8 +268,8 @@ class Replica(Partition):
             self._advance(log, -1)
         elif self._store_waiters:
             self._store_waiters.committed(log.acknowledgeable_end)
-        if self.keeper is not None:
-            self.keeper.progressed(self)
+        if self.manager is not None:
+            self.manager.progressed(self)
 
     def _taken_back(self, log: LogStore, from_offset: int, error: RivvenError) -> None:
         self.unwritten.clear()  # Other batches will get these offsets.
@@ -279,5 +278,5 @@ class Replica(Partition):
             self._store_waiters.fail(error, from_offset)
         if self.leadership is not None:
             self.epoch_start = self.leadership.epoch_start = min(self.epoch_start, from_offset)
-        if self.keeper is not None:
-            self.keeper.progressed(self)
+        if self.manager is not None:
+            self.manager.progressed(self)

@@ -29,13 +29,13 @@ from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.replica import Replica
-from rivven.cluster.replication.throttle import CopyRates
+from rivven.cluster.replication.throttle import ReplicationRates
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import NotLeaderOrFollower, RivvenError
 from rivven.telemetry import Metrics
 
-MENDING_MAX = 8
+TRUNCATIONS_MAX = 8
 """The limit on logs that are truncated or reset concurrently. Their checkpoints share commit rounds."""
 DISK_SECONDS = 0.5
 LEASE_TICK_SECONDS = 0.25
@@ -83,7 +83,7 @@ class Replication:
             stranded_seconds,
             clock,
             tasks,
-            CopyRates(lambda: metadata.image),
+            ReplicationRates(lambda: metadata.image),
         )
         self._leader.has_keys = self._has_keys
         self._damage = Damage(replicas, metadata, membership, self.review, metrics)
@@ -95,7 +95,7 @@ class Replication:
             metrics,
             self.review,
             itertools.count(),
-            asyncio.Semaphore(MENDING_MAX),
+            asyncio.Semaphore(TRUNCATIONS_MAX),
         )
         self._fetchers: dict[int, Fetcher] = {}
         self._following: dict[Replica, Fetcher] = {}
@@ -129,7 +129,7 @@ class Replication:
         return self._metadata.image.nodes.alive
 
     def holds_lease(self, replica: Replica) -> bool:
-        if (row := replica.row) is not None and row.removing and row.only_copy_moves:
+        if (row := replica.row) is not None and row.removing and row.only_replica_moves:
             return False  # The reassignment may complete at any moment, and delete this replica.
         return replica.node_epoch == self._membership.epoch and self._membership.leased
 
@@ -142,10 +142,14 @@ class Replication:
             row = self._row_of(replica)  # The image may be ahead of the replica's role.
             if row is None or row.leader_epoch != epoch:
                 break
-            rivals = leadership.rivals(self.alive if replica.leased else row.replicas)
-            if self._membership.informed_at > since or self._leader.followed(replica, rivals, since):
+            possible_leaders = leadership.possible_leaders(self.alive if replica.leased else row.replicas)
+            if self._membership.informed_at > since or self._leader.followed(
+                replica, possible_leaders, since
+            ):
                 return
-            await asyncio.wait([self._leader.ask_followers(rivals, since)], timeout=CONFIRM_POLL_SECONDS)
+            await asyncio.wait(
+                [self._leader.ask_followers(possible_leaders, since)], timeout=CONFIRM_POLL_SECONDS
+            )
         raise NotLeaderOrFollower
 
     def progressed(self, replica: Replica) -> None:
@@ -186,7 +190,7 @@ class Replication:
         old, row, node_id = replica.row, self._row_of(replica), self._membership.node_id
         node_epoch = 0 if row is None else self._membership.epoch
         same_start = replica.node_epoch == node_epoch
-        replica.keeper, replica.row, replica.node_epoch = self, row, node_epoch
+        replica.manager, replica.row, replica.node_epoch = self, row, node_epoch
         if row is not None and replica.log.leader_epoch > row.leader_epoch and replica.online:
             replica.dispute(
                 f"it has leader epoch {replica.log.leader_epoch}, the cluster only {row.leader_epoch}"
@@ -285,19 +289,19 @@ class Replication:
             before, self._replicas.cut_off = self._replicas.cut_off, unleased >= CUT_OFF_TICKS
             if (before or self._replicas.cut_off) and unleased % 4 == 0:
                 async for replica in pausing(list(self._leader.replicas.values()), 128):
-                    self._serve_or_let_go(replica)
+                    self._update_serving(replica)
 
-    def _serve_or_let_go(self, replica: Replica) -> None:
+    def _update_serving(self, replica: Replica) -> None:
         if (leadership := replica.leadership) is None:
             return
         serves = leadership.serves(self._leader.reached_by(replica), cut_off=self._replicas.cut_off)
         if serves == replica.leads:
             return
         if serves:
-            replica.take_back()
+            replica.resume_serving()
             self._say(logging.INFO, "this node serves clients again", replica)
         else:
-            replica.let_go()
+            replica.stop_serving()
             why = "it reaches neither the voters nor all in-sync replicas"
             self._say(logging.WARNING, f"this node lets its clients go: {why}", replica)
         self._announce(replica)

@@ -70,7 +70,7 @@ class ByteAccounts:
         self._accounts = {key: each for key, each in self._accounts.items() if now - each.at < FORGET_SECONDS}
 
 
-class CopyRates:
+class ReplicationRates:
     """Looks up throttle rates in the metadata: Kafka's throttle configs, and the rate of a reassignment."""
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:

@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 from rivven.api.rules import Filter, Permission, Reach
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.assignment import DEFAULT_COPIES, check_replicas
-from rivven.cluster.metadata.balance import Move, plan_copies, plan_rebalance
+from rivven.cluster.metadata.balance import Move, plan_rebalance, plan_replication_factor
 from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, Nodes, UpgradeCluster
 from rivven.cluster.metadata.partition_state import NO_LEADER
@@ -212,7 +212,9 @@ class _Changes:
         image, topic, copies = self._metadata.image, self._topic(call.path["topic"]), call.body.replicas
         if topic.internal and copies < DEFAULT_COPIES:
             raise InvalidRequest(f"the broker's own topics keep {DEFAULT_COPIES} replicas where they can")
-        moves = await this_turn().through(plan_copies(image.nodes, image.of(Topics), topic, copies))
+        moves = await this_turn().through(
+            plan_replication_factor(image.nodes, image.of(Topics), topic, copies)
+        )
         await self._reassign(call, moves)
         return await _listed(moves, {})
 

@@ -202,7 +202,7 @@ class Links:
     async def call(self, node_id, call, request, seconds):
         return await self.ask(self.lane(node_id), call, request, min(seconds, 10))
 
-    async def greet(self, address, request, seconds):
+    async def handshake(self, address, request, seconds):
         lane = self.connect(address)
         return lane[2], await self.ask(lane, Call.GREET, request, seconds)
 

@@ -330,7 +330,7 @@ class World:
 
     def cut(self, broker, diverged, theirs):
         log = broker.log
-        offset = follower_state.cut_offset(log, diverged)
+        offset = follower_state.truncation_offset(log, diverged)
         self.seen["cuts"] += 1
         if offset < log.high_watermark:
             assert follower_state.may_lose_committed(log, log.high_watermark, broker.row), (

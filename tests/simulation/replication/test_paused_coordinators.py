@@ -116,7 +116,7 @@ RULES = {
         "session.answered_at",
         "self._clock.monotonic()",
     ),
-    "the followers confirm": (Leadership.rivals, "node in running", "False"),
+    "the followers confirm": (Leadership.possible_leaders, "node in running", "False"),
 }
 
 

@@ -46,7 +46,7 @@ RULES = {
         "log.log_end_offset",
     ),
     "a follower commits what it has": (follower_state.learnt_high_watermark, "min(", "max("),
-    "a follower cuts by epoch": (follower_state.cut_offset, "diverged.end", "log.high_watermark"),
+    "a follower cuts by epoch": (follower_state.truncation_offset, "diverged.end", "log.high_watermark"),
     "an unclean election excuses a cut": (
         partition_state.elected_uncleanly,
         "row.leader_epoch + 1",

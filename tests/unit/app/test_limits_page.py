@@ -63,7 +63,7 @@ REFUSES_NOBODY = {
     "cluster.membership.agreed_clock:OFFSET_MS_MAX": "when the leader uses the time of the others",
     "cluster.replication.follower_reads:SHARED_BYTES_MAX": "how much copying is under way at once",
     "cluster.replication.leader:COLD_READS_MAX": "the same",
-    "cluster.replication.service:MENDING_MAX": "the same",
+    "cluster.replication.service:TRUNCATIONS_MAX": "the same",
     "cluster.metadata.kept_topics:FORMER_NAMES_MAX": "how many deletions of one topic are remembered",
     "cluster.metadata.tokens:USES_MAX": "how many uses one command notes",
     "cluster.metadata.identifiers:PRODUCER_ID*": "ids the broker reserves for itself",

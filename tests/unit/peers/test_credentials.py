@@ -73,8 +73,8 @@ async def test_no_call_fails_in_any_step_of_a_rotation(nodes: Nodes) -> None:
         assert await old.ask(1) == b"ping"
         for node in (two, one):
             await change(node, *step)
-            await one.links.greet(two.links.address, [], PATIENCE_S)
-            await two.links.greet(one.links.address, [], PATIENCE_S)
+            await one.links.handshake(two.links.address, [], PATIENCE_S)
+            await two.links.handshake(one.links.address, [], PATIENCE_S)
     assert not cable.ended
     held.set_result([b"late"])
     assert await slow == b"late"

@@ -121,7 +121,7 @@ async def test_either_end_refuses_a_certificate_that_the_secret_did_not_give(nod
     server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=context)
     nodes.callback(server.close)
     with pytest.raises(Incompatible, match="another cluster secret"):
-        await two.links.greet(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", [], PATIENCE_S)
+        await two.links.handshake(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", [], PATIENCE_S)
 
 
 @pytest.mark.parametrize("engine", BOTH)

@@ -114,7 +114,7 @@ async def test_another_secret(nodes: Nodes, tmp_path: Path, own_authority: bool)
     with pytest.raises(Incompatible, match="cluster secret"):
         await one.ask(2)
     with pytest.raises(Incompatible, match="cluster secret"):
-        await one.links.greet(two.links.address, [], PATIENCE_S)
+        await one.links.handshake(two.links.address, [], PATIENCE_S)
     await two.reports("cluster secret")
     assert not two.callers
     assert not one.links.refuses(2)
@@ -124,9 +124,9 @@ async def test_another_cluster_is_refused_but_a_new_node_may_greet(nodes: Nodes)
     one, two = nodes.start(1), nodes.start(2)
     one.cluster_id = "theirs"
     with pytest.raises(Incompatible, match=r"node 1 belongs to another cluster \(theirs\)"):
-        await one.links.greet(two.links.address, [], PATIENCE_S)
+        await one.links.handshake(two.links.address, [], PATIENCE_S)
     one.cluster_id, two.refused[1], one.refused[2] = "", "unknown", "unknown"
-    peer, answer = await one.links.greet(two.links.address, [b"may I"], PATIENCE_S)
+    peer, answer = await one.links.handshake(two.links.address, [b"may I"], PATIENCE_S)
     assert (peer.node_id, peer.cluster_id, peer.fingerprint) == (2, "ours", two.links.fingerprint)
     assert answer == b"may I"
 
@@ -208,7 +208,7 @@ async def test_every_false_proof_gets_the_same_answer(nodes: Nodes) -> None:
 
 async def test_a_reflected_proof(nodes: Nodes) -> None:
     one, accepted = nodes.start(1), await pose_as(nodes, credentials(1))
-    greeting = asyncio.create_task(one.links.greet(nodes.addresses[1], [b"private"], PATIENCE_S))
+    greeting = asyncio.create_task(one.links.handshake(nodes.addresses[1], [b"private"], PATIENCE_S))
     mirror = await accepted
     mirror.send(bytes(32))
     mirror.send(await mirror.body())
@@ -268,7 +268,9 @@ async def test_oversized_and_early_frames(nodes: Nodes) -> None:
     await two.reports("before its login")
     assert not two.callers
     with pytest.raises(Unreachable, match="too large"):
-        await nodes.start(1).links.greet(two.links.address, [bytes(GREET_FRAME_BYTES_MAX + 1)], PATIENCE_S)
+        await nodes.start(1).links.handshake(
+            two.links.address, [bytes(GREET_FRAME_BYTES_MAX + 1)], PATIENCE_S
+        )
 
 
 async def test_strangers_are_limited_in_number_and_time(

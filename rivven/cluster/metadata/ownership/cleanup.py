@@ -25,7 +25,7 @@ from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.types import AclBinding
 
 
-def ended_marks(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
+def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
     """Yields the events that remove ownership labels. They go before `events`, which may drop their realm."""
     realms, by_realm = image.realms, dict[str, list[Any]]()
     for event in events:
@@ -52,13 +52,13 @@ def ended_marks(events: tuple[Any, ...], image: MetadataImage) -> Iterator[Any]:
         if not names:
             continue
         tenant = tenant_of(realm)
-        keepers = ["", tenant, *(each.name for each in realms.namespaces_of(tenant))] if realm else [""]
-        for keeper in keepers:
-            marks = realms.images.get(keeper, image).of(Marks).by_name
-            for name in dict.fromkeys(names) if marks else ():
-                if name in marks:
-                    ended = SetMarked(marks[name][0], 0, {name: "dropped"})
-                    yield RealmEvent(keeper, ended) if keeper else ended
+        label_realms = ["", tenant, *(each.name for each in realms.namespaces_of(tenant))] if realm else [""]
+        for label_realm in label_realms:
+            labels = realms.images.get(label_realm, image).of(Marks).by_name
+            for name in dict.fromkeys(names) if labels else ():
+                if name in labels:
+                    ended = SetMarked(labels[name][0], 0, {name: "dropped"})
+                    yield RealmEvent(label_realm, ended) if label_realm else ended
 
 
 def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from rivven.cluster.metadata.acls import RULES_MAX, AclsAdded, AclsRemoved
+from rivven.cluster.metadata.acls import ACLS_MAX, AclsAdded, AclsRemoved
 from rivven.cluster.metadata.data_rules import (
     DATA_RULES_MAX,
     REVISION_KIB_MAX,
@@ -60,7 +60,7 @@ _MARKS = "things that sets have made"
 
 BOUNDS: Mapping[str, int] = {
     "users": USERS_MAX,
-    "rules": RULES_MAX,
+    "rules": ACLS_MAX,
     _MEMBERS: BINDINGS_MAX,
     _ENTITIES: ENTITIES_MAX,
     _SHARINGS: SHARINGS_MAX,

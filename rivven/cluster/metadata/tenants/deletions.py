@@ -106,38 +106,40 @@ class Endings:
         found, cleared = image.of(Topics).by_name.get(topic), self._cleared[number].get(topic, ())
         return [index for index in range(found.partitions if found else 0) if index not in cleared]
 
-    def deletions(self, ending: Ending, image: Image) -> tuple[Any, ...]:
+    def deletions(self, deletion: Ending, image: Image) -> tuple[Any, ...]:
         """The events of the next `DeleteSomeTopics`. There are none once that step is done."""
-        topics = (TopicDeleted(topic.topic_id) for topic in _topics_of(ending.prefixes, image))
-        groups = (name for name in image.of(GroupConfigs).by_group if name.startswith(ending.prefixes))
+        topics = (TopicDeleted(topic.topic_id) for topic in _topics_of(deletion.prefixes, image))
+        groups = (name for name in image.of(GroupConfigs).by_group if name.startswith(deletion.prefixes))
         if events := tuple(islice(topics, DELETIONS_AT_ONCE)):
             return events
         return tuple(GroupConfigsChanged(name, {}) for name in islice(groups, DELETIONS_AT_ONCE))
 
-    def lacks_order(self, ending: Ending, image: Image) -> bool:
+    def lacks_order(self, deletion: Ending, image: Image) -> bool:
         in_cluster = bool(image.of(Nodes).by_id)
-        return in_cluster and ending.order is not None and ending.order.id not in image.of(KeyOrders).orders
+        return (
+            in_cluster and deletion.order is not None and deletion.order.id not in image.of(KeyOrders).orders
+        )
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         if isinstance(command, BeginEnding):
             return self._begin(command, image, now_ms)
         number = command.cleared.number if isinstance(command, ReportShards) else command.number
-        ending = self.by_number.get(number)
-        if ending is None:
+        deletion = self.by_number.get(number)
+        if deletion is None:
             return (), None
         if isinstance(command, ReportShards):
             return (command.cleared,), None
-        events = self.deletions(ending, image)
-        if not events and self.lacks_order(ending, image):
-            assert ending.order is not None
-            events = image.of(KeyOrders).give(ending.order, image)[0]
+        events = self.deletions(deletion, image)
+        if not events and self.lacks_order(deletion, image):
+            assert deletion.order is not None
+            events = image.of(KeyOrders).give(deletion.order, image)[0]
         if isinstance(command, DeleteSomeTopics):
             return events, None
         if events or any(self.shards_left(number, topic, image) for topic in COORDINATOR_TOPICS):
-            raise _refused(f"{ending.realm} still has topics, groups or transactional ids")
+            raise _refused(f"{deletion.realm} still has topics, groups or transactional ids")
         realms = image.of(Realms)
-        if (found := realms.find(ending.realm)) is not None and found.number == number:
-            events = realms.decide(DropRealm(ending.realm, number), image, now_ms)[0]
+        if (found := realms.find(deletion.realm)) is not None and found.number == number:
+            events = realms.decide(DropRealm(deletion.realm, number), image, now_ms)[0]
         return (*events, EndingDone(number)), None  # A namespace may have been dropped with its tenant.
 
     def _begin(self, command: BeginEnding, image: Image, now_ms: int) -> Decided:
@@ -148,13 +150,13 @@ class Endings:
             return (), begun
         if "/" in name:
             closed, namespace = realms.decide(ChangeNamespace(name, (), True, number), image, now_ms)
-            ending = Ending(name, number, (namespace.prefix,))
+            deletion = Ending(name, number, (namespace.prefix,))
         else:
             closed, tenant = realms.decide(ChangeTenant(name, "erasing", number=number), image, now_ms)
-            ending = Ending(name, number, tuple(each.prefix for each in realms.namespaces_of(name)))
+            deletion = Ending(name, number, tuple(each.prefix for each in realms.namespaces_of(name)))
             if command.certificate_id:
-                ending = replace(ending, order=_order(tenant, ending, command, image, now_ms))
-        return (*closed, ending), ending
+                deletion = replace(deletion, order=_order(tenant, deletion, command, image, now_ms))
+        return (*closed, deletion), deletion
 
     def apply(self, event: Ending | ShardsCleared | EndingDone, version: int) -> None:
         self.version = version
@@ -188,13 +190,13 @@ def _topics_of(prefixes: tuple[str, ...], image: Image) -> Iterator[Topic]:
         yield from image.of(Topics).kept_in(prefix).values()
 
 
-def _order(tenant: Tenant, ending: Ending, command: BeginEnding, image: Image, now_ms: int) -> TenantOrder:
+def _order(tenant: Tenant, deletion: Ending, command: BeginEnding, image: Image, now_ms: int) -> TenantOrder:
     if tenant.key is None:
         raise _refused(
             f"{tenant.name} was made without encryption, so it has no key to destroy:"
             " delete it with rivven tenant delete"
         )
-    topics = list(_topics_of(ending.prefixes, image))
+    topics = list(_topics_of(deletion.prefixes, image))
     order = TenantOrder(
         command.certificate_id,
         "shred",

@@ -96,7 +96,7 @@ def test_rules_that_can(machine: MetadataMachine, change: dict[str, object]) -> 
 
 
 def test_rules_are_bounded(machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(acls, "RULES_MAX", 2)
+    monkeypatch.setattr(acls, "ACLS_MAX", 2)
     replies, _ = do(machine, CreateAcls((RULE, PREFIXED, WILDCARD)))
     assert replies[:2] == [None, None]
     assert isinstance(replies[2], RivvenError)

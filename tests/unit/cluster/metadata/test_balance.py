@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.metadata.balance import Scope, plan_copies, plan_rebalance
+from rivven.cluster.metadata.balance import Scope, plan_rebalance, plan_replication_factor
 from rivven.cluster.metadata.disks import DiskReport, Disks
 from rivven.cluster.metadata.nodes import LEVELS, PROCESSES_LEVEL
 from rivven.cluster.metadata.partition_state import PartitionRow
@@ -92,7 +92,9 @@ def test_fewer_copies_keep_the_synced_ones_and_more_need_running_nodes():
     controller.fence(1)
 
     def after(copies):
-        planning = plan_copies(image.nodes, image.of(Topics), image.topics_by_id[partition[0]], copies)
+        planning = plan_replication_factor(
+            image.nodes, image.of(Topics), image.topics_by_id[partition[0]], copies
+        )
         return [move.after for move in finished(planning)]
 
     assert [after(copies) for copies in (1, 2, 3, 4)] == [[(2,)], [(2, 3)], [], [(1, 2, 3, 4)]]

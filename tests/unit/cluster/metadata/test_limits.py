@@ -49,7 +49,7 @@ def token(number: int) -> tokens.IssueToken:
 
 
 FILLED: list[tuple[int, Callable[[int], Any], ErrorCode]] = [
-    (acls.RULES_MAX, rule, ErrorCode.POLICY_VIOLATION),
+    (acls.ACLS_MAX, rule, ErrorCode.POLICY_VIOLATION),
     (
         users.USERS_MAX,
         lambda number: c.StoreScram(f"u{number}", (VERIFIER,)),

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.cluster.membership.voters import choose_voters
 from rivven.cluster.metadata.assignment import Assigner
-from rivven.cluster.metadata.balance import plan_copies, plan_rebalance
+from rivven.cluster.metadata.balance import plan_rebalance, plan_replication_factor
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import DrainNode, ElectLeaders, Reassign, RemoveNode
 from rivven.cluster.metadata.topics import Topics
@@ -55,7 +55,7 @@ def test_a_second_copy_on_a_machine_is_refused():
         cluster.partition(11, 21)
     assert "two replicas on one machine" in str(move(cluster, cluster.partition(1, 2), (1, 11)))
     with pytest.raises(RivvenError, match="there are 2"):
-        finished(plan_copies(cluster.image.nodes, cluster.image.of(Topics), cluster.topic(), 3))
+        finished(plan_replication_factor(cluster.image.nodes, cluster.image.of(Topics), cluster.topic(), 3))
 
 
 @pytest.mark.parametrize("count", [1, 3])
