@@ -377,14 +377,12 @@ class Replicas:
             await self._review_all(hosted)
 
     def _newest_name(self, topic: TopicView) -> str:
-        """Returns the topic's current name. If deleted, it gets its `kept_name`: a restored one may need its
-        own."""
+        """Returns the topic's current name, or its `kept_name` if deleted, so as not to block a restore."""
         newest = self._newest(topic)
         return kept_name(topic.name, topic.topic_id) if newest is None else newest.name
 
     def _config_of(self, hosted: _HostedTopic) -> TopicConfig:
-        """Returns the effective config. Retention is off for a soft-deleted topic, so it can be restored
-        whole."""
+        """Returns the effective config. A soft-deleted topic has no retention, so it is restored whole."""
         configs = {**hosted.configs, **_NO_RETENTION} if is_kept(hosted.name) else hosted.configs
         return running_config(configs, self._defaults)
 

@@ -28,8 +28,7 @@ _log = logging.getLogger("rivven.cluster")
 HEARTBEAT_SECONDS = 0.4
 LEASE_SECONDS = 1.0
 DEAF_BEATS = 10
-"""After this many confirmed heartbeats without a Raft message, the controller is taken as unable to connect.
-"""
+"""After this many confirmed heartbeats without a Raft message, this node counts as unreachable."""
 
 
 class NodeHeartbeat(Struct, frozen=True):

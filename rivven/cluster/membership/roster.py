@@ -50,8 +50,7 @@ class NodeRoster:
     def __init__(self, address: str, process: str) -> None:
         self.cluster_id = ""
         self.proof_key = b""
-        """The HMAC key of `proof`. It is the same in every backup of the data directory, and is never sent.
-        """
+        """The HMAC key of `proof`. It is the same in every backup of the directory, and is never sent."""
         self.suspects: set[int] = set()
         """The nodes that were refused as outdated, and have not yet been told so in a handshake."""
         self.state = MemberState()

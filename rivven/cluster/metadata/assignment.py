@@ -19,8 +19,7 @@ def default_factor(nodes: Nodes) -> int:
 
 
 class Assigner:
-    """Assigns replicas to nodes. It counts its own choices, so the partitions of one command are
-    spread too."""
+    """Assigns replicas to nodes. It counts its own choices, so one command's partitions are spread too."""
 
     def __init__(self, nodes: Nodes, replica_counts: Mapping[int, int], first_counts: Mapping[int, int]):
         self._nodes = nodes.by_id
@@ -29,8 +28,7 @@ class Assigner:
         self._firsts = Counter(first_counts)
 
     def for_topic(self, partitions: int, factor: int) -> list[tuple[int, ...]]:
-        """Returns the replicas of new partitions. Leaders rotate, starting with the nodes that
-        lead fewest."""
+        """Returns the replicas of new partitions. Leaders rotate, starting with the least loaded nodes."""
         hosts = self._hosts
         # A node that is drained for maintenance must not prevent new topics.
         if factor > len({node.machine for node in hosts}):
@@ -54,8 +52,7 @@ class Assigner:
         return self._filled(kept, factor, [node for node in self._hosts if node.alive], Counter())
 
     def off_drained(self, replicas: tuple[int, ...]) -> tuple[int, ...]:
-        """Returns `replicas` with drained nodes replaced, on the same machine if possible. It may
-        be shorter."""
+        """Replaces the drained nodes in `replicas`, on the same machine if it can. It may return fewer."""
         kept: tuple[int, ...] = ()
         for old in (self._nodes[node_id] for node_id in replicas):
             near = [node for node in self._hosts if node.alive and node.machine == old.machine]

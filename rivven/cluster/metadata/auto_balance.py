@@ -94,8 +94,7 @@ class AutoBalance:
     def _under_way(
         self, topics: list[Topic], lost: frozenset[int], exhausted: frozenset[int]
     ) -> Generator[None, None, tuple[int, int, str]]:
-        """Returns the numbers of automatic and manual moves that can finish, and a stuck manual
-        one's name."""
+        """Counts the automatic and the manual moves that can finish, and names a stuck manual one."""
         own, foreign, stuck = 0, 0, ""
         for topic in topics:
             for index, row in enumerate(topic.rows):

@@ -18,16 +18,14 @@ FENCE_LEVEL = 7
 
 
 class AdvanceFence(Struct, frozen=True):
-    """Command: adopt `token` if the bucket's token, `seen`, is the newest. Reply: the
-    newest `FenceAdvanced`."""
+    """Command: adopt `token` if the bucket's token, `seen`, is the newest. Reply: a `FenceAdvanced`."""
 
     seen: str
     token: str
 
 
 class FenceAdvanced(Struct, frozen=True):
-    """Event: a new fencing token. `number` counts the tokens. Before the first it is 0, and both
-    are empty."""
+    """Event: a new fencing token. `number` counts the tokens. Initially it is 0, and both are empty."""
 
     number: int = 0
     token: str = ""

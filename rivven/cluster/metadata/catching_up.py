@@ -1,5 +1,4 @@
-"""A read barrier: a node catches up with the committed metadata before it reports that something
-is missing."""
+"""A read barrier: a node catches up with the committed metadata before it says that a thing is missing."""
 
 from __future__ import annotations
 
@@ -10,8 +9,7 @@ from rivven.cluster.metadata.service import MetadataService
 
 
 class CatchUp:
-    """A read barrier. One no-op command is in flight at a time, for all callers that waited when it
-    was sent."""
+    """A read barrier. One no-op command is in flight at a time, for all callers that waited before it."""
 
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
@@ -19,8 +17,7 @@ class CatchUp:
         self._begun = self._done = 0
 
     async def wait(self, seconds: float) -> None:
-        """Waits until the image has all earlier commits. Raises RivvenError or TimeoutError without
-        a quorum."""
+        """Waits until the image has all earlier commits. Raises RivvenError or TimeoutError on failure."""
         if not self._metadata.image.nodes.by_id:
             return
         before = self._begun

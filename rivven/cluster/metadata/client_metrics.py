@@ -78,8 +78,7 @@ class ClientMetrics:
     def __init__(self) -> None:
         self.version = 0
         self.by_name: dict[str, dict[str, str]] = {}
-        """Settings by subscription. A change replaces the dict, so readers may await, and compare by
-        identity."""
+        """Settings by subscription. It is copy-on-write, so readers may await, and compare by identity."""
 
     def decide(self, command: AlterClientMetrics, image: Image, now_ms: int) -> Decided:
         nodes = image.of(Nodes)

@@ -39,8 +39,7 @@ class Disks(NamedTuple):
 
     @property
     def exhausted(self) -> frozenset[int]:
-        """The nodes with under 1% free space. The threshold is above 0 because retention keeps
-        freeing some."""
+        """The nodes with under 1% free space. The threshold is not 0, as retention keeps freeing some."""
         return frozenset(node for node, report in self.reports.items() if 99 * report.free < report.used)
 
 

@@ -90,8 +90,7 @@ FAMILIES: tuple[type[Family], ...] = (
 
 
 class ImageReplaced:
-    """A pseudo-event for listeners: a snapshot has replaced the image, so anything may be
-    gone unannounced."""
+    """Tells commit listeners that a snapshot replaced the image, so anything may be gone without an event."""
 
 
 class MetadataImage(Image):
@@ -151,8 +150,7 @@ class MetadataImage(Image):
         return () if owner is None else owner.of(DataRules).covering(local(stored) if realm else stored)
 
     def rules_covering(self, stored: str) -> tuple[DataRule, ...]:
-        """Returns a topic's data rules, including those that a mirror inherited. Internal topics
-        have none."""
+        """Returns a topic's data rules, with those that a mirror inherited. Internal topics have none."""
         rules = self.own_rules_covering(stored)
         topic = self.topics.get(stored) if rules or self.inherited else None
         if topic is not None and topic.topic_id in self.inherited:

@@ -34,8 +34,7 @@ KeyOperation = Literal["rotate", "rewrap", "reencrypt", "rotate-signing", "shred
 
 
 def claim_of(provider: str, kek_id: str) -> str:
-    """Returns a KEK's id without its Vault or Cloud KMS version, as a node's erasure destroys
-    all versions."""
+    """Returns a KEK's id without its Vault or Cloud KMS version: a node's erasure destroys all versions."""
     return kek_id.rpartition(":v")[0] if provider == "vault" else kek_id.partition("/cryptoKeyVersions/")[0]
 
 
@@ -76,8 +75,7 @@ class ListedTopic(Struct, frozen=True):
 
 
 class TenantOrder(KeyOrder, frozen=True):
-    """An order to destroy all KEKs of a tenant's key, named in `key_names`. Its topics are
-    already deleted."""
+    """An order to destroy all KEKs of the tenant key in `key_names`. The tenant's topics are deleted."""
 
     topics: tuple[ListedTopic, ...] = ()
     topic_count: int = 0

@@ -85,8 +85,7 @@ class Node(Struct, frozen=True, omit_defaults=True):
     beside: int | None = None
     """For an additional process on a machine, the node id of the first process. Such a node never votes."""
     surplus: bool = False
-    """True if the node's machine was started with fewer processes, so it runs only to hand over its
-    replicas."""
+    """True if the node's machine was restarted with fewer processes, so it only hands over its replicas."""
     throttle: int = 0
     """The throttle, in bytes per second, of the moves that drain the node, or 0 for none."""
     bucket: str = ""
@@ -157,8 +156,7 @@ class AdmitNode(Struct, frozen=True):
 
 
 class UpgradeCluster(Struct, frozen=True):
-    """Command: raise the cluster level, by default to the highest that all nodes support. Reply:
-    the level."""
+    """Command: raise the cluster level, by default to the highest that all nodes know. Reply: the level."""
 
     level: int | None = None
     validate_only: bool = False
@@ -251,8 +249,7 @@ class Nodes:
         return node is not None and node.member == member
 
     def check_encryption(self, node_id: int, encrypts: bool) -> None:
-        """Refuses an unencrypted node in an encrypting cluster, unless a rolling switch has yet to
-        reach it."""
+        """Refuses an unencrypted node in an encrypting cluster, unless it still awaits its own switch."""
         old = self.by_id.get(node_id)
         if encrypts or (old is not None and old.software and not old.encrypts):
             return

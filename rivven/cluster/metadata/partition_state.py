@@ -59,13 +59,11 @@ class PartitionRow(Struct, frozen=True, gc=False):
         return bool(self.removing) and len(self.replicas) - len(self.removing) == 1
 
     def floor(self, min_insync: int) -> int:
-        """Returns the effective `min.insync.replicas`, capped at the replica count without those
-        being added."""
+        """Returns `min.insync.replicas`, capped at the number of replicas that are not being added."""
         return min(min_insync, len(self.replicas) - len(self.adding))
 
     def in_sync(self, alive: Collection[int]) -> tuple[int, ...]:
-        """Returns Kafka's ISR: the live, healthy members of `synced`. The others are eligible leader
-        replicas."""
+        """Returns Kafka's ISR: the live, healthy members of `synced`. The rest may still be elected."""
         return tuple(node for node in self.synced if node in alive and node not in self.failed)
 
 

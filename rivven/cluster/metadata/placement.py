@@ -82,8 +82,7 @@ class RemoveNode(Struct, frozen=True):
 
 
 class SyncedChange(Struct, frozen=True):
-    """A leader's ISR change for one partition. `joining` has the node epoch in which each replica
-    caught up."""
+    """A leader's ISR change for a partition. `joining` has the node epoch in which each replica caught up."""
 
     partition: PartitionId
     partition_epoch: int
@@ -102,8 +101,7 @@ class AlterSynced(Struct, frozen=True):
 
 
 class FailReplicas(Struct, frozen=True):
-    """Command: a node reports its replicas of these partitions offline. Reply: None,
-    or STALE_BROKER_EPOCH."""
+    """Command: a node reports its replicas of `partitions` offline. Reply: None, or STALE_BROKER_EPOCH."""
 
     node_id: int
     epoch: int
@@ -276,8 +274,7 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
 
 
 def _check_defaults(node: Node, others: Iterable[Node], dynamic: Mapping[str, str]) -> None:
-    """Refuses a node whose topic defaults differ from other nodes', unless a dynamic config
-    overrides them."""
+    """Refuses a node whose topic defaults differ from other nodes', unless dynamic configs override them."""
     for other in others:
         for name in sorted((node.defaults.keys() | other.defaults.keys()) & TOPIC_DEFAULTS.keys()):
             own, theirs = (side.defaults.get(name, TOPIC_DEFAULTS[name]) for side in (node, other))

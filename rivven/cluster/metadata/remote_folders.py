@@ -95,8 +95,7 @@ class RemoteFolders:
         return (FolderUsed(command.topic_id, 0),), 0
 
     def beside(self, events: Sequence[Any], image: Image, now_ms: int) -> Iterator[Any]:
-        """Yields the events that release the folder of a topic that is deleted, or whose tiering is turned
-        off."""
+        """Yields the events that release a topic's folder when it is deleted, or tiering is turned off."""
         for event in events if self.eras else ():
             if not isinstance(event, TopicDeleted | TopicConfigsChanged) or event.topic_id not in self.eras:
                 continue

@@ -44,8 +44,7 @@ class RemoteKeyState(Struct, frozen=True, omit_defaults=True):
     resealed: tuple[int, ...] = ()
     """The partitions that have finished the re-encryption: no object is plaintext or under an older key."""
     plain: bool = False
-    """Whether the topic may have unencrypted objects in the bucket. Only then is an unencrypted
-    head trusted."""
+    """Whether the topic may have plaintext objects in the bucket. Only then is a plaintext head trusted."""
     was_plain: bool = False
 
     @property
@@ -123,8 +122,7 @@ class AllowPlainObjects(Struct, frozen=True):
 
 
 class RenewRemoteKey(Struct, frozen=True):
-    """Command: start a re-encryption round, unless one is running or the topic has no uploads.
-    Reply: None."""
+    """Command: start a re-encryption round, unless one is running or nothing is uploaded. Reply: None."""
 
     topic_id: UUID
 

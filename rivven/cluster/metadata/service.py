@@ -140,8 +140,7 @@ class MetadataService:
         return await self._submitted(command)
 
     async def submit_all(self, commands: Sequence[Any]) -> list[Any]:
-        """Decide commands in order, commit them together; a failed one yields its exception instead of a
-        reply."""
+        """Decides commands in order, and commits them together. Returns each one's reply or exception."""
         futures = [self._submitted(command) for command in commands]
         return await asyncio.gather(*futures, return_exceptions=True)
 

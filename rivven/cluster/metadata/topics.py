@@ -172,8 +172,7 @@ TopicEvent = TopicCreated | TopicDeleted | TopicRenamed | PartitionsAdded | Topi
 
 
 class BrokerConfigsChanged(Struct, frozen=True):
-    """All dynamic broker settings of one scope after the change; scope "" is the whole cluster, else a node
-    id."""
+    """Event: all dynamic broker settings of a scope after a change. The scope is "" (all), or a node id."""
 
     scope: str
     configs: Mapping[str, str]

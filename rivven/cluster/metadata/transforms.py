@@ -24,8 +24,7 @@ PLACEMENT_LEVEL = 7
 
 
 class Deployment(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A transform's definition, which the cluster signs for runners. Topic names are local to
-    its namespace."""
+    """A transform's definition, which the cluster signs for runners. Topic names are namespace-local."""
 
     name: str
     serial: int = 0

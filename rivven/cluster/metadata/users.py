@@ -47,8 +47,7 @@ GROUP_CHARACTERS_MAX = 256
 
 
 class UserSettings(Struct, frozen=True):
-    """The settings of one user. `groups` are sorted. A super user may do everything, whatever the
-    ACLs say."""
+    """The settings of one user. `groups` are sorted. A super user may do everything, regardless of ACLs."""
 
     enabled: bool = True
     groups: tuple[str, ...] = ()

@@ -23,8 +23,7 @@ CODE_BYTES_MAX = 64 << 20
 """The size limit of all modules' code, of the root and all tenants. Every node keeps it in memory."""
 
 WASM_ENTRIES_MAX = 1_000
-"""The limit on vendors, modules and revocations, of the root or one tenant. Revoking frees a
-module's entry."""
+"""The limit on vendors, modules and revocations of the root or a tenant. Revoking frees a module's entry."""
 
 SUCCESSIONS_MAX = 100
 """How many rotations of the signing key are kept, so that a runner can follow them from its pinned key."""

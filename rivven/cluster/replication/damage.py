@@ -43,8 +43,7 @@ class Damage:
         self._review = review
         self._metrics = metrics
         self._reported: dict[Replica, int] = {}
-        """The node epoch in which each replica was reported: the controller forgets failures at registration.
-        """
+        """The node epoch of each replica's report, as the controller forgets failures at registration."""
         self._reports = Backlog(self._report)
         self._repairs = Backlog(self._repair)
 

@@ -26,8 +26,7 @@ from rivven.telemetry import Metrics
 CALL_SECONDS = 30.0
 RETRY_SECONDS = 0.1
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.5, 5.0
-"""The backoff of a partition after a failed append or truncation. It grows with each failure, to the maximum.
-"""
+"""A partition's backoff after a failed append or truncation. It grows with each failure, to the maximum."""
 COMPLAIN_AFTER_SECONDS = 10.0
 """How long fetches fail before a warning is logged. A dead leader is replaced sooner, and causes none."""
 POSITIONS_PER_FETCH = 512
@@ -59,8 +58,7 @@ class _FollowedReplica:
         self.replica = replica
         self.epoch = self.newest_shared = replica.leader_epoch
         self.end = 0
-        """The expected log end offset after the last append. A lower actual one means that the write failed.
-        """
+        """The expected log end offset after the last append. A lower one means that the write failed."""
         self.refusals = 0
         self.got_damage = self.paused = self.trimming = False
 

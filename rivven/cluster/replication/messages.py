@@ -92,8 +92,7 @@ class Part(Struct, array_like=True, gc=False):
     diverged: Diverged | None = None
     restart: Restart | None = None
     remote_end: int = 0
-    """The bucket has all records from `log_start` to this offset in `era`. Followers delete none beyond it.
-    """
+    """The bucket has all records from `log_start` to this offset in `era`. Followers keep later ones."""
     era: int = 0
 
 

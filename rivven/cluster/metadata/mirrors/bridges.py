@@ -82,8 +82,7 @@ _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}")
 
 
 class Bridge(Struct, frozen=True, omit_defaults=True):
-    """A bridge that mirrors topics of `source_cluster` into `realm`, whose stored names begin
-    with `prefix`."""
+    """A bridge that mirrors topics of `source_cluster` into `realm`, whose stored names have `prefix`."""
 
     name: str
     bridge_id: UUID
@@ -168,8 +167,7 @@ class Mirror(Struct, frozen=True, omit_defaults=True):
     """The source's log start offsets when the mirror was created. Partitions added later begin at 0."""
     created_ms: int = 0
     accepted: dict[int, GapKind] = {}
-    """By partition: the kind of gap that the operator has accepted, and that mirroring has not
-    reached yet."""
+    """By partition: the kind of gap that the operator has accepted, and that mirroring has not reached."""
     gaps: dict[int, tuple[MirrorGap, ...]] = {}
     checkpoints: dict[int, MirrorCheckpoint] = {}
 

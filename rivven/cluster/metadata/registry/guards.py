@@ -96,8 +96,7 @@ def _mask_resting_on(
 
 
 def _declared(schema: StoredSchema) -> set[tuple[str, str]]:
-    """Returns the declared field names with their Protobuf numbers, without comments, `doc`
-    and `reserved`."""
+    """Returns the declared field names with their Protobuf numbers, ignoring comments, `doc`, `reserved`."""
     if schema.type == "PROTOBUF":
         return {(name, number) for name, number in _PROTOBUF_FIELD.findall(schema.text) if name}
     found = _AVRO_NAMES.findall(schema.text) if schema.type == "AVRO" else []

@@ -49,8 +49,7 @@ class SubjectIndex:
         self.retired: dict[SchemaKey, SchemaRetired] = {}
         self._schemas: dict[SchemaKey, StoredSchema] = {}
         self._links: dict[tuple[Any, ...], dict[SchemaKey, None]] = {}
-        """Secondary indexes: schemas by GUID or digest, versions by schema, and referring schemas
-        by version."""
+        """Secondary indexes: schemas by GUID or digest, versions by schema, and referrers by version."""
 
     def by_id(self, schema_id: int, context: str = "") -> StoredSchema | None:
         return self._schemas.get((context, schema_id))
@@ -61,8 +60,7 @@ class SubjectIndex:
         return ((each.id, each.digest) for each in every.values() if not each.context)
 
     def by_guid(self, guid: bytes) -> StoredSchema | None:
-        """Returns the schema with this GUID. If several contexts have it, the default context's
-        is preferred."""
+        """Returns the schema with this GUID. Among several contexts, the default one is preferred."""
         return next(iter(self.with_guid(guid)), None)
 
     def with_guid(self, guid: bytes) -> list[StoredSchema]:
@@ -116,8 +114,7 @@ class SubjectIndex:
                 stack.append(((reference.name, found), schema.context, iter(schema.references)))
 
     def source(self, schema: StoredSchema) -> SchemaSource:
-        """Returns a schema's text with all that it references. Of two references with one name, the first
-        wins."""
+        """Returns a schema's text with all its references. Of two with the same name, the first wins."""
         texts: dict[str, str] = {}
         for name, version in self.needs(schema.context, schema.references):
             texts.setdefault(name, self.schema_of(version).text)

@@ -146,8 +146,7 @@ class Subjects(SubjectIndex):
         return schema
 
     def copied(self, command: CopySchemas) -> tuple[Any, ...]:
-        """Returns the events that add the missing versions and ids. Raises POLICY_VIOLATION on an id
-        conflict."""
+        """Returns the events that add the missing versions and ids. Raises POLICY_VIOLATION on a clash."""
         events: list[Any] = []
         for version, schema in command.versions:
             self._check_copy(version, schema)

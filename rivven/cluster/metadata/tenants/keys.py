@@ -16,8 +16,7 @@ from rivven.protocol.namespaces import realm_of, tenant_of
 
 
 def with_tenant_key(command: Any, image: MetadataImage) -> Any:
-    """Returns the command with its tenant's encryption configs. Raises RivvenError for another
-    owner's key."""
+    """Returns the command with its tenant's encryption configs. Raises if another owns the key."""
     if isinstance(command, CreateTenant) and (key := command.tenant.key):
         taken = any(topic.configs.get(KEY_SETTING) == key for topic in image.topics_by_id.values())
         if taken and command.tenant.name not in image.realms.tenants:

@@ -12,8 +12,7 @@ _IN_BYTES = ("storage", "cache_memory", "schema_bytes", "producer_byte_rate", "c
 
 
 def quota_changes(given: Mapping[str, float | str | None]) -> QuotaChanges:
-    """Parses quota values, and raises InvalidRequest for a malformed one. `Realms` checks names
-    and ranges."""
+    """Parses quota values. Raises InvalidRequest for a malformed one. `Realms` checks names and ranges."""
     changes = []
     for name, value in given.items():
         try:

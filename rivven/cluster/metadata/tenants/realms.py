@@ -279,8 +279,7 @@ class RealmImage(Image):
         self._family_of_event[type(event)].apply(event, version)
 
     def __getattr__(self, name: str) -> Any:
-        """Provides `MetadataImage`'s shortcuts from an allowlist, so none exposes the root's users
-        or ACLs."""
+        """Provides `MetadataImage`'s shortcuts by allowlist, so none exposes the root's users or ACLs."""
         if name in _SHARED:
             return getattr(self._root, name)
         if name in ("scram_verifier", "scram_users"):
@@ -330,8 +329,7 @@ def _wrapped(document: dict[str, Any]) -> RealmEvent:
 
 
 class Realms:
-    """The metadata family of tenants and namespaces. Its `version` changes with every event of
-    every realm."""
+    """The metadata family of tenants and namespaces. Its `version` changes with each event of any realm."""
 
     codecs: ClassVar[tuple[EventCodec, ...]] = (
         struct_codec(Tenant, "tenant", "name"),
@@ -480,8 +478,7 @@ class Realms:
         return self.namespace(realm, number) if "/" in realm else self.tenant(realm, number)
 
     def _in_realms(self, commands: Iterable[InRealm], now_ms: int) -> Decided:
-        """Decides commands for distinct realms, and checks quotas on their sum. The reply is the
-        last one's."""
+        """Decides commands for distinct realms, and checks quotas on their sum. Gives the last reply."""
         decided: list[RealmEvent] = []
         added, reply = Counter[tuple[str, str]](), None
         for command in commands:
@@ -509,8 +506,7 @@ class Realms:
         return tuple(decided), reply
 
     def _members_left(self, deleted_in: str, role: str) -> Iterator[RealmEvent]:
-        """Yields the events that revoke a deleted role in the tenant's other realms, where it
-        is undefined."""
+        """Yields the events that revoke a deleted role in the tenant's other realms that lack it."""
         tenant = tenant_of(deleted_in)
         others = [name for name in (tenant, *self._names_in[tenant]) if name != deleted_in]
         defining = {name for name in others if knows_role(self.images[name], role)}

@@ -104,8 +104,7 @@ class Sharing:
         self._translation: Translation | None = None
 
     def translation(self, prefix: str) -> Translation:
-        """Returns the name translation of this namespace, given its prefix. It is cached until imports
-        change."""
+        """Returns this namespace's name translation, given its prefix. Cached until an import changes."""
         if self._translation is None:
             self._translation = Translation(
                 prefix, {name: each.source for name, each in self.imports.items()}
