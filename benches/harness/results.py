@@ -132,25 +132,26 @@ def _summary(report: Report) -> list[str]:
         )
     compared = _beside(report.comparisons, KAFKA)
     if headline := [each for each in compared if each.headline]:
-        cells: dict[str, dict[str, str]] = {}
-        for each in headline:
-            work, client, setup = each.title.split(", ", 2)
-            ratios = f"{_middle(each, KAFKA, 'rate')}; {_middle(each, KAFKA, 'cost')}"
-            cells.setdefault(setup, {})[f"{work}, {client}"] = ratios
-        head = list(dict.fromkeys(column for row in cells.values() for column in row))
         engines = " and ".join(sorted({f"`{name}`" for each in headline for name in each.tls_engines}))
         parts += [
-            f"Rivven beside {headline[0].names[KAFKA]}, both with SASL_SSL, a quota and syncs to disk. Each"
-            " cell has Rivven's speed, then its processor time, as multiples of Kafka's. Only Rivven encrypts"
-            f" its disk. Its TLS engine was {engines}.",
-            table(
-                ["setup", *head],
-                [[setup, *(row.get(each, "") for each in head)] for setup, row in cells.items()],
-            ),
+            f"Each cell is Rivven's figure divided by that of {headline[0].names[KAFKA]}. Both have SASL_SSL,"
+            f" a quota and syncs to disk. Only Rivven encrypts its disk. Its TLS engine was {engines}.",
+            _headline_table(headline, "rate", "speed (more is better)"),
+            _headline_table(headline, "cost", "processor time (less is better)"),
         ]
     if sentences := list(_sentences(report, compared)):
         parts.append("\n".join(sentences))
     return parts
+
+
+def _headline_table(headline: Sequence[Comparison], figure: str, title: str) -> str:
+    cells: dict[str, dict[str, str]] = {}
+    for each in headline:
+        work, client, setup = each.title.split(", ", 2)
+        cells.setdefault(setup, {})[f"{work}, {client}"] = _middle(each, KAFKA, figure)
+    head = list(dict.fromkeys(column for row in cells.values() for column in row))
+    rows = [[setup, *(row.get(each, "") for each in head)] for setup, row in cells.items()]
+    return table([title, *head], rows)
 
 
 def _sentences(report: Report, compared: Sequence[Comparison]) -> Iterator[str]:

@@ -1,16 +1,21 @@
 """`rivven demo` against a development server, and the folders that hold credentials."""
 
 import json
+import os
 import re
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_keys.gitignore import make_ignored_directory
+from tests.dev.runbook import blocks
 from tests.dev.stranger import Stranger
+
+README = Path(__file__).parents[2] / "README.md"
 
 
 def untracked(directory):
@@ -23,10 +28,12 @@ def untracked(directory):
 @pytest.mark.slow
 def test_the_demo(dev, monkeypatch, capsys):
     monkeypatch.chdir(dev.directory)
-    capsys.readouterr()
+    monkeypatch.setenv("RIVVEN_PROFILE", "")
+    for environment in os.environ, dev.environment:  # The user's own default profile must not count.
+        monkeypatch.setitem(environment, "XDG_CONFIG_HOME", str(dev.directory))
 
     def rivven(line, code=Exit.OK):
-        assert run([*line.split(), "--command-config", str(dev.profile)]) == code
+        assert run(line.split()) == code
         return "".join(capsys.readouterr())
 
     rivven("topic create demo-clicks")
@@ -35,15 +42,17 @@ def test_the_demo(dev, monkeypatch, capsys):
     files = json.loads(rivven("demo --force -o json"))["logins"]
     assert "demo-orders-value" in rivven("schema list")
 
-    stranger = Stranger(dev)
-    steps = stranger.types("rivven demo")
-    shown = stranger.types("\n".join(re.findall(r"^    (.+)$", steps, re.MULTILINE))).splitlines()
-    assert [json.loads(line) for line in shown[:4]] == [
-        {"id": 1, "card": "4111-1111-1111-1234"},
-        {"id": 1, "card": "****-****-****-1234"},
-        {"id": 1, "shop": "acme"},
-        {"id": 1, "shop": "zeta"},
-    ]
+    [(_, session)] = blocks(README, "One topic, two readers")
+    typed = re.findall(r"^\$ (.+)$", session, re.MULTILINE)
+    *steps, billing, analyst = Stranger(dev).types("\n".join(typed)).splitlines()
+    assert [billing, analyst] == [line for line in session.splitlines() if not line.startswith("$")]
+    assert "4111" in billing and "4111" not in analyst
+
+    suggested = [line.split()[1:] for line in steps if line.startswith(" ")]
+    assert suggested[:2] == [line.split()[1:] for line in typed[1:]]
+    assert [run(words) for words in suggested[2:]] == [Exit.OK] * 3
+    shown = capsys.readouterr().out.splitlines()
+    assert [json.loads(line)["shop"] for line in shown[:2]] == ["acme", "zeta"]
     assert shown[-1].split() == ["demo-orders", "0", "50", "200", "150"], "committed, end and lag"
 
     assert [(dev.directory / file).stat().st_mode & 0o777 for file in files.values()] == [0o600] * 4

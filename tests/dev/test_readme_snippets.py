@@ -33,9 +33,11 @@ PAGES = (
 )
 TEXT = "\n".join((ROOT / page).read_text() for page in PAGES)
 
-TARGETS = "Try it"
-FIRST_STEPS = "Try it, 2"
+TARGETS = "Rivven"
+TWO_READERS = "One topic, two readers"  # test_demo.py
+FIXTURE = "A real broker in pytest"
 PYTHON = {
+    "The Python client": "hello, world",
     "Python: confluent-kafka": "hello from confluent-kafka",
     "Python: aiokafka": "hello from aiokafka",
     "Python: kafka-python": "hello from kafka-python",
@@ -74,7 +76,7 @@ def blocks() -> dict[str, str]:
 
 def test_every_block_is_run_by_a_test_below() -> None:
     rights = {USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS}
-    known = {TARGETS, FIRST_STEPS, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, *rights}
+    known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, *rights}
     known |= {COPIED, RESTORED, CERTIFICATES, OPENSSL, SWITCHED_ON, KEYS, SHREDDED, *IN_A_BUCKET}
     assert set(blocks()) == known
     fences = re.findall(r"^```", TEXT, re.MULTILINE)
@@ -94,8 +96,9 @@ def test_make_targets_stand_at_the_top() -> None:
         assert planned.returncode == 0, planned.stderr
 
 
-def test_first_steps(stranger: Stranger) -> None:
-    assert stranger.types(blocks()[FIRST_STEPS]).splitlines()[-1] == "hello, world"
+def test_the_fixture(stranger: Stranger) -> None:
+    saved = stranger.saves("test_orders.py", blocks()[FIXTURE])
+    assert "1 passed" in stranger.types(f"pytest {saved.name}")
 
 
 @pytest.mark.parametrize("heading", PYTHON)

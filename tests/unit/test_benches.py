@@ -87,7 +87,9 @@ def test_a_run_writes_the_headline_and_its_verdicts_into_the_pages(root: Path) -
     text = written(report, root)
     assert_pages_show_the_results(root)
     readme, page = (root / results.README).read_text(), text
-    assert "| three replicas, encrypted |" + " 2.00; 0.50 |" * 4 in readme
+    speed, processor_time = readme.split("| processor time (less is better) |")
+    assert "| three replicas, encrypted |" + " 2.00 |" * 4 in speed
+    assert "| three replicas, encrypted |" + " 0.50 |" * 4 in processor_time
     assert "`rustls`" in readme and "0.25 to 0.25 times" in readme and "## Limits" in readme
     assert "| produce, librdkafka, one node: speed | Kafka 4 | 2.00 | >= 1.7 |" in page
     assert "| produce, Java, three replicas: processor time | abc | 1.00 | <= 0.7, **missed** |" in page
