@@ -55,8 +55,6 @@ nav:
       - use/write-transforms.md
       - use/postgres.md
       - use/caches.md
-      - use/namespaces.md
-      - use/sharing.md
       - use/client.md
       - use/testing.md
       - use/ecosystem.md
@@ -64,6 +62,7 @@ nav:
       - use/python-frameworks.md
   - Operate:
       - operate/operations.md
+      - operate/upgrade.md
       - cluster.md
       - operate/cluster-maintenance.md
       - operate/cluster-recovery.md
@@ -72,12 +71,9 @@ nav:
       - operate/apply.md
       - operate/processes.md
       - operate/speed.md
-      - operate/tenants.md
-      - operate/tenant-quotas.md
       - operate/regions.md
       - operate/bridges.md
       - operate/tiered-storage.md
-      - operate/upgrade.md
       - operate/backup.md
       - operate/throttles.md
       - operate/monitoring.md
@@ -93,20 +89,16 @@ nav:
           - secure/api-tokens.md
           - secure/client-certificates.md
           - secure/identity-providers.md
-          - secure/token-exchange.md
-          - secure/tenant-logins.md
           - secure/sessions.md
           - secure/authentication-runbooks.md
       - Rights:
           - secure/authorisation.md
-          - secure/tenant-rights.md
           - secure/policies.md
           - secure/trying-rights.md
       - secure/masking.md
       - secure/pii.md
       - secure/wasm-modules.md
       - secure/audit.md
-      - secure/tenant-erasure.md
       - secure/quotas.md
       - Encryption:
           - secure/encryption.md
@@ -117,6 +109,16 @@ nav:
           - secure/encrypted-cluster.md
           - secure/encryption-runbooks.md
           - secure/payloads.md
+  - Tenants:
+      - operate/tenants.md
+      - use/namespaces.md
+      - secure/tenant-logins.md
+      - secure/token-exchange.md
+      - secure/tenant-rights.md
+      - use/sharing.md
+      - operate/tenant-quotas.md
+      - reference/tenant-fairness.md
+      - secure/tenant-erasure.md
   - Reference:
       - reference/configuration.md
       - reference/cli.md
@@ -128,7 +130,6 @@ nav:
       - reference/cluster.md
       - reference/bridges.md
       - reference/bucket.md
-      - reference/tenant-fairness.md
       - reference/console.md
       - reference/clients.md
       - reference/interop.md

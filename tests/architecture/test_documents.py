@@ -15,6 +15,16 @@ from tools.site_links import for_site
 CODE_REFERENCE = re.compile(
     r"`((?:rivven|rivven_cli|rivven_client|rivven_connect|rivven_keys|tests|tools|benches|config|docs)/[\w./-]+)`"
 )
+COMMIT = re.compile(r"(?<![\w-])(?=[a-f]*\d)(?=\d*[a-f])(?:[0-9a-f]{8,12}|[0-9a-f]{40})(?![\w-])")
+DOCS = ROOT / "docs"
+GUIDE_WORDS_MAX = 1_600
+"""A guide aims at 1,500 words at most."""
+
+
+def guides() -> list[Path]:
+    folders = [list((DOCS / name).glob("*.md")) for name in ("start", "use", "operate", "secure")]
+    assert all(folders)
+    return [DOCS / "cluster.md", *(page for folder in folders for page in folder)]
 
 
 def pages() -> list[Path]:
@@ -78,6 +88,30 @@ def test_the_navigation_has_every_page_once() -> None:
     listed = navigated(yaml.safe_load((ROOT / "mkdocs.yml").read_text(encoding="utf-8"))["nav"])
     written = [page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")]
     assert sorted(listed) == sorted(written), "`nav` in mkdocs.yml needs one line for each page"
+
+
+def test_the_index_links_every_page() -> None:
+    """A link to a folder counts for all its pages, which only the ADRs use."""
+    links = set(re.findall(r"\]\(([^)#]+)", (DOCS / "index.md").read_text(encoding="utf-8")))
+    written = {page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md") if page.parent.name != "adr"}
+    assert written - links == {"index.md"} and "adr/" in links
+
+
+def test_no_guide_names_a_commit() -> None:
+    """Only the pages about upgrades and stored formats tell of earlier versions."""
+    found = {}
+    for page in {*guides(), *DOCS.glob("reference/*.md")} - {DOCS / "operate/upgrade.md"}:
+        prose = re.sub(r"(?ms)^ *```.*?^ *```$", "", page.read_text(encoding="utf-8"))
+        if commits := COMMIT.findall(prose):
+            found[page.relative_to(DOCS).as_posix()] = commits
+    assert not found
+    assert COMMIT.findall((DOCS / "operate/upgrade.md").read_text(encoding="utf-8")), "the control"
+
+
+def test_guides_are_short() -> None:
+    words = {page.relative_to(DOCS).as_posix(): len(page.read_text("utf-8").split()) for page in guides()}
+    long = {name: count for name, count in words.items() if count > GUIDE_WORDS_MAX}
+    assert not long, "move fault tables and edge cases to docs/reference"
 
 
 @pytest.mark.parametrize(
