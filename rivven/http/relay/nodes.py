@@ -171,9 +171,10 @@ Question = (
 
 
 class NodeRelay:
-    """Belongs to the event loop. `audit_files` are the paths of the trail and of its public keys.
+    """Sends the console's requests to nodes, and serves them on this node. Only the event loop uses it.
 
-    `handlers` answer the questions of features, by tag.
+    `audit_files` are the paths of the audit trail and of its public keys. `handlers` serve the requests of
+    features, by tag.
     """
 
     def __init__(
