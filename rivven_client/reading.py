@@ -118,9 +118,7 @@ class BatchReading:
         self._start = options.get("start", "earliest")
         self._topics = list(topics)
         self._topic = next((topic for topic in topics if not topic.startswith("^")), None)
-        """A topic whose metadata is requested to probe whether a broker is reachable. None if all
-        subscriptions are patterns.
-        """
+        """The topic whose metadata probes whether a broker is reachable. A pattern cannot serve for that."""
         self._group = group
         self._partitions = options.get("partitions")
         self._by_itself = group is not None and options.get("commit", "processed") == "processed"
@@ -135,9 +133,7 @@ class BatchReading:
         self._acknowledged: dict[Place, int] = {}
         """The offsets whose commit the brokers have confirmed to this consumer."""
         self._carried: dict[Place, int] = {}
-        """This consumer's positions when it lost partitions or replaced its librdkafka client. They are kept
-        until the next assignment.
-        """
+        """The positions when partitions were lost or the client was replaced, until the next assignment."""
         self._settings = _settings(group, options, self._by_itself, self._acknowledged)
         self._files = Watched(self._connection.files())
         self._payloads = options.get("payloads")
@@ -150,17 +146,12 @@ class BatchReading:
         self._last_batch = range(0)
         """The indexes of the records that were last handed out together."""
         self._sought: dict[Place, int] = {}
-        """The target offset of each seek, until a record arrives from it. librdkafka's position lags until
-        then.
-        """
+        """Each seek's target until a record arrives from it; librdkafka's position lags until then."""
         self._sought_twice: dict[Place, int] = {}
         self._arriving: list[Place] = []
-        """Newly assigned partitions, which are passed to librdkafka once the `on_assigned` hook has returned.
-        """
+        """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""
         self._before_fetch: list[TopicPartition] | None = None
-        """The positions that rebalance hooks see. Hooks run during a poll, when librdkafka's position is
-        ahead of the batch.
-        """
+        """The positions for rebalance hooks, which run while librdkafka's position is ahead of the batch."""
         self._paused: set[Place] = set()
         self._started: dict[Place, int] = {}
         """The start offsets that this consumer chose for partitions that have delivered no record yet."""
@@ -172,17 +163,13 @@ class BatchReading:
         """How many records of earlier batches the program has been given."""
         self._poll_at = self._waiting_since = self._reached_at = self._looked = self._describe_at = 0.0
         self._reported: float | None = None
-        """The start time of the last outage that was raised. `close` does not wait again for that outage to
-        end.
-        """
+        """When the last raised outage began. `close` does not wait again for that outage to end."""
         self._pace = Pace(float(self._setting("max.poll.interval.ms", 300_000)) / 1000)
         self._gone: set[Place] = set()
         """Partitions that were revoked during the last call of librdkafka."""
         self._described: dict[str, Future[Any]] = {}
         self._fetching = threading.RLock()
-        """Held during a poll. `close` on another thread waits for this lock, because librdkafka must not be
-        closed during a poll.
-        """
+        """Held during a poll, so that `close` on another thread waits: librdkafka must not close then."""
         self.closed = self.forked = self._ending = False
         tell_of_fork(self)
 
