@@ -30,7 +30,7 @@ _Matched = m.DeleteAclsResponse.DeleteAclsMatchingAcl
 
 
 RULES_AT_ONCE = 500
-"""Rules added or removed by one command, which blocks the event loop."""
+"""The most ACLs that one metadata command adds or removes, because a command blocks the event loop."""
 
 _Code = TypeVar("_Code", bound=IntEnum)
 
@@ -59,7 +59,7 @@ DELETE_ACLS_RULES = (Require(Operation.ALTER, ResourceType.CLUSTER, denied=_dele
 class AclHandlers:
     """Handles DescribeAcls, CreateAcls and DeleteAcls 1-3.
 
-    `enabled` says whether an authorizer reads the rules. Without one, they would not be enforced.
+    `enabled` says whether an authorizer reads the ACLs. Without one, they would not be enforced.
     """
 
     def __init__(self, metadata: MetadataService, enabled: bool) -> None:
@@ -69,7 +69,7 @@ class AclHandlers:
     async def describe_acls(
         self, context: RequestContext, request: m.DescribeAclsRequest
     ) -> m.DescribeAclsResponse:
-        """Rules the filter matches, grouped by resource pattern."""
+        """Returns the ACLs that match the filter, grouped by resource pattern."""
         asked = _filter(request)
         try:
             self._check_enabled()
@@ -100,7 +100,7 @@ class AclHandlers:
     async def create_acls(
         self, context: RequestContext, request: m.CreateAclsRequest
     ) -> m.CreateAclsResponse:
-        """Add rules; one result for each, in order."""
+        """Create ACLs, and return one result for each, in request order."""
         try:
             self._check_enabled()
         except RivvenError as error:
@@ -126,12 +126,12 @@ class AclHandlers:
     async def delete_acls(
         self, context: RequestContext, request: m.DeleteAclsRequest
     ) -> m.DeleteAclsResponse:
-        """Remove the rules each filter matches and name them."""
+        """Delete the ACLs that match each filter, and list them in the response."""
         try:
             self._check_enabled()
             if self._metadata.image.nodes.by_id:
-                # A command that changes nothing brings this node up to date. A rule that it has not heard of
-                # would stay, although the answer says that none is left.
+                # A no-op command brings this node's metadata up to date. Otherwise an ACL that the node has
+                # not seen yet would survive, although the response says that none is left.
                 await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
                 await this_turn().after_command()
         except RivvenError as error:
@@ -209,12 +209,12 @@ def _matched(rule: AclBinding) -> _Matched:
 
 
 def _resource_type(code: int) -> ResourceType:
-    """Rules on data have no code in Kafka's messages."""
+    """Decode a resource type. Rivven's own types have no Kafka code, so their numbers give UNKNOWN."""
     return _code(ResourceType, code) if code < ResourceType.RULE else ResourceType.UNKNOWN
 
 
 def _operation(code: int) -> Operation:
-    """Unmasking and the rights over a tenant's rules have no code in Kafka's messages."""
+    """Decode an operation. Rivven's own (from UNMASK on) have no Kafka code, so they give UNKNOWN."""
     return _code(Operation, code) if code < Operation.UNMASK else Operation.UNKNOWN
 
 

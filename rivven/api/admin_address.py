@@ -17,7 +17,7 @@ from rivven.config.values import Address
 
 ADMIN_RESOURCE: Final = "rivven:admin"
 _FURTHER_NODES: Final = 2
-"""With these, a profile works while a node is down."""
+"""How many other nodes' URLs are listed, so that a profile still works while a node is down."""
 
 
 def admin_entries(own_url: str, listener: ListenerFacts, metadata: MetadataService) -> list[ConfigEntry]:

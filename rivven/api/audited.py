@@ -63,7 +63,7 @@ class ChangeOutcome(NamedTuple):
 
 @dataclass(frozen=True)
 class Audited(Generic[_Request_contra, _Response]):
-    """One API's rule. `outcomes` gets the request, the answer and the version."""
+    """How one Kafka API is audited. `outcomes` takes the request, the response and the API version."""
 
     event_type: str
     action: str
@@ -73,7 +73,7 @@ class Audited(Generic[_Request_contra, _Response]):
     def intents(
         self, context: RequestContext, request: _Request_contra
     ) -> Generator[None, None, list[AuditEvent]]:
-        """The events before the handler, if the request changes anything. Yields where it can pause."""
+        """Returns the intent events of a request that changes something. Yields where it can pause."""
         if getattr(request, "validate_only", False):
             return []
         changes: list[Change] = []
@@ -92,7 +92,7 @@ class Audited(Generic[_Request_contra, _Response]):
     def results(
         self, context: RequestContext, request: _Request_contra, response: _Response
     ) -> Generator[None, None, list[AuditEvent]]:
-        """Like `intents`, for the events after the handler."""
+        """Returns the result events, recorded after the handler. Yields where it can pause."""
         outcomes: list[ChangeOutcome] = []
         count = 0
         for asked, answered in abreast(request, response):
@@ -164,7 +164,7 @@ def change_event(
         return in_realm(event, realm or subject.principal.realm)
     kind, _, name = resource.partition(":")
     realm = name if kind in ("tenant", "namespace") else realm
-    if kind == "topic" and event_type in ("key_change", "cluster_change"):  # These reach tenants' topics.
+    if kind == "topic" and event_type in ("key_change", "cluster_change"):  # These cover tenants' topics.
         realm = realm or realm_of(name)
     return by_operator(event, realm) if realm else event
 
@@ -207,7 +207,7 @@ def _deleted(request: m.DeleteTopicsRequest, version: int) -> list[Change]:
 
 
 def _worst(entries: Sequence[_WithCode]) -> int:
-    """The first error of a list; several partitions are one change of one topic."""
+    """Returns the first error code among a topic's partitions, which are audited as one change."""
     return next((int(entry.error_code) for entry in entries if entry.error_code), 0)
 
 

@@ -63,12 +63,12 @@ class VersionsHandler:
         self._answers = answers
 
     async def api_versions(self, context: RequestContext, request: m.ApiVersionsRequest) -> EncodedBody:
-        """What the table offers, from the cache; remembers what software the client says it is."""
+        """Returns the cached list of supported APIs, and records the client's software name and version."""
         version = context.api_version
         name, software_version = request.client_software_name, request.client_software_version
         if name and is_valid_client_software(name, software_version):
             context.session.client_software = f"{name[:64]}/{software_version[:64]}"
-        # A client may say whom it expects, so that it notices an address that now leads elsewhere (KIP-1242).
+        # A client may name the cluster and node that it expects, to detect a reused address (KIP-1242).
         if (request.cluster_id is None) != (request.node_id == -1):
             return self._answers().answer(version, ErrorCode.INVALID_REQUEST)
         if request.cluster_id is not None and not (
@@ -183,7 +183,7 @@ class AuthenticationHandlers:
     async def _report(
         self, session: Session, exchange: SaslExchange, reason: str, *, delayed: bool = True
     ) -> None:
-        """Tell the operator why a login failed, and let the peer wait for its answer."""
+        """Log and count a failed login and, if `delayed`, hold back the response to slow down guessing."""
         mechanism = exchange.mechanism or "unknown"
         self._metrics.authentication_failed(mechanism)
         session.refuse(mechanism, reason)
@@ -266,10 +266,10 @@ class CertificateIdentities:
         )
 
     def _owner(self, session: Session, der: bytes, now_ms: int) -> tuple[Authenticated | Rejected, str]:
-        """Who the certificate names, and the realm that it was meant for.
+        """Returns the certificate's identity or its rejection, and the realm of the login.
 
-        A client chooses its server name, so that must not carry a certificate of the root into a tenant. Only
-        the listener, which the operator has set up, gives a plain name its namespace.
+        A client chooses its SNI name, so that name must not move a root certificate into a tenant. Only the
+        listener, which the operator has set up, assigns a namespace to an unqualified principal.
         """
         if self._logins is None:
             return self._certificates.verify(der, now_ms), ""

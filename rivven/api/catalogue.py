@@ -44,7 +44,7 @@ from rivven.protocol.api import APIS, TELEMETRY_APIS
 
 
 class HandlerSet(Struct, frozen=True):
-    """The handlers rows refer to."""
+    """The handler objects that the rows of the API table call."""
 
     versions: authentication.VersionsHandler
     authentication: authentication.AuthenticationHandlers
@@ -76,7 +76,7 @@ class HandlerSet(Struct, frozen=True):
 
 
 def build_table(handlers: HandlerSet) -> Table:
-    """All rows. Raises ValueError when a range is offered without a row."""
+    """Build the API table. Raises ValueError if an offered API has no row or no audit declaration."""
     table = Table(
         [
             *_session_rows(handlers),

@@ -36,7 +36,7 @@ class DiskView(Protocol):
 
     @property
     def log_dir(self) -> str:
-        """Its absolute path."""
+        """The absolute path of the log directory."""
         ...
 
     @property
@@ -50,7 +50,7 @@ class DiskView(Protocol):
 def _log_dirs_failed(
     _request: m.DescribeLogDirsRequest, _version: int, code: ErrorCode
 ) -> m.DescribeLogDirsResponse:
-    return m.DescribeLogDirsResponse(error_code=code)  # before v3 an empty list is all that can be said
+    return m.DescribeLogDirsResponse(error_code=code)  # Before v3, the client sees only an empty list.
 
 
 def _moves_failed(
@@ -127,7 +127,7 @@ class ClusterHandlers:
     async def alter_replica_log_dirs(
         self, context: RequestContext, request: m.AlterReplicaLogDirsRequest
     ) -> m.AlterReplicaLogDirsResponse:
-        """A node has one log directory, so only a move to where the copy already is succeeds."""
+        """A node has one log directory, so only a move to the replica's present directory succeeds."""
         response, turn = m.AlterReplicaLogDirsResponse(), this_turn()
         for directory in request.dirs:
             for topic in directory.topics:
@@ -152,7 +152,7 @@ class ClusterHandlers:
     async def describe_log_dirs(
         self, context: RequestContext, request: m.DescribeLogDirsRequest
     ) -> m.DescribeLogDirsResponse:
-        """The one log directory with the size of its copies of the partitions asked for, of all when null."""
+        """Returns the only log directory, with the sizes of the requested replicas (of all, for null)."""
         in_namespace = bool(context.names.prefix)
         result = _LogDir(
             log_dir=NAMESPACE_LOG_DIR if in_namespace else self._disk.log_dir,
@@ -199,6 +199,6 @@ class ClusterHandlers:
         return response
 
     def _copies(self, context: RequestContext) -> list[Partition]:
-        """This node's copies of the topics that the caller's namespace owns or keeps."""
+        """Returns this node's replicas of the caller's namespace's topics, including kept deleted ones."""
         own = [*filter(context.names.owns, context.names.topics()), *context.names.kept_topics()]
         return [partition for name in own for partition in self._replicas.partitions_of(name)]

@@ -13,7 +13,7 @@ from typing import Final
 from rivven.protocol.namespaces import Translation
 
 _HALF: Final = 12
-"""The characters of the first half. Kafka's ids have 22."""
+"""The length of the first half of a namespace's cluster id. Kafka's cluster ids have 22 characters."""
 
 
 def shown_cluster_id(cluster_id: str, translation: Translation | None) -> str:

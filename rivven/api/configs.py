@@ -57,7 +57,7 @@ from rivven.protocol.namespaces import local
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 BRIDGE_RESOURCE = "rivven:bridge"
-"""A bridge asks for the settings of this name, which no topic can have, whether it is welcome."""
+"""A resource name that no topic can have. A bridge describes it to learn whether it is admitted."""
 
 _Described = m.DescribeConfigsResponse.DescribeConfigsResult
 _Entry = m.DescribeConfigsResponse.DescribeConfigsResourceResult
@@ -72,7 +72,7 @@ _Result = TypeVar("_Result", _Altered, _Incremented)
 
 
 class ConfigResource(IntEnum):
-    """What can have settings (wire codes of the config APIs)."""
+    """The types of resource that have settings, with their wire codes in the config APIs."""
 
     TOPIC = 2
     BROKER = 4
@@ -176,7 +176,7 @@ class ConfigHandlers:
         )
 
     def _layers_with_factor(self) -> BrokerLayers:
-        """Tools read the default replication factor as a number, so they get the one that applies now."""
+        """Returns the broker's settings with the effective default replication factor, as tools expect."""
         layers, name = self._layers(), "default.replication.factor"
         factor = layers.static[name] or default_factor(self._metadata.image.nodes)
         return structs.replace(layers, static={**layers.static, name: factor})
@@ -187,7 +187,7 @@ class ConfigHandlers:
         self, context: RequestContext, request: m.DescribeConfigsRequest
     ) -> m.DescribeConfigsResponse:
         """Every setting with its value, source and, when asked for, synonyms and documentation."""
-        context.access.used = True  # a request for no resources asks nothing
+        context.access.used = True  # An empty request needs no authorisation.
         response, turn = m.DescribeConfigsResponse(), this_turn()
         topics = context.names.pin().topics
         for asked in request.resources:
@@ -222,7 +222,7 @@ class ConfigHandlers:
     async def _terms(
         self, context: RequestContext, asked: m.DescribeConfigsRequest.DescribeConfigsResource
     ) -> list[tuple[str, str]] | None:
-        """What a bridge is told, or None if it asks for ordinary settings."""
+        """Returns the bridge policy that a bridge asks for, or None for a request for ordinary settings."""
         key = next(iter(asked.configuration_keys or ()), "")
         if asked.resource_type != ConfigResource.TOPIC or not key.startswith("rivven.bridge."):
             return None
@@ -271,7 +271,7 @@ class ConfigHandlers:
     async def list_config_resources(
         self, context: RequestContext, request: m.ListConfigResourcesRequest
     ) -> m.ListConfigResourcesResponse:
-        """Names of what has settings. v0 asks only for client metrics."""
+        """List the resources that have settings. v0 lists only client metrics subscriptions."""
         response = m.ListConfigResourcesResponse()
         wanted = request.resource_types or list(ConfigResource)
         if context.api_version == 0:
@@ -327,7 +327,7 @@ class ConfigHandlers:
             kind, name = resource.resource_type, resource.resource_name
             times = mentions.pop(f"{kind} {name}", 0)
             if not times:
-                continue  # It was named before, and has its answer.
+                continue  # This resource is a repeat, and already has its result.
             entry = result(error_message=None, resource_type=kind, resource_name=name)
             entries.append(entry)
             try:
@@ -383,7 +383,7 @@ class ConfigHandlers:
         check_topic_settings(settings, present, self._limits)
 
     async def _alter_group(self, context: RequestContext, command: AlterGroupConfigs) -> None:
-        """Settings store no owner, so a principal holds those of every group that it may alter."""
+        """Alter a group's settings. A principal's share counts every group whose settings it may alter."""
         who, altering = context.principal, self._altering_groups
         groups = self._metadata.image.of(GroupConfigs).by_group
         used, own = len(groups) + altering.used, altering.held(who)
@@ -417,7 +417,7 @@ def _refuse_tenants(context: RequestContext) -> None:
 
 
 async def _check_patterns(change: ConfigChange | None) -> None:
-    """Patterns are compiled here, because a decision about the metadata cannot pause."""
+    """Compile a subscription's patterns here, because a metadata command cannot pause for slow ones."""
     if change is not None and change.operation != ConfigOperation.DELETE:
         for selector, pattern in patterns_of(change.value or ""):
             try:

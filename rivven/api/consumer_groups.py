@@ -52,7 +52,7 @@ DESCRIBE_RULES: tuple[Rule, ...] = (Split(Operation.DESCRIBE, ResourceType.GROUP
 
 
 class ConsumerGroupHandlers:
-    """Both APIs also need Describe on every topic that they name."""
+    """Handles ConsumerGroupHeartbeat and ConsumerGroupDescribe. Both need Describe on each topic named."""
 
     def __init__(self, coordinator: GroupCoordinator, fresh_id: Callable[[], str] = random_id) -> None:
         self._fresh_id = fresh_id
@@ -156,7 +156,7 @@ async def describe_each(
     describe: Callable[[str], Awaitable[_Group]],
     entry_type: type[_Group],
 ) -> list[_Group]:
-    """The entries for a request that describes groups of one of the newer types. A group may fail alone."""
+    """Returns one entry for each consumer, share or streams group asked for. Each can fail on its own."""
     entries, turn = [], this_turn()
     for group_id in dict.fromkeys(request.group_ids):
         try:

@@ -15,7 +15,7 @@ from rivven.rules.rule import DataRule
 from rivven.types import Principal
 
 BRIDGE_CLIENT = "rivven-bridge/"
-"""The client id of a bridge's target begins so, and goes on with its region."""
+"""The prefix of the client id that a bridge's target cluster uses. The target's region follows it."""
 
 
 @dataclass(slots=True)
@@ -31,19 +31,19 @@ class RequestContext:
     names: Names
     now_ms: int
     translation: Translation | None = None
-    """Between the caller's names and the stored ones. It is None while there is no tenant."""
+    """Maps the caller's names to the stored names and back. None while there is no tenant."""
     lease: Lease | None = None
     """Response memory held by the answer; the connection releases it once the bytes have left."""
     fetched: dict[str, int] | None = None
     """The bytes of each topic in the answer to a ShareFetch, which has no names for the quotas."""
     idle: PreparedFetch | None = None
-    """Set by a Fetch that has waited in vain, for the case that it comes again."""
+    """Set by a Fetch that timed out without records, so that an identical one can skip decoding."""
     masks: dict[object, tuple[DataRule, ...]] | None = None
-    """For each partition that was read from a topic with masks, those that its records have got."""
+    """The masks that were applied to the records of each partition read from a masked topic."""
     masking_s: float = 0.0
-    """How long the answer has waited for them."""
+    """The seconds for which the response has waited for masking."""
     terms_bytes: int = 0
-    """The rules and schemas in the answer to a bridge."""
+    """The bytes of data rules and schemas in the response to a bridge."""
 
     @property
     def request_id(self) -> str:
@@ -61,6 +61,6 @@ class RequestContext:
 
     @property
     def principal(self) -> Principal | None:
-        """Whose share of the pools the request uses."""
+        """The caller's principal, to which the request's use of shared resources is charged."""
         subject = self.access.subject
         return None if subject is None else subject.principal

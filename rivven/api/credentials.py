@@ -66,7 +66,7 @@ class CredentialHandlers:
     async def describe_user_scram_credentials(
         self, context: RequestContext, request: m.DescribeUserScramCredentialsRequest
     ) -> m.DescribeUserScramCredentialsResponse:
-        """Mechanisms and iterations of the named users, of all that have some when none is named."""
+        """Returns the mechanisms and iterations of the named users, or of all users if none is named."""
         response, turn = m.DescribeUserScramCredentialsResponse(error_message=None), this_turn()
         mentions: Counter[str] = Counter()
         async for some in turn.slices(request.users or ()):

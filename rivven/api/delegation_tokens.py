@@ -31,7 +31,7 @@ PERIOD_MAX_MS = 2**53
 def create_failed(
     _request: m.CreateDelegationTokenRequest, _version: int, code: ErrorCode
 ) -> m.CreateDelegationTokenResponse:
-    """As Kafka: no principals, no times, no secret."""
+    """The error response of CreateDelegationToken. As in Kafka, it has no principals, times or secret."""
     return m.CreateDelegationTokenResponse(
         error_code=code, issue_timestamp_ms=-1, expiry_timestamp_ms=-1, max_timestamp_ms=-1
     )
@@ -145,7 +145,7 @@ class DelegationTokenHandlers:
     ) -> m.DescribeDelegationTokenResponse:
         """Valid tokens of the named owners (of all without names) that the requester may see."""
         context.access.about_oneself()
-        if whose := context.session.credential.for_kafka_only:  # It must not learn its owner's other tokens.
+        if whose := context.session.credential.for_kafka_only:  # Hide the owner's other tokens.
             raise RivvenError(f"a {whose} sees no tokens", ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
         wanted = None
         if request.owners is not None:

@@ -56,13 +56,13 @@ from rivven.types import CLUSTER_NAME, ResourceType
 _log = logging.getLogger("rivven.api")
 
 SHORT_BYTES = 1024
-"""A request up to this size cannot name more than a piece can hold."""
+"""A request up to this size has too few entries to need decoding in chunks."""
 
 PRODUCE_PIECE = 100
-"""Partitions and topics of a long Produce that are appended in one go: 2 ms of work."""
+"""Partitions and topics of a long Produce that are appended without a pause: 2 ms of work."""
 
 PIECES_WAITING = 20
-"""Pieces of a long Produce that may wait for the disk together, for one sync answers them all at once."""
+"""How many chunks of a long Produce may wait for the disk together, so that one fsync covers them all."""
 
 PRODUCE_KEY = ApiKey.PRODUCE.to_bytes(2, "big")
 """The first bytes of a Produce frame."""
@@ -72,7 +72,7 @@ _OWN_HANDLERS = (Reach.NAMESPACE, Reach.TENANT)
 _AUTHENTICATED = SaslState.AUTHENTICATED
 
 PendingAnswer = Callable[[], Awaitable[tuple[Buffers | None, Lease | None]]]
-"""Makes an answer. The lease on its memory must be released once it has been sent."""
+"""Produces a response and its memory lease. The lease must be released once the response is sent."""
 
 RawToken = Callable[[Session, bytes], Awaitable[Buffers]]
 
@@ -80,7 +80,7 @@ _Outcome = TypeVar("_Outcome")
 
 
 class LongRequest(Exception):
-    """The request is for `_accept_long`."""
+    """Raised by `Dispatch.accept` for a request that must be decoded in chunks, by `_accept_long`."""
 
 
 class KafkaRequest(GatedRequest[Answer]):
@@ -101,7 +101,7 @@ class KafkaRequest(GatedRequest[Answer]):
         self.request = request
         self._metrics = metrics
         self.denied: list[tuple[Split, list[Struct | str]]] = []
-        """The items that each rule took out of the request."""
+        """The denied items that each `Split` rule removed from the request."""
         self.refused: Require | None = None
         """The rule that refused the whole request."""
         self.usage: Usage | None = None
@@ -175,7 +175,7 @@ class KafkaRequest(GatedRequest[Answer]):
 
 
 class Dispatch:
-    """Applies the table to requests; holds no per-connection state."""
+    """Serves Kafka requests by the API table. It holds no per-connection state."""
 
     prepares = True
     """Whether repeated requests may skip `perform` and `start`."""
@@ -196,7 +196,7 @@ class Dispatch:
         self.pacing = Pacing(clock) if throttling is None else throttling.pacing
         self._trail = gate.trail
         self.may_hold_back = gate.trail is not None and gate.trail.blocks
-        """If it is false, `holds_back` need not be asked."""
+        """Whether the audit queue can block requests. If not, callers can skip `holds_back`."""
         self._raw_token = raw_token
         self._rows = table.rows
         self._gate = gate
@@ -249,7 +249,7 @@ class Dispatch:
         *,
         known: bool,
     ) -> PendingAnswer | None:
-        """Serve a frame that no prepared request took. `known` says that one has handed it back."""
+        """Decode and serve a frame. `known` says that a prepared request matched it but declined it."""
         if frame[0:2] != PRODUCE_KEY or session.expects_raw_token:
             return partial(self._answer, session, frame, mute)
         try:
@@ -294,7 +294,7 @@ class Dispatch:
         return answer, lease
 
     def _prepared(self, call: KafkaRequest) -> Prepared | None:
-        """Where to keep this call for its repetitions, unless a denial is part of it."""
+        """Returns the session's cache of prepared requests, or None if this call must not be cached."""
         if not self.prepares or call.denied:
             return None
         session, subject = call.context.session, call.access.subject
@@ -358,7 +358,7 @@ class Dispatch:
             return [unsupported_version_frame(frame)]
         context = call.context
         turn = call.turn
-        await turn.next()  # so that the first pieces of many such requests do not add up
+        await turn.next()  # Pause first, so that many long requests do not add up to a stall.
         call.request = await turn.through(
             parse_request_in_pieces(
                 context.api_key, context.api_version, frame, position, context.translation
@@ -409,7 +409,7 @@ class Dispatch:
     def _placed(
         self, realms: LiveRealms, row: Row, subject: Subject, session: Session
     ) -> tuple[Row, Gate, Translation]:
-        """What serves a request in the caller's realm. Gates differ only in the `Access` they give."""
+        """Returns the row, gate and name translation that serve a request in the caller's realm."""
         principal = subject.principal
         if not principal.realm:
             return row, self._gate, ROOT_TRANSLATION
@@ -427,7 +427,7 @@ class Dispatch:
                 usage.busy_s = busy_s
 
     def line_up(self, who: Hashable, turn: Callable[[float], None]) -> None:
-        """Call `turn` when many short requests of a tenant may go on, with the seconds that they may take."""
+        """Queue a tenant's short requests for a time slice. `turn` is called with its length in seconds."""
         self.pacing.line_up(self._turns, who, turn)
 
     def holds_back(self, resume: Callable[[], None], subject: Subject | None = None) -> bool:
@@ -453,7 +453,7 @@ class Dispatch:
         return await (work if call.usage is None else Timed(work, call.usage))
 
     async def _produced(self, call: KafkaRequest) -> ProduceResponse | None:
-        """Start the pieces of a long Produce in order, then wait for all answers."""
+        """Start the chunks of a long Produce in order, then wait for all their responses and merge them."""
         turn, loop = call.turn, asyncio.get_running_loop()
         answers: list[asyncio.Future[ProduceResponse | None]] = []
         for piece in pieces(call.request, PRODUCE_PIECE):
@@ -549,7 +549,7 @@ class Dispatch:
 
 
 def guarded(respond: Callable[[_Outcome], None], failed: Callable[[], None], outcome: _Outcome) -> None:
-    """Answer a Produce. An error closes its connection, and does not reach the caller."""
+    """Call `respond` with a Produce's outcome. If it raises, call `failed` to close the connection."""
     try:
         respond(outcome)
     except Exception:  # noqa: BLE001 - the log that calls this has other producers to answer
@@ -557,7 +557,7 @@ def guarded(respond: Callable[[_Outcome], None], failed: Callable[[], None], out
 
 
 def _refusing(call: KafkaRequest, refusal: Failure, code: ErrorCode) -> Generator[None, None, Response]:
-    """Build, in pieces, an answer that reports `code` for every requested item."""
+    """Build, in chunks, a response that reports `code` for every requested item."""
     version = call.context.api_version
     response = None
     for piece in pieces(call.request):
@@ -567,7 +567,7 @@ def _refusing(call: KafkaRequest, refusal: Failure, code: ErrorCode) -> Generato
         else:
             join(response, more)
         yield
-    assert response is not None  # Every request has a piece.
+    assert response is not None  # Every request has at least one chunk.
     return response
 
 

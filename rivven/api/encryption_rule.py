@@ -18,12 +18,12 @@ class KeyNames(Protocol):
     """The keys a provider has, by the names that topics use."""
 
     async def check(self, name: str) -> None:
-        """Raises InvalidConfig when the provider has no such key, another RivvenError when it cannot say."""
+        """Raises InvalidConfig for an unknown key, and another RivvenError if the provider is down."""
         ...
 
 
 class EncryptionRule:
-    """`names` is None on a broker without keys."""
+    """Validates a topic's encryption settings. `names` is None on a broker without keys."""
 
     def __init__(self, names: KeyNames | None) -> None:
         self._names = names

@@ -47,28 +47,28 @@ _EpochEnd = m.FetchResponse.EpochEndOffset
 READ_COMMITTED = 1
 
 ERROR_OF_ALL_SINCE = 7
-"""The first version with an error code beside those of partitions."""
+"""The first Fetch version with a top-level error code."""
 
 FOLLOWERS_SINCE = 11
 """The first version that may read from a follower (KIP-392)."""
 
 WAITING_PARTITIONS_MAX = 1_000_000
-"""Partitions of all parked fetches. Each takes some thirty times its bytes in the request."""
+"""The most partitions in all parked fetches. Each uses about 30 times its request bytes in memory."""
 
 MAX_WAIT_MS = 5 * 60 * 1000
 """No fetch parks longer than this whatever it asks for: a dead peer's request must end some day."""
 
 MASKED_GROWTH, MASKED_SPARE_BYTES = 4, 64 << 10
-"""An answer with masks has room for so many times its stored bytes, and so many more."""
+"""A masked response may take MASKED_GROWTH times its stored bytes, plus MASKED_SPARE_BYTES."""
 
 HEAP_PIN_BYTES, HEAP_PIN_SECONDS = 2 << 20, 1.0
-"""A block that no gap between the buffers of an answer has room for, and how long it is held."""
+"""The size of the block that `_pin_heap` holds (too large for any heap gap), and for how long."""
 
 FETCH_RULES = (READ_TOPIC,)
 
 
 def fetch_failed(request: m.FetchRequest, version: int, code: ErrorCode) -> m.FetchResponse:
-    """The answer to an unexpected error; before version 7 only partitions can say it."""
+    """The response to an unexpected Fetch error. Before version 7, each partition carries the code."""
     if version >= ERROR_OF_ALL_SINCE:
         return m.FetchResponse(error_code=code)
     return m.FetchResponse(
@@ -100,14 +100,14 @@ class _Wanted:
 
     @property
     def bound(self) -> int:
-        """The consumer may read below this offset."""
+        """The consumer's read limit: the high watermark, or the last stable offset for read_committed."""
         partition = self.partition
         end = partition.high_watermark
         return partition.log.stable_end(end) if self.committed_only else end
 
     @property
     def moved(self) -> bool:
-        """Whether the leadership has changed since the request was checked, or the copy is being mended."""
+        """Whether leadership changed since the request was checked, or the log is truncating or deleted."""
         if self.role is None:
             return False
         partition, log = self.partition, self.partition.log
@@ -115,7 +115,7 @@ class _Wanted:
 
     @property
     def must_answer(self) -> bool:
-        """The partition failed, moved or lost the offset meanwhile: there is nothing to wait for."""
+        """Whether waiting is pointless: the partition is offline, deleted, moved or past the offset."""
         partition = self.partition
         return (
             not partition.online or partition.kept or self.offset < partition.log_start_offset or self.moved
@@ -136,7 +136,7 @@ class _Wanted:
         )
 
     def look(self, cap: int) -> int:
-        """The number of bytes added since the last call."""
+        """Recount the readable bytes, up to `cap`, and return the increase since the last call."""
         partition, before = self.partition, self.available
         if self.offset >= partition.high_watermark:
             return 0
@@ -170,7 +170,7 @@ class FetchHandler:
 
     async def fetch(self, context: RequestContext, request: m.FetchRequest) -> m.FetchResponse:
         """Answer when min_bytes are there, something is wrong, or max_wait_ms passed."""
-        context.access.used = True  # a fetch of nothing asks nothing
+        context.access.used = True  # An empty fetch needs no authorisation.
         by_id = context.api_version >= TOPIC_IDS_SINCE
         subject = context.access.subject
         assert subject is not None  # dispatch lets nobody else in
@@ -215,7 +215,7 @@ class FetchHandler:
     async def _answer(
         self, context: RequestContext, request: m.FetchRequest, asked_for: Iterable[tuple[TopicKey, Asked]]
     ) -> tuple[m.FetchResponse, list[_Wanted]]:
-        """The answer about these partitions, and all of them if it had to wait."""
+        """Returns the response for these partitions and, if the fetch had to wait, those it waited on."""
         response = m.FetchResponse()
         waited: list[_Wanted] = []
         wanted: list[_Wanted] = []
@@ -293,7 +293,7 @@ class FetchHandler:
     def _check(self, version: int, topic: str, key: TopicKey, asked: Asked) -> Partition:
         partition = self._handles.replicas.readable(topic, asked.partition)
         if key not in (topic, partition.topic_id):
-            raise UnknownTopicOrPartition()  # It may still belong to a deleted topic of this name.
+            raise UnknownTopicOrPartition()  # The replica may belong to a deleted topic of this name.
         # A client takes UNKNOWN_LEADER_EPOCH for a short delay, and would wait here until the links heal.
         cut_off = self._topology is not None and self._topology.cut_off
         if not partition.leads and (partition.log.truncating or not partition.online or cut_off):
@@ -307,11 +307,11 @@ class FetchHandler:
         return partition
 
     def _is_mirror(self, partition: Partition) -> bool:
-        """A follower may have a mirror's records before it has heard of the masks that came with them."""
+        """Whether the topic is a mirror. Its followers serve no reads: they may not know its masks yet."""
         return self._handles.replicas.is_mirror(partition.topic_name)
 
     def _may_serve(self, follower: Partition, asked: Asked) -> bool:
-        """Only the leader may say that a position is wrong, because the consumer then gives it up."""
+        """Whether a follower may serve. Only the leader may reject an offset, as that resets a consumer."""
         return (
             self._topology is not None
             and not self._is_mirror(follower)
@@ -400,7 +400,7 @@ class FetchHandler:
             largest = max(largest, want.partition.log.config.max_message_bytes)
             if want.offset < end and want.offset < want.bound and (want.role is None or not want.moved):
                 log = want.partition.log
-                # The index finds a place before the bound. That would cut most transactions short.
+                # The index lookup lands before the bound, which would cut most transactions short.
                 end = log.written_end if log.transactions else end
                 most, local = min(want.max_bytes, limit), want.offset >= log.log_start_offset
                 available += log.reader.bytes_available(want.offset, end, most) if local else most
@@ -428,14 +428,14 @@ class FetchHandler:
         asyncio.get_running_loop().call_later(HEAP_PIN_SECONDS, self._heap_pins.clear)
 
     def _widened(self, context: RequestContext, lease: Lease, limit: int) -> Lease:
-        """The lease fits the stored bytes. Longer masks would leave nothing for the last partitions."""
+        """Swap the lease for a larger one, because masks can lengthen records and starve later partitions."""
         held = lease.granted
         lease.release()
         wanted = min(limit, MASKED_GROWTH * held + MASKED_SPARE_BYTES)
         return self._budget.take_share(max(wanted, held), held, context.principal)
 
     async def _drop_unmasked(self, context: RequestContext, wanted: list[_Wanted]) -> int:
-        """A mask may have come, or the right to lift it gone, since a read. Returns the bytes dropped."""
+        """Drop records that lack a mask which has come to apply since the read. Returns the bytes dropped."""
         dropped, turn = 0, this_turn()
         for want in wanted:
             if (entry := want.entry).records:
@@ -449,7 +449,7 @@ class FetchHandler:
         return dropped
 
     def _drop_refused(self, context: RequestContext, request: m.FetchRequest, wanted: list[_Wanted]) -> int:
-        """A bridge gets records only on the terms that hold after the read. Returns the bytes dropped."""
+        """Drop records that the bridge policy refuses after the read. Returns the bytes dropped."""
         sizes = [sum(map(len, want.entry.records or ())) for want in wanted]  # type: ignore[arg-type]
         read = [(want.partition, want.offset, size) for want, size in zip(wanted, sizes, strict=True)]
         refused = self.bridges().refusals(context, request.rack_id, read)
@@ -500,7 +500,7 @@ class FetchHandler:
 
 
 def _any_readable(wanted: list[_Wanted]) -> bool:
-    """Most consumers wait for one byte, and offsets tell that without an index or a registration."""
+    """Whether any partition has a readable byte. Offsets mostly tell, without an index or a waiter."""
     for want in wanted:
         partition, offset = want.partition, want.offset
         if offset >= partition.high_watermark or offset >= want.bound:
@@ -530,7 +530,7 @@ async def _name_leaders(topology: Topology, context: RequestContext, response: m
 
 
 def _topic_entry(key: TopicKey, name: str | ErrorCode, entries: list[_Data]) -> _Topic:
-    """The entry has the topic's name whenever it is known, because quotas are counted by name."""
+    """Build a topic's entry, with its name whenever that is known, because quotas are counted by name."""
     if isinstance(key, str):
         return _Topic(topic=key, partitions=entries)
     return _Topic(topic=name if isinstance(name, str) else "", topic_id=key, partitions=entries)

@@ -28,9 +28,9 @@ EPOCH_MAX: Final = 2**31 - 1
 SESSIONS_MAX: Final = 1_000
 """Kafka's default of max.incremental.fetch.session.cache.slots."""
 PARTITIONS_MAX: Final = 200_000
-"""Over all sessions: some 70 MB."""
+"""The most partitions in all fetch sessions together, which take about 70 MB."""
 PARTITIONS_OF_ONE_MAX: Final = 10_000
-"""The limit per session, which takes 3 ms to free. A client that reads more must send full requests."""
+"""The most partitions in one session (3 ms to free). A client that reads more must send full requests."""
 IDLE_SECONDS: Final = 120.0
 """A session used within this time is not evicted, as in Kafka."""
 
@@ -86,13 +86,13 @@ class FetchSession:
 
     def __init__(self, owner: Principal, by_id: bool) -> None:
         self.id = NO_SESSION
-        """Given with the first answer."""
+        """The session id, which is assigned with the first response."""
         self.owner = owner
         self.by_id = by_id
         self.epoch = 1
         """The epoch that the next request must have."""
         self.busy = False
-        """A request is being answered; it alone may change the session."""
+        """Whether a request is in progress. Only that request may change the session."""
         self.partitions: dict[tuple[TopicKey, int], _Followed] = {}
         self.counted = 0
         """This session's share of the total number of partitions."""
@@ -113,7 +113,7 @@ class FetchSession:
                 yield
 
     def asked(self) -> Iterator[tuple[TopicKey, Asked]]:
-        """As `asked_for`, for everything the session follows."""
+        """Returns every partition in the session with its topic, as `asked_for` does for a request."""
         return ((key, followed.asked) for (key, _), followed in self.partitions.items())
 
     def leave_news(self, response: m.FetchResponse) -> Generator[None, None, None]:
@@ -136,7 +136,7 @@ class FetchSession:
 
 
 def _fits_a_session(request: m.FetchRequest) -> bool:
-    """A session keeps names whether or not such topics exist, so their length is limited too."""
+    """Whether a request is within a session's limits on partitions and on the length of topic names."""
     room = PARTITIONS_OF_ONE_MAX
     for topic in request.topics:
         room -= max(1, len(topic.partitions))
@@ -202,7 +202,7 @@ class FetchSessions:
         return session.epoch
 
     def keep(self, session: FetchSession, now_s: float) -> int:
-        """The session id for the client's next request, or 0 if it must start again."""
+        """Store the session. Returns its id for the client's next request, or 0 if it was not stored."""
         if session.id != NO_SESSION:
             if self._sessions.get(session.id) is not session:
                 return NO_SESSION  # somebody ended it meanwhile

@@ -48,7 +48,7 @@ class GatedRequest(ABC, Generic[_Answer]):
         """Keep the denied items from the handler. A denied `Permission` refuses the whole request."""
 
     def coverable(self, name: str) -> bool:
-        """Whether a right on the cluster can stand for the right on this resource."""
+        """Whether a permission on the cluster can replace the permission on this resource."""
         return False
 
     @abstractmethod
@@ -81,7 +81,7 @@ class GatedRequest(ABC, Generic[_Answer]):
 
 
 class Gate:
-    """Belongs to the event loop and keeps nothing about callers. Topics are found in `image`."""
+    """Authorises and audits requests on the event loop. It is stateless, and finds topics in `image`."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class Gate:
 
     @property
     def wall(self) -> Barrier | None:
-        """What stands before the rules once there is a tenant."""
+        """The tenant isolation check that runs before the authorizers; None while there is no tenant."""
         return self._chain.wall
 
     def access(self, rule: Rule, subject: Subject | None, what: str) -> Access:
@@ -107,7 +107,7 @@ class Gate:
         return Access(subject, self._chain)
 
     def authorize(self, request: GatedRequest[_Answer]) -> Generator[None, None, None]:
-        """Apply the rules in order. Yields after each question, so that a long request can pause."""
+        """Apply the row's rules in order. Yields after each decision, so that a long request can pause."""
         access = request.access
         for rule in request.rules:
             if isinstance(rule, Split):

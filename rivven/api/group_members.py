@@ -25,19 +25,19 @@ from rivven.shards.service import CoordinatorUnavailable
 from rivven.types import Operation, ResourceType
 
 ROUNDS_MAX = 8
-"""A request takes up to five rounds, unless others change the same member meanwhile."""
+"""The most coordinator round trips for one request. Five suffice unless others change the same member."""
 
 RIGHTS_MS = 600_000
-"""Rights are asked again this often, for authorizers that do not announce their changes."""
+"""A member's permissions are rechecked this often, for authorizers that do not announce their changes."""
 
 PATTERNS_REMEMBERED = 128
 
 OTHER_PATTERNS_MAX = 8
-"""So many other patterns are matched with a member's own, so that their members share a new topic at once."""
+"""How many other members' patterns are matched with a member's own, so that all get a new topic at once."""
 
 
 def payer(context: RequestContext) -> str:
-    """The caller, as coordinators name a principal. All that it holds refers to one copy of the text."""
+    """Returns the caller's principal as the interned string by which coordinators charge its share."""
     return sys.intern(f"{context.names.prefix}{context.principal or ''}")
 
 
@@ -88,7 +88,7 @@ class MemberRequests:
         matches, group = {own: await self._matching(context, own)}, self._coordinator.consumer_group(group_id)
         patterns = {member.subscription.pattern for member in group.members.values()} if group else set()
         for pattern in sorted(patterns - {own, ""})[:OTHER_PATTERNS_MAX]:
-            with suppress(RivvenError):  # Its own member is told what is wrong with it.
+            with suppress(RivvenError):  # The member with that pattern gets the error itself.
                 matches[pattern] = await self._matching(context, pattern)
         return matches
 

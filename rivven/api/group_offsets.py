@@ -51,7 +51,7 @@ _RETRIED_AS = {
     ErrorCode.COORDINATOR_NOT_AVAILABLE: ErrorCode.NOT_COORDINATOR,
     ErrorCode.NOT_COORDINATOR: ErrorCode.NOT_COORDINATOR,
 }
-"""For each passing error of a group, an error of a partition after which clients repeat an OffsetFetch."""
+"""Maps a group's transient error to a partition error after which clients retry an OffsetFetch."""
 
 
 # -- who may ------------------------------------------------------------------------------------------------
@@ -208,7 +208,7 @@ class GroupOffsetHandlers:
     async def offset_fetch(
         self, context: RequestContext, request: m.OffsetFetchRequest
     ) -> m.OffsetFetchResponse:
-        """A null list means every topic that the caller may describe. v8+ can name several groups."""
+        """Fetch committed offsets; a null list means all topics that the caller may describe."""
         version, since = context.api_version, self._coordinator.moment()
         if version < 8:
             table, code = await self._table(context, request, request.require_stable, since)
@@ -239,7 +239,7 @@ class GroupOffsetHandlers:
         stable: bool,
         since: float,
     ) -> tuple[OffsetTable, ErrorCode]:
-        """An old offset makes a group read records twice, so this does not rely on the lease."""
+        """Returns a group's offsets after confirming leadership, since stale ones cause duplicate reads."""
         if code := context.names.refusal(_DESCRIBE_GROUP, group):
             return {}, code
         try:

@@ -133,7 +133,7 @@ class FindCoordinatorHandler:
     async def find_coordinator(
         self, context: RequestContext, request: m.FindCoordinatorRequest
     ) -> m.FindCoordinatorResponse:
-        """Needs Describe on each group or transactional id."""
+        """Returns the coordinator of each group or transactional id. Each key needs Describe."""
         found, turn, topology = [], this_turn(), self._topology
         for key, refusal in context.names.each(_DESCRIBE_KEY, request):
             found.append(await self._find(context, request.key_type, key, refusal))
@@ -188,7 +188,7 @@ class GroupHandlers:
         self._fresh_id = fresh_id
 
     async def join_group(self, context: RequestContext, request: m.JoinGroupRequest) -> m.JoinGroupResponse:
-        """Answered when the rebalance completes."""
+        """Join a group. The response is sent when the rebalance completes."""
         version = context.api_version
         if len(request.protocols) > PROTOCOLS_MAX:
             return _join_failed(request, version, ErrorCode.INVALID_REQUEST)
@@ -214,7 +214,7 @@ class GroupHandlers:
         return _join_response(reply, version)
 
     async def sync_group(self, context: RequestContext, request: m.SyncGroupRequest) -> m.SyncGroupResponse:
-        """Answered when the leader's assignments are durable."""
+        """Returns the member's assignment, once the group leader's assignments are durable."""
         if context.api_version >= 5 and (request.protocol_type is None or request.protocol_name is None):
             return m.SyncGroupResponse(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         if len(request.assignments) > MEMBERS_MAX:
@@ -277,7 +277,7 @@ class GroupHandlers:
 
 
 def _for_member(code: ErrorCode) -> ErrorCode:
-    """Kafka never tells Heartbeat or SyncGroup that it is loading, so clients take that for a fatal error."""
+    """Map COORDINATOR_LOAD_IN_PROGRESS to a retriable code: it is fatal in Heartbeat and SyncGroup."""
     return ErrorCode.COORDINATOR_NOT_AVAILABLE if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else code
 
 
@@ -353,7 +353,7 @@ class GroupAdminHandlers:
                 Operation.DESCRIBE, ResourceType.GROUP, groups, attrgetter("group_id"), covered=sees_all
             )
         )
-        # The console of an older node knows the types only with a capital. A console has no port.
+        # An older node's console expects capitalised types. The console's listener has port 0.
         response, console = m.ListGroupsResponse(), context.session.listener.advertised_port == 0
         async for some in this_turn().slices(groups):
             response.groups += [

@@ -25,9 +25,9 @@ from rivven.types import Operation, ResourceType
 
 PARTITIONS_MAX = 128
 WAIT_MS_MAX = 60_000
-"""Less than the time after which an unused fetch session may be evicted."""
+"""The longest max_wait_ms of an idle fetch. It is shorter than a fetch session's eviction time."""
 KEPT_BYTES_MAX = 16 * 1024
-"""Of a request and its answer together, which no memory budget covers."""
+"""The most bytes kept of a request and its response together. No memory budget covers them."""
 
 _REPLICA_ID_UNTIL = 14
 """The last version whose body begins with a replica id before max_wait_ms."""
@@ -50,7 +50,7 @@ def _state(partition: Partition) -> tuple[object, ...]:
 
 
 class IdleFetch:
-    """See `PreparedFetch`. The partitions must be as the answer describes them."""
+    """A `PreparedFetch` that replays an empty response. The partitions must still match that response."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class IdleFetch:
         """The topics of the answer, whose quotas it is charged to."""
         self._busy_s = 0.0
         self._mute: Callable[[int], None] | None = None
-        # Only its id is kept, so that a session that was closed takes no memory here.
+        # Only the fetch session's id is kept, so that a closed session takes no memory here.
         self._session_id, self._epoch = (0, 0) if session is None else (session.id, session.epoch)
         self._loop = asyncio.get_running_loop()
         self._request, self._answer, self._wait_at, self._throttle_at = bytearray(), b"", 0, 0
@@ -87,7 +87,7 @@ class IdleFetch:
         header, position = parse_request_header(frame)
         self._wait_at = position + (4 if header.api_version <= _REPLICA_ID_UNTIL else 0)
         self._request, self._answer = bytearray(frame), b"".join(answer)
-        # It follows the size, the correlation id and, in flexible versions, the header's empty tags.
+        # throttle_time_ms follows the size, the correlation id and, in flexible versions, the empty tags.
         self._throttle_at = 9 if is_flexible(ApiKey.FETCH, header.api_version) else 8
         self._mute = mute
         return True
@@ -105,7 +105,7 @@ class IdleFetch:
             expected == frame
             and self._unchanged()
             and self._rights_version == context.access.version
-            # Served anew after the login's end, the frame would be refused although it came in time.
+            # If the login expired during the wait, serving the frame again would wrongly refuse it.
             and (login.expires_at_ms is None or not login.expired(login.now_ms() + 2 * self._wait_ms))
         )
         self._busy_s = perf_counter() - started

@@ -18,7 +18,7 @@ PATTERN_STEPS_MAX: Final = 5_000
 """The size of a compiled pattern. Matching takes at most this many steps for each byte of a name."""
 
 MATCH_STEPS_MAX: Final = 256 * PATTERN_STEPS_MAX
-"""The work for one name, which cannot pause: 20 ms at worst. No topic's name is long enough to exceed it."""
+"""The most matching steps for one name: 20 ms without a pause. No topic name is long enough to exceed it."""
 
 _UNICODE_CLASS_STEPS: Final = 500
 _PATTERN_MEMORY: Final = 256 << 10

@@ -25,18 +25,18 @@ class Lease:
         self._who = who
         self.granted = granted
         self._shared = shared
-        """The part that others cannot have. A floor is outside the budget, so that it takes from nobody."""
+        """The bytes charged to the shared budget. A floor is not charged, so it takes nothing from others."""
         budget._count(who, granted, shared)
 
     def settle(self, used: int) -> None:
-        """Hold exactly the `used` bytes: give back the rest, or count what a first batch took beyond it."""
+        """Resize the lease to `used` bytes, which may be more than granted after a large first batch."""
         granted, shared = self.granted, self._shared
         if used != granted:
             self.granted, self._shared = used, min(used, shared)
             self._budget._count(self._who, used - granted, self._shared - shared)
 
     def release(self) -> None:
-        """Give everything back."""
+        """Return all leased bytes to the budget."""
         self.settle(0)
 
 
@@ -48,7 +48,7 @@ class MemoryBudget:
         self.used_bytes = 0
         self._shares = Ledger()
         self._waiting: dict[Hashable, deque[tuple[int, Callable[[Lease], None]]]] = {}
-        """The principal who has gone longest without a lease comes first."""
+        """The waiting lease requests by principal. The principal that was served longest ago comes first."""
 
     @property
     def waiting(self) -> int:
@@ -75,14 +75,14 @@ class MemoryBudget:
             self._waiting.setdefault(who, deque()).append((size, granted))
 
     def forget(self, granted: Callable[[Lease], None], who: Hashable = None) -> None:
-        """The connection behind a waiting callback is gone."""
+        """Cancel a waiting lease request, because its connection has closed."""
         self._waiting[who] = deque(entry for entry in self._waiting.get(who, ()) if entry[1] is not granted)
         if not self._waiting[who]:
             del self._waiting[who]
         self._serve_waiting()
 
     def _fits(self, who: Hashable, size: int) -> bool:
-        """A frame cannot be split, so the only one of a principal or tenant may take all that is free."""
+        """Whether a whole frame fits. A principal or tenant that holds nothing may use all free bytes."""
         shares = self._shares
         if shares.held_with_tenant(who):
             return shares.fits(who, size, self.total_bytes)

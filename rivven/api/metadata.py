@@ -41,7 +41,7 @@ AutoCreate = Callable[[Access, str], Awaitable[Topic]]
 
 
 def metadata_failure(request: m.MetadataRequest, version: int, code: ErrorCode) -> m.MetadataResponse:
-    """The answer to an unexpected error: v13 has a place for it, before that each named topic carries it."""
+    """The response to an unexpected error: a top-level code in v13, and before that one for each topic."""
     response = m.MetadataResponse(error_code=code)
     if version < 13:
         response.topics = [
@@ -79,7 +79,7 @@ class MetadataHandler:
         asked, image, turn = request.topics, context.names.pin(), this_turn()
         if len(self._entries) > 2 * len(image.topics) + 16:
             self._entries = {}
-        # The codec writes a shared entry in the place of the entry that it holds.
+        # The codec accepts a shared entry wherever a plain topic entry is expected.
         entries = cast("list[_Topic | SharedTopic | TopicWithOperations]", response.topics)
         if asked is None or (context.api_version == 0 and not asked):
             topics = context.names.topics().values()
@@ -91,7 +91,7 @@ class MetadataHandler:
                 if turn.over():
                     await turn.next()
         else:
-            context.access.used = True  # a request for no topics asks nothing
+            context.access.used = True  # An empty request needs no authorisation.
             if context.api_version < IDS_SINCE and any(item.name is None for item in asked):
                 raise RivvenError("a topic without a name", ErrorCode.INVALID_REQUEST)
             created: dict[str, Topic] = {}
@@ -143,14 +143,15 @@ class MetadataHandler:
                 await turn.next()
         if in_vain:
             topology.send_away(context, response)
-            # The other processes of this machine know no more. This one stays, as all the rest may be down.
+            # Omit this machine's other processes, which are cut off too. Keep this node: the rest may be
+            # down.
             needless = brokers.cut_off - needed
             response.brokers = [broker for broker in response.brokers if broker.node_id not in needless]
 
     async def _find(
         self, context: RequestContext, request: m.MetadataRequest, item: _Asked, created: dict[str, Topic]
     ) -> Topic | ErrorCode:
-        """The requested topic, which may be made on first mention, or why there is none."""
+        """Returns the requested topic, auto-creating it if that is allowed, or the error code."""
         found, name = context.names.topic(_DESCRIBE, item), item.name or ""
         if found is not ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             return found
@@ -176,7 +177,7 @@ class MetadataHandler:
         return topic.version, self._replicas.version
 
     def _kept(self, brokers: Brokers, topic: Topic) -> SharedTopic | None:
-        """The topic's entry, if it is still true."""
+        """Returns the topic's cached entry, or None if there is none or it is stale."""
         kept = self._entries.get(topic.name)
         return kept[1] if kept is not None and kept[0] == self._stamp(brokers, topic) else None
 
@@ -187,7 +188,7 @@ class MetadataHandler:
         return shared.with_operations(context.names.operations(ResourceType.TOPIC, name))
 
     async def _describe(self, brokers: Brokers, topic: Topic) -> SharedTopic:
-        """The topic's entry, made anew and shared between answers from now on."""
+        """Build the topic's entry, and cache it for later responses."""
         stamp, turn = self._stamp(brokers, topic), this_turn()
         entry = _Topic(name=topic.name, topic_id=topic.topic_id, is_internal=topic.internal)
         for index in range(topic.partitions):

@@ -1,12 +1,11 @@
-"""The gate's part in a running handler: the one place that the names and ids of topics, groups and
-transactions pass on their way in, and listings on their way out.
+"""Authorises the topics, groups and transactional ids that a running handler resolves or lists.
 
-For what a request names, a handler passes one of its row's `Each` rules and a part of the request, and the
-marks of the declaration say where the name is. The rule is applied when the handler gets to that part. So an
-answer keeps the order of its request, and the audit trail hears nothing of entries that are repeated,
-malformed or beyond a page. For names from elsewhere (sessions, listings, stored groups) it passes the names.
+For a name in the request, the handler passes one of its row's `Each` rules and a part of the request. The
+message's declaration marks the field with the name. The rule is applied when the handler reaches that part.
+So a response keeps the request's order, and entries that are repeated, malformed or beyond a page are not
+audited. For names from elsewhere (sessions, listings, stored groups), the handler passes the names.
 
-The module is pure. What may take long is a generator that yields where it can pause, for `TimeSlice.through`.
+The module is pure. Long work is a generator that yields where it can pause, for `TimeSlice.through`.
 """
 
 from __future__ import annotations
@@ -30,10 +29,10 @@ from rivven.types import CLUSTER_NAME, Operation, ResourceType
 T = TypeVar("T")
 
 NAMES_AT_ONCE: Final = 100
-"""Names about which the authorizers are asked in one go."""
+"""How many names the authorizers are asked about between two pauses."""
 
 OWNED_AT_ONCE: Final = 1_000
-"""Names whose namespace is found in one go."""
+"""How many names are checked for their namespace between two pauses."""
 
 _TOPIC = ResourceType.TOPIC
 
@@ -57,7 +56,7 @@ class Names:
         self._pinned: TopicsView | None = None
 
     def pin(self) -> TopicsView:
-        """Find topics as they are now from here on, for an answer that takes several turns of the loop."""
+        """Take a snapshot of the topics for later lookups, for a response that spans several time slices."""
         self._pinned = self._image().view()
         return self._pinned
 
@@ -65,19 +64,19 @@ class Names:
 
     @property
     def prefix(self) -> str:
-        """That of the caller's namespace. It is empty in the root."""
+        """The prefix of the stored names in the caller's namespace. It is empty in the root."""
         return "" if self._translation is None else self._translation.prefix
 
     def owns(self, stored: str) -> bool:
-        """Whether a name belongs to the caller's namespace. A right on the cluster covers only such names.
-        All other questions pass the wall, which asks the same."""
+        """Whether a name belongs to the caller's namespace. A cluster permission covers only such names. All
+        other decisions pass the tenant isolation check, which tests the same."""
         if self._translation is not None:
             return self._translation.owns(stored)
         # The first tenant may have come since the request began.
         return not (prefix_of(stored) and self._image().realms.last_number)
 
     def coverable(self, name: str) -> bool:
-        """`owns` for a name in a request. The empty name is nobody's, and the handler says so."""
+        """Like `owns`, but also true for the empty name, which the handler rejects itself."""
         return not name or self.owns(name)
 
     def topics(self) -> Mapping[str, Topic]:
@@ -94,7 +93,7 @@ class Names:
 
     @property
     def topics_version(self) -> object:
-        """Differs whenever `topics` may, or the exports behind the caller's imports."""
+        """A value that changes whenever `topics` or the exports behind the caller's imports may have."""
         image, translation = self._image(), self._translation
         imports = translation is not None and bool(translation.aliases)
         return image.topics_version, translation, imports and image.realms.version
@@ -138,7 +137,7 @@ class Names:
             yield name, None if allowed else DENIED_CODES[kind]
 
     def refusal(self, rule: Each, part: Struct) -> ErrorCode | None:
-        """The error for a part with one name, if the caller lacks the right."""
+        """Returns the authorisation error for a request part with one name, or None if it is allowed."""
         [(_, code)] = self.each(rule, part)
         return code
 
@@ -158,7 +157,7 @@ class Names:
     # -- names from elsewhere --------------------------------------------------------------------------------
 
     def by_id(self, topic_id: UUID) -> Topic | None:
-        """The topic with this id. No right is asked for, so the caller must not learn its name yet."""
+        """Returns the topic with this id, unauthorised: do not reveal its name to the client yet."""
         topic = (self._pinned or self._image()).topics_by_id.get(topic_id)
         return None if topic is None or topic.kept else topic
 
@@ -188,8 +187,8 @@ class Names:
         return ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
     def revoked(self, operation: Operation, kind: ResourceType, name: str) -> bool:
-        """Whether a right has gone while the request waited. Its grant is audited already, so only its loss
-        is audited here."""
+        """Whether a permission was revoked while the request waited. The grant is already audited, so only a
+        denial is audited here."""
         return not (self._access.sees(operation, kind, name) or self._access.allowed(operation, kind, name))
 
     def require_stored(self, operation: Operation, topics: Iterable[str]) -> Generator[None, None, None]:
@@ -208,8 +207,8 @@ class Names:
         *,
         covered: bool = False,
     ) -> Generator[None, None, list[T]]:
-        """The items of a listing on which the caller has the right, in their order. `covered` says that a
-        right on the cluster stands for the right on each of the caller's namespace."""
+        """Returns the items on which the caller has the permission, in order. With `covered`, a cluster
+        permission covers every item of the caller's namespace."""
         if covered:
             left, found = list(items), list[T]()
             for start in range(0, len(left), OWNED_AT_ONCE):
@@ -221,14 +220,14 @@ class Names:
         return (yield from filtered(self._access, operation, kind, items, name_of))
 
     def operations(self, kind: ResourceType, name: str) -> int:
-        """What the caller may do with something that the answer describes (KIP-430)."""
+        """Returns the bit field of the caller's authorised operations on a resource (KIP-430)."""
         return self._access.authorized_operations(kind, name)
 
     def _covered(self, rule: Each) -> bool:
         return rule.unless is not None and self._access.probe_cluster(rule.unless)
 
     def _listed(self, operation: Operation, kind: ResourceType, name: str) -> bool:
-        """For a caller with the right on its cluster. In a namespace, that does not cover the audit topic."""
+        """Whether a cluster permission lists this name. In a namespace, it omits the audit topic."""
         prefix = self.prefix
         if prefix and kind is _TOPIC and name.removeprefix(prefix) in RESERVED_TOPICS:
             return self._access.sees(operation, kind, name)
@@ -247,7 +246,7 @@ class Names:
 def filtered(
     access: Access, operation: Operation, kind: ResourceType, items: Iterable[T], name_of: Callable[[T], str]
 ) -> Generator[None, None, list[T]]:
-    """As `access.filter`, for any number of items. It asks even about none, because the gate expects that."""
+    """Like `access.filter`, but yields between chunks. It asks even for no items, as the gate requires."""
     left, found = list(items), []
     for start in range(0, len(left) or 1, NAMES_AT_ONCE):
         if start:

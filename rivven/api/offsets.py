@@ -35,7 +35,7 @@ NEW_LEADER_SECONDS = 1.0
 follower."""
 
 LOOKS_AT_ONCE = 64
-"""So many partitions of a request are searched in the bucket side by side."""
+"""How many partitions of one request are searched in the bucket concurrently."""
 
 _Look = Callable[[], Awaitable[None]]
 _Offset = m.ListOffsetsResponse.ListOffsetsPartitionResponse
@@ -164,7 +164,7 @@ class OffsetHandlers:
             entry.offset, entry.leader_epoch = bound, partition.leader_epoch
         elif timestamp in (EARLIEST, EARLIEST_LOCAL):
             if context.bridged and self._handles.replicas.begins_later(partition):
-                # The next bridge of a chain would take the leap for records that were deleted unseen.
+                # The next bridge of a chain would mistake the jump for records deleted before it read them.
                 raise RivvenError("the mirror has not begun yet", ErrorCode.LEADER_NOT_AVAILABLE)
             entry.offset = partition.log_start_offset
             if timestamp == EARLIEST_LOCAL:
@@ -189,7 +189,7 @@ class OffsetHandlers:
 
 
 async def _until(deadline: float, look: _Look, entry: _Offset) -> None:
-    """All partitions of a request share one deadline."""
+    """Run a lookup in the bucket until the request's deadline, and put any error into the entry."""
     try:
         async with asyncio.timeout_at(deadline):
             await look()

@@ -1,7 +1,7 @@
-"""When the queued requests of a tenant get their next turn on the event loop, and for how long.
+"""Decides when a tenant's queued requests get their next time slice on the event loop, and its length.
 
-A Produce that waits for the disk or for followers needs several iterations of the loop, and the commit thread
-needs the interpreter. Each of these steps would wait for a turn of a flood, so the turns pause meanwhile.
+A Produce that waits for the disk or for followers needs several loop iterations, and the commit thread needs
+the GIL. Each step would wait behind a flooding tenant's time slice, so those slices pause meanwhile.
 """
 
 from __future__ import annotations
@@ -15,28 +15,28 @@ from rivven.core.turns import Scheduler
 from rivven.rights.quotas import TokenBucket
 
 SHARED_TURN_S = 0.000_1
-"""A tenant's turn unless it has the node to itself."""
+"""The length of a tenant's time slice, unless the tenant is the node's only active one."""
 
 PAUSED_PART = 0.5
-"""Turns pause for at most this part of the time, because some Produce may always be waiting."""
+"""Time slices pause for at most this share of the time, because some Produce may always be waiting."""
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.001, 0.01
-"""The loop has no shorter timers than the first. The second is what can be saved up for one pause."""
+"""The shortest pause, which is the event loop's timer resolution, and the longest single pause."""
 
 Turn = Callable[[float], None]
 
 
 class Pacing:
-    """Belongs to the event loop. Connections call it only while it is `watching`, or has some `waiting`."""
+    """Paces tenants' time slices. Connections call it only while `watching` or `waiting` is set."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self.watching = False
-        """Whether requests have lined up in this period or in the one before."""
+        """Whether any requests have queued for a time slice in this period or the one before."""
         self.waiting: set[Hashable] = set()
-        """The connections that take no turns, and wait for the answer to a Produce."""
+        """The unpaced connections that are waiting for a Produce response."""
         self.lined_up_s = self._lined_up_until = 0.0
-        """For how long requests have waited for turns or had them. The loop is never idle meanwhile."""
+        """The total time that requests have waited for or used time slices. The loop is busy meanwhile."""
         self._period_began = 0.0
         self._alone: str | None = None
         self._allowance = TokenBucket(PAUSED_PART, PAUSE_SECONDS_MAX, 0.0)
@@ -44,7 +44,7 @@ class Pacing:
         self._pause: tuple[float, asyncio.TimerHandle] | None = None
 
     def begin_period(self, alone: str | None) -> None:
-        """`alone` is the tenant that has had the node to itself in the last period."""
+        """Begin a period. `alone` is the tenant that was the node's only active one in the last period."""
         self.watching = self._lined_up_until > self._period_began
         self._alone, self._period_began = alone, self._clock.monotonic()
         self.waiting.clear()  # A Produce that has failed is never answered.
@@ -65,7 +65,7 @@ class Pacing:
         turns.line_up(who).add_done_callback(run)
 
     def produced(self, connection: Hashable, who: Hashable, *, waits: bool) -> None:
-        """A connection that takes no turns has started a Produce."""
+        """Note that an unpaced connection has started a Produce. If it `waits`, time slices pause."""
         if tenant_of_holder(who) != self._alone:
             self._alone = None
             if waits:
@@ -89,7 +89,7 @@ class Pacing:
             return
         (began, timer), self._pause = self._pause, None
         timer.cancel()
-        # It is charged at its beginning, so that the allowance grows during the pause too.
+        # The pause is charged at its start time, so that the allowance refills during the pause too.
         self._allowance.use(self._clock.monotonic() - began, began)
         paused, self._paused = self._paused, []
         for each in paused:

@@ -1,8 +1,8 @@
 """Keeps principals who may create or grow some topics from taking all partitions.
 
-A topic stores no owner. A principal therefore holds the partitions of every topic that it may create or
-alter, which is the same on every node and after a restart. Who has Create on the root's cluster is not
-limited.
+A topic stores no owner. A principal is therefore charged for every topic that it may create or alter, which
+is the same on every node and after a restart. A principal with Create on the root's cluster has no such
+limit.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 
 Growth = CreateTopic | CreatePartitions
 Sizes = Counter[int | None]
-"""Replicas by node. The key None has the partitions."""
+"""Replica counts by node id. The key None holds the count of partitions."""
 
 
 class PartitionShares:
-    """Belongs to the event loop."""
+    """Limits each principal's share of the cluster's partitions. Use it only on the event loop."""
 
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
@@ -69,7 +69,7 @@ class PartitionShares:
             yield await self._decide(access, commands)
 
     async def _decide(self, access: Access, commands: Sequence[Growth]) -> list[RivvenError | None]:
-        """Only the metadata knows the defaults and the placement, so each command is tried first."""
+        """Returns each command's refusal or None. A dry run first finds its defaults and placement."""
         metadata, turn = self._metadata, this_turn()
         plans = await metadata.submit_all([replace(command, validate_only=True) for command in commands])
         topics = metadata.image.of(Topics)
@@ -83,12 +83,12 @@ class PartitionShares:
             if not isinstance(plan, Topic):
                 if not isinstance(plan, RivvenError):
                     raise plan
-                # A topic that exists is no refusal here, because auto-creation takes it.
+                # An existing topic is not refused here, because auto-creation accepts it.
                 refusals.append(None if plan.code is ErrorCode.TOPIC_ALREADY_EXISTS else plan)
                 continue
             before = metadata.image.topics.get(plan.name)
             wanted = granted + (_sizes(plan) - (Sizes() if before is None else _sizes(before)))
-            if held is None and not _fits(wanted, used, used, plan):  # Only a pool that is nearly full costs.
+            if held is None and not _fits(wanted, used, used, plan):  # Count only near the limit: it is slow.
                 held = await self._held(access)
             if _fits(wanted, used if held is None else held, used, plan):
                 granted = wanted

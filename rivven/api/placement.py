@@ -1,6 +1,6 @@
 """ElectLeaders (43), AlterPartitionReassignments (45), ListPartitionReassignments (46).
 
-`cluster.metadata.placement` decides. A single node has no rows, and nothing to elect or to move.
+`cluster.metadata.placement` decides. A single node has no partition states, and nothing to elect or move.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ UNCLEAN = 1
 """Election types of ElectLeaders v1 (KIP-460)."""
 
 ROWS_AT_ONCE = 200
-"""Partitions changed by one command, which is decided in one turn of the metadata leader's loop."""
+"""The most partitions in one command, which the controller decides without pausing its event loop."""
 
 
 def _elect_failed(request: m.ElectLeadersRequest, version: int, code: ErrorCode) -> m.ElectLeadersResponse:
@@ -77,7 +77,7 @@ class PlacementHandlers:
     async def elect_leaders(
         self, context: RequestContext, request: m.ElectLeadersRequest
     ) -> m.ElectLeadersResponse:
-        """A null list means every partition that needs an election of this type."""
+        """Elect leaders. A null list means every partition that needs an election of this type."""
         if request.election_type not in (PREFERRED, UNCLEAN):
             return _elect_failed(request, context.api_version, ErrorCode.INVALID_REQUEST)
         unclean, named = request.election_type == UNCLEAN, request.topic_partitions
@@ -110,7 +110,7 @@ class PlacementHandlers:
     async def alter_partition_reassignments(
         self, _context: RequestContext, request: m.AlterPartitionReassignmentsRequest
     ) -> m.AlterPartitionReassignmentsResponse:
-        """Begin moves, or cancel those whose replicas are null. The answer does not wait for their end."""
+        """Start reassignments, or cancel those with null replicas. It does not wait for completion."""
         response, turn = m.AlterPartitionReassignmentsResponse(error_message=None), this_turn()
         changes: list[tuple[_Reassigned, tuple[tuple[UUID, int], tuple[int, ...] | None]]] = []
         node_id = self._metadata.node_id
@@ -145,7 +145,7 @@ class PlacementHandlers:
     async def list_partition_reassignments(
         self, context: RequestContext, request: m.ListPartitionReassignmentsRequest
     ) -> m.ListPartitionReassignmentsResponse:
-        """The moves that are under way, of the named partitions or of all."""
+        """Returns the ongoing reassignments of the named partitions, or of all."""
         response, turn = m.ListPartitionReassignmentsResponse(error_message=None), this_turn()
         moving = {name: rows async for name, rows in self._rows_where(context, lambda row: row.moving)}
         if request.topics is not None:

@@ -1,7 +1,7 @@
 """Requests that a connection repeats are recognised by their bytes, and not decoded again (ADR 0021).
 
-A prepared request only ever takes the usual case. It hands anything else back, untouched and uncounted, and
-dispatch then serves the frame like any other. Rights are never remembered: the chain is asked every time.
+A prepared request serves only the common case. It declines anything else without side effects, and dispatch
+then decodes the frame as usual. Permissions are never cached here: the authorizers are asked every time.
 Quotas are charged as for a decoded request, and `mute` gets the throttle time.
 """
 
@@ -19,7 +19,7 @@ PRODUCES_MAX = 8
 """Prepared topics of one connection. Requests for further topics are decoded each time."""
 
 HEAD_BYTES_MAX = 448
-"""A Produce is recognised within so many bytes, which include its client id and its topic."""
+"""The longest frame prefix by which a Produce is recognised. It includes the client id and the topic."""
 
 
 class PreparedProduce(Protocol):
@@ -42,19 +42,19 @@ class PreparedProduce(Protocol):
         mute: Callable[[int], None],
         failed: Callable[[], None],
     ) -> bool:
-        """Serve a frame with these bytes, correlation id and index like `Dispatch.serve`, or return False."""
+        """Serve a matching frame as `Dispatch.serve` would. Returns False to have it decoded instead."""
         ...
 
 
 class PreparedFetch(Protocol):
-    """A Fetch that has waited in vain."""
+    """A Fetch that timed out without records, cached so that a repeat needs no decoding."""
 
     def remember(self, frame: memoryview, answer: Buffers, mute: Callable[[int], None]) -> bool:
-        """Take the bytes of the request and of its answer. False if they are too many."""
+        """Store the bytes of the request and of its response. Returns False if they are too large."""
         ...
 
     def repeats(self, frame: memoryview) -> bool:
-        """Whether the frame asks the same, and nothing has changed since."""
+        """Whether the frame repeats the stored request, and nothing relevant has changed since."""
         ...
 
     def park(self, frame: memoryview, ended: Callable[[Buffers | None], None]) -> None:
@@ -67,7 +67,7 @@ class PreparedFetch(Protocol):
 
 
 class Prepared:
-    """What a connection has prepared. It holds for one subject: a new login or client id begins anew."""
+    """A connection's prepared requests for one subject. A new login or client id discards them."""
 
     __slots__ = ("fetch", "produces", "subject")
 

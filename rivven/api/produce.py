@@ -210,7 +210,7 @@ class ProduceHandler:
         acks: int,
         entry: _Entry,
     ) -> None:
-        """It takes no slot, because its wait for the coordinator must hold back only its own producer."""
+        """Append a transactional batch without a slot, so that its wait blocks only its own producer."""
         producer = ProducerEpoch(header.producer_id, header.producer_epoch)
         key = partition, producer
         earlier = self._admitting.get(key)
@@ -259,7 +259,7 @@ class ProduceHandler:
         try:
             await self._transactions.admit(transactional_id, producer, partition, add=add)
             if header.base_sequence and partition.log.usable().producers.get(producer.id) is None:
-                # Its first batch may have been refused while the coordinator was away.
+                # The producer's first batch may have been refused while the coordinator was unavailable.
                 if add:
                     return RivvenError(
                         "an epoch begins with sequence 0", ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -353,7 +353,7 @@ class ProduceHandler:
 def _respond_with_leaders(
     topology: Topology, context: RequestContext, respond: _Respond, response: m.ProduceResponse | None
 ) -> None:
-    assert response is not None  # It is not used with acks=0.
+    assert response is not None  # This function is not used with acks=0.
     for topic in response.responses:
         for entry in topic.partition_responses:
             if entry.error_code in LEADER_MOVED:

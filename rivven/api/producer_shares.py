@@ -16,30 +16,30 @@ from rivven.core.shares import Ledger
 from rivven.errors import ErrorCode, RivvenError
 
 ENTRIES_MAX = 2_000_000
-"""A producer has one entry in each partition that it writes to, of 0.4 to 1 KB."""
+"""The most producer state entries on a node. Each covers one producer and partition, in 0.4 to 1 KB."""
 
 IDLE_MS = 15 * 60_000
-"""At the bound, a producer is forgotten after this time. Clients repeat a batch for 2 to 5 minutes."""
+"""At the limit, a producer idle for this long is evicted. Clients retry a batch for 2 to 5 minutes."""
 
 RECOUNT_MS, RECOUNT_AT_BOUND_MS = 3_600_000, 60_000
 
 
 class ProducerShares:
-    """Belongs to the event loop."""
+    """Limits each principal's share of the node's producer state. Use it only on the event loop."""
 
     def __init__(self, replicas: Replicas) -> None:
         self._replicas = replicas
         self._shares = Ledger()
         self._added: dict[tuple[str, int], Counter[Hashable]] = {}
-        """By topic and partition, then by principal."""
+        """The entries added, by topic and partition, then by principal."""
         self._recounted_ms = -math.inf
         self._cleared_ms: dict[Hashable, int] = {}
-        """When each full share last lost its idle producers."""
+        """When the idle producers of each principal with a full share were last evicted."""
 
     def admit(self, who: Hashable, partition: Partition, now_ms: int) -> None:
         """Count a producer that the partition does not know. Raises POLICY_VIOLATION beyond the share."""
         producers = partition.log.usable().producers
-        if len(producers) >= producers.maximum:  # It takes the place of the oldest.
+        if len(producers) >= producers.maximum:  # The new producer evicts the oldest.
             return
         if abs(now_ms - self._recounted_ms) >= RECOUNT_MS:
             self._recount(now_ms)
@@ -57,9 +57,9 @@ class ProducerShares:
             raise RivvenError("this user has too many producers (docs/limits.md)", ErrorCode.POLICY_VIOLATION)
 
     def _recount(self, now_ms: int, full: Hashable = None) -> None:
-        """Give back what has expired or was deleted. A `full` share first loses its idle producers.
+        """Credit back the entries that expired or were deleted. First evict the idle producers of `full`.
 
-        Nobody knows whose entries a partition has lost, so its principals get them back in proportion.
+        A partition does not record whose entries it has lost, so its principals are credited in proportion.
         """
         self._recounted_ms = now_ms
         self._cleared_ms = {

@@ -86,7 +86,7 @@ class ProducerHandlers:
         except RivvenError as error:
             if error.code not in NO_QUORUM:
                 raise
-            # All producers try again after this code, and some give up at the others.
+            # All producers retry after this code, but some give up after the original ones.
             return init_producer_id_failed(request, version, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         return m.InitProducerIdResponse(producer_id=producer_id, producer_epoch=0)
 
@@ -129,7 +129,7 @@ class ProducerHandlers:
 
     async def _producers(self, topic: str, index: int) -> list[_Producer]:
         partition = self._replicas.readable(topic, index)
-        if partition.leads:  # Whoever asks a follower knows that it may lag.
+        if partition.leads:  # A client that asks a follower expects lag.
             await partition.confirm()
         partition.check_online()
         return [

@@ -35,7 +35,7 @@ METADATA_TOPIC = "__cluster_metadata"
 """Kafka's tools ask about the metadata log as partition 0 of this topic."""
 
 PEER_LISTENER = "PEERS"
-"""The Java client refuses a name that is not in capitals."""
+"""The listener name reported for the peers' addresses. The Java client requires capitals."""
 
 METADATA_FEATURE = "metadata.version"
 METADATA_VERSION = 25
@@ -150,7 +150,7 @@ def _fixed_features(level: int) -> dict[str, int]:
 
 @lru_cache(maxsize=2)
 def _versions_at(level: int, telemetry: bool) -> ApiVersionsAnswers:
-    """A single node has level 0. The level only rises, so it also serves as the epoch of the features."""
+    """Returns the ApiVersions responses at a level (0 on a single node), which is also the feature epoch."""
     supported = {name: (version, version) for name, version in _fixed_features(level).items()}
     finalized = supported.copy()
     if level:

@@ -45,7 +45,7 @@ class QuotaHandlers:
         self, context: RequestContext, request: m.DescribeClientQuotasRequest
     ) -> _Described:
         """The entities whose types and names the components match; all of them without components."""
-        components = request.components[: len(ENTITY_TYPES) + 1]  # Among so many, one is wrong already.
+        components = request.components[: len(ENTITY_TYPES) + 1]  # Any more must include an invalid one.
         wanted = {component.entity_type: component for component in components}
         if len(wanted) != len(components):
             raise InvalidRequest("an entity type is named twice")
@@ -96,7 +96,7 @@ class QuotaHandlers:
 
 
 def _ordered(keys: Collection[str]) -> list[str]:
-    """The order of Kafka's hash table, which has another size for four keys. Tests of clients compare it."""
+    """Sort quota keys as Kafka's hash table does (it grows at four keys). Clients' tests compare it."""
     last = "producer_byte_rate" if len(keys) < 4 else "request_percentage"
     first = "consumer_byte_rate" if len(keys) < 4 else "producer_byte_rate"
     return sorted(keys, key=lambda key: (key != first, key == last, key))

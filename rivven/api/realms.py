@@ -42,46 +42,46 @@ token to the root's issuers."""
 
 @dataclass(eq=False, kw_only=True)
 class Realm:
-    """One tenant or namespace, as it was numbered when this was built."""
+    """The live state of one tenant or namespace. `number` tells it from an earlier one of that name."""
 
     name: str
     number: int
     metadata: RealmMetadata
     prefix: str
-    """What the stored names begin with. No name has that of a tenant."""
+    """The prefix of this realm's stored names. No stored name has the prefix of a bare tenant."""
     roles: RoleDirectory
     tasks: Tasks
-    """They are cancelled when the realm goes."""
+    """The realm's background tasks, which are cancelled when the realm is dropped."""
 
-    # The tenant's, which its namespaces share.
+    # These belong to the tenant, and its namespaces share them.
     users: Users
     tokens: TokenService
     authentication: AuthenticationServices
     external_names: ExternalNames
     validators: list[Validator]
-    """They are asked only about this tenant's sessions."""
+    """The session validators, which are asked only about this tenant's sessions."""
 
     tenant: Realm = field(init=False)
-    """A tenant is its own."""
+    """The realm of the owning tenant. For a tenant, that is the realm itself."""
     chain: AuthorizerChain = field(init=False)
-    """Decides about local names and has no wall, so it is for explanations, never for a request."""
+    """Authorises local names without tenant isolation, so use it for explanations, never for a request."""
     gate: Gate = field(init=False)
-    """Decides about stored names, behind the wall."""
+    """Authorises stored names, after the tenant isolation check."""
     closed_gate: Gate = field(init=False)
-    """Refuses every principal of a tenant."""
+    """A gate that refuses every principal of a tenant."""
     rows: dict[int, Row] = field(default_factory=dict)
     """The Kafka APIs that this realm serves with handlers of its own."""
     active: bool = False
-    """Whether it exists, and is neither suspended nor being erased."""
+    """Whether the realm exists, and is neither suspended nor being erased."""
     changes: int = 0
-    """Rises with each change of this realm or of its partitions. That empties its cache of decisions."""
+    """Counts the changes of this realm and its partitions. Each change empties the decision cache."""
     on_drop: list[Callable[[], object]] = field(default_factory=list)
     parts: dict[Any, Any] = field(default_factory=dict)
     """Whatever other features build for this realm."""
 
     @property
     def translation(self) -> Translation:
-        """It changes with the namespace's imports, so do not keep it."""
+        """The current name translation. It changes with the namespace's imports, so do not cache it."""
         if self.tenant is self:
             return Translation(self.prefix)
         return self.metadata.root.image.translation_for(self.prefix)
@@ -99,10 +99,10 @@ class Realm:
 
 
 class RealmSource(Protocol):
-    """Builds realms and follows their changes. `app/realms` implements it."""
+    """Builds realms and follows their changes. The tenants feature implements it."""
 
     def begin(self) -> None:
-        """Put the root behind its wall."""
+        """Turn on tenant isolation for the root."""
         ...
 
     def build(self, name: str) -> Realm: ...
@@ -111,7 +111,7 @@ class RealmSource(Protocol):
 
 
 class LiveRealms:
-    """Belongs to the event loop. `source` is called when it is first needed."""
+    """The realms in use, on the event loop. `source` is called only when it is first needed."""
 
     def __init__(
         self, metadata: MetadataService, root: AuthenticationServices, source: Callable[[], RealmSource]
@@ -146,7 +146,7 @@ class LiveRealms:
         return realm
 
     def logins(self, selected: str = "", *, kafka: bool = False) -> AuthenticationServices:
-        """What checks one login. `selected` is the realm that its listener or server name has chosen."""
+        """Returns the services that check a login. `selected` is the realm from its listener or SNI name."""
         return self._source.logins(selected, kafka=kafka) if self.exist or selected else self.root
 
     def _committed(self, events: tuple[object, ...]) -> None:

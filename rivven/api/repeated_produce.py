@@ -32,7 +32,7 @@ from rivven.rights.authorizer import Action
 from rivven.types import Operation, ResourceType
 
 PAUSE_REQUESTS = 64
-"""So many go the general way after a batch was checked here in vain, so that few are checked twice."""
+"""After the fast path declines a checked batch, this many requests skip it, so that few are checked twice."""
 
 _BEFORE_THE_BATCH = frozenset(
     {
@@ -42,7 +42,7 @@ _BEFORE_THE_BATCH = frozenset(
         ErrorCode.KAFKA_STORAGE_ERROR,
     }
 )
-"""Refusals that cost no look at the batch, and so need no pause."""
+"""Errors that are found before the batch is validated, and so need not pause the fast path."""
 
 _FIXED_BYTES_MAX = 48
 _LOG_START_SINCE = 5
@@ -56,7 +56,7 @@ _entry = Struct(">ihqqq")
 def prepare_produce(
     handler: ProduceHandler, context: RequestContext, request: m.ProduceRequest
 ) -> RepeatedProduce | None:
-    """Prepare an authorised request, if it is of the usual kind."""
+    """Returns a fast path for repeats of an authorised single-partition Produce, or None if it is unusual."""
     if len(request.topic_data) != 1 or len(request.topic_data[0].partition_data) != 1:
         return None
     topic = request.topic_data[0]
@@ -71,7 +71,7 @@ def prepare_produce(
 
 
 class RepeatedProduce:
-    """See `PreparedProduce`."""
+    """The `PreparedProduce` for one topic, with templates of the request's and the response's bytes."""
 
     def __init__(self, handler: ProduceHandler, context: RequestContext, request: m.ProduceRequest) -> None:
         version, topic = context.api_version, request.topic_data[0]
@@ -110,7 +110,7 @@ class RepeatedProduce:
         if self._pause or end - at < HEADER_BYTES:
             self._pause = max(self._pause - 1, 0)
             return False
-        if self._flexible:  # The length is a varint of one more.
+        if self._flexible:  # The length is a varint of the size plus one.
             try:
                 length, at = read_uvarint(frame, at)
             except ProtocolError:
@@ -123,7 +123,7 @@ class RepeatedProduce:
         if at + length != end:
             return False
         records, context.correlation_id = frame[at:end], number
-        if CURRENT.get() is not context:  # Setting it allocates, and a reader keeps its variables.
+        if CURRENT.get() is not context:  # Setting it allocates; a reader task keeps its value.
             CURRENT.set(context)
         handles = self._handler.handles
         topic = handles.get(context, self._name)
@@ -141,7 +141,7 @@ class RepeatedProduce:
         try:
             outcome = topic.append(partition, records, header, now_ms)
         except RivvenError as error:
-            outcome = error.with_traceback(None)  # With this frame it would keep the batch in a cycle.
+            outcome = error.with_traceback(None)  # A traceback would keep the batch in a cycle.
             if not acks:
                 context.session.closing = f"produce with acks=0 failed: {error.code.name}"
         quotas = topic.quotas

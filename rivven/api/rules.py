@@ -35,14 +35,14 @@ RESOURCE_TYPES = {entity: kind for kind, entity in ENTITIES.items()}
 
 
 class Reach(Enum):
-    """Whose affairs an API or a route reads or changes. Each states one; the rules say who may use it."""
+    """The scope that an API or route reads or changes. Each declares one; its rules say who may use it."""
 
     OPEN = auto()
-    """Nobody's: it needs no login."""
+    """No scope: the API or route needs no login."""
     DATA = auto()
     """Topics, groups and transactions, and what every client needs in order to use them."""
     NAMESPACE = auto()
-    """The rules about that data: ACLs, roles and quotas."""
+    """A namespace's access control: ACLs, roles and quotas."""
     TENANT = auto()
     """Who can log in: users, their credentials and their tokens."""
     OPERATOR = auto()
@@ -71,7 +71,7 @@ class Self_:
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """The handler asks, and the request fails if it never does. `what` is for the manual."""
+    """The handler authorises by itself, and the request fails if it never does. `what` is for the manual."""
 
     what: str = ""
 
@@ -81,11 +81,11 @@ class Filter:
 
 @dataclass(frozen=True, slots=True)
 class Each:
-    """Every name of this type needs `operation`, and `names` applies that where the handler gets to it.
+    """Every name of this type needs `operation`. `Names` checks each one when the handler reaches it.
 
-    It is for requests that `Split` does not fit: their names lie deeper, or their answers keep the order.
-    Without a `resource_type`, the rule is for a field marked `ByType`, and what is no name there needs the
-    right on the cluster. As with `Filter`, the request fails if its handler never asks.
+    Use it where `Split` does not fit: the names are nested, or the response must keep the request's order.
+    Without a `resource_type`, the rule is for a field marked `ByType`, and other resources in that field need
+    the permission on the cluster. As with `Filter`, the request fails if its handler never asks.
     """
 
     operation: Operation
@@ -93,15 +93,15 @@ class Each:
     unless: Operation | None = None
     """A permission on the cluster that covers every name."""
     audited: Literal["all", "grants", "none"] = "all"
-    """The decisions that the audit trail hears."""
+    """Which of this rule's decisions are audited."""
     ids_from: int = 0
     """The first version in which a topic id can stand for the name."""
     describe_first: bool = False
-    """A topic id is known only after an audited Describe on its topic."""
+    """Whether resolving a topic id first needs an audited Describe on the topic."""
 
     @property
     def entity(self) -> str | None:
-        """The mark of the fields that it is about, or None for a `ByType`."""
+        """The ``entity=`` mark of the fields that this rule covers, or None for a `ByType` field."""
         return None if self.resource_type is None else ENTITIES[self.resource_type]
 
 
@@ -154,5 +154,5 @@ DENIED = "not authorised"
 
 
 def denial_text(code: ErrorCode) -> str | None:
-    """The message of an answer that a `Require` on the cluster builds, also for failures of other kinds."""
+    """Returns the error message for a denied cluster permission, and None for any other error code."""
     return DENIED if code is ErrorCode.CLUSTER_AUTHORIZATION_FAILED else None

@@ -1,11 +1,11 @@
 """Gives an idempotent producer time to repeat a missing batch, if the cluster may have caused the gap.
 
-A node may refuse one batch, become the leader, and then find a gap before the next. librdkafka answers
-OUT_OF_ORDER_SEQUENCE_NUMBER by sending all its open batches again under a new producer epoch, and so doubles
-those that the former leader had stored. After an error that can be retried, it repeats them as they were.
+A node may refuse one batch, become the leader, and then find a sequence gap before the next. librdkafka
+answers OUT_OF_ORDER_SEQUENCE_NUMBER by resending all in-flight batches under a new producer epoch, which
+duplicates those that the former leader had stored. After a retriable error, it resends them unchanged.
 
-So a gap is excused if this node has refused the missing batch, or if that may hang at the former leader.
-Any other gap is the producer's own, and is told at once.
+So a gap gets a retriable error if this node refused the missing batch, or if the batch may be stuck at the
+former leader. Any other gap is the producer's fault, and is reported at once.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _SEQUENCE_MASK = 0x7FFF_FFFF
 
 
 class SequenceGaps:
-    """The batches that were refused for a passing reason, and when each gap was first seen."""
+    """Tracks the batches that were refused with a retriable error, and when each gap was first seen."""
 
     def __init__(self) -> None:
         self._since_ms: dict[tuple[object, ...], int] = {}
@@ -80,7 +80,7 @@ class SequenceGaps:
     def answer(
         self, error: RivvenError, partition: Partition, header: BatchHeader, now_ms: int
     ) -> RivvenError:
-        """The error to tell the producer of a batch that the log has refused."""
+        """Returns the error for a batch that the log refused: a retriable one if the gap is excusable."""
         if error.code != ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
             return error
         known = partition.log.usable().producers.get(header.producer_id)

@@ -37,10 +37,10 @@ class ListenerFacts:
     advertised_host: str
     advertised_port: int
     namespace: str = ""
-    """The only realm that can log in here, if there is such a one."""
+    """The only realm that can log in on this listener; empty if there is no such restriction."""
     by_server_name: bool = False
     label: str = ""
-    """What stands before every advertised host. A session of a namespace has a copy with its own."""
+    """The prefix of every advertised host name. A namespace's session has a copy with its own prefix."""
 
 
 @dataclass(slots=True, eq=False)
@@ -76,22 +76,22 @@ class Session:
     ended: bool = False
     """Whether the identity was revoked. Even a connection that is already closing must then hurry."""
     closer: Callable[[str], None] | None = None
-    """How the connection is told that its session has ended."""
+    """The callback that tells the connection that its session has ended."""
     take_place: Callable[[Session, Principal], str | None] | None = None
     """Counts the connection for its principal, or returns why the principal may have no further one."""
     port: int = 0
     spans_from_bytes: int = sys.maxsize
     """From this size on, an answer may have spans of files (`log.file_spans`). Only sockets send them."""
     awaits_bucket: bool = False
-    """Whether a fetch waits for records in the bucket. The console would take an empty answer for the end."""
+    """Whether a fetch blocks on bucket reads. The console would take an empty response for the log's end."""
     named_realm: str = ""
     """The namespace that the server name of TLS has selected."""
     asked_in_vain: tuple[int, int] = (0, 0)
-    """Since when, and how often, it has asked a node that is cut off for leaders (see `topology`)."""
+    """Since when, and how often, the client has asked this cut-off node for leaders (see `topology`)."""
     client_instance: ClientInstance | None = None
     prepared: Prepared | None = None
     topics: dict[str, Any] = field(default_factory=dict)
-    """The handles that `topic_handle` keeps here. Their class cannot be named, because it needs this one."""
+    """The session's `TopicHandle`s by name. The type is Any, because that module imports this one."""
     id: str = field(init=False)
 
     def __post_init__(self) -> None:

@@ -49,7 +49,7 @@ UNAUDITED = frozenset(
         ApiKey.LIST_GROUPS,
         ApiKey.CONSUMER_GROUP_HEARTBEAT,
         ApiKey.CONSUMER_GROUP_DESCRIBE,
-        ApiKey.STREAMS_GROUP_HEARTBEAT,  # It creates topics through CreateTopics.
+        ApiKey.STREAMS_GROUP_HEARTBEAT,  # Its CreateTopics request is audited.
         ApiKey.STREAMS_GROUP_DESCRIBE,
         ApiKey.SHARE_GROUP_HEARTBEAT,
         ApiKey.SHARE_GROUP_DESCRIBE,
@@ -76,7 +76,7 @@ UNAUDITED = frozenset(
         ApiKey.DESCRIBE_CLUSTER,
         ApiKey.DESCRIBE_QUORUM,
         ApiKey.DESCRIBE_LOG_DIRS,
-        ApiKey.ALTER_REPLICA_LOG_DIRS,  # With one directory it never changes anything.
+        ApiKey.ALTER_REPLICA_LOG_DIRS,  # With one log directory, this never changes anything.
         ApiKey.LIST_PARTITION_REASSIGNMENTS,
         ApiKey.DESCRIBE_DELEGATION_TOKEN,
         ApiKey.DESCRIBE_CLIENT_QUOTAS,
@@ -105,7 +105,7 @@ class Row:
     failed: Failure | None
     audited: Audited[Any, Any] | None
     prepare: Callable[[RequestContext, Any], PreparedProduce | None] | None
-    """Prepares a Produce for its repetitions, which then do not reach `start`."""
+    """Builds the fast path for repeats of a Produce, which then bypass `start`."""
     key: ApiKey = dataclasses.field(init=False)
     plain_rules: tuple[Rule, ...] = dataclasses.field(init=False)
     """The rules for a request without a transactional id, if they are fewer."""
@@ -124,7 +124,7 @@ class Row:
         audited: Audited[R, Any] | None = None,
         prepare: Callable[[RequestContext, R], PreparedProduce | None] | None = None,
     ) -> None:
-        """Only this signature is generic. In a list of generic rows, mypy would take each request for Any."""
+        """Only the constructor is generic: in a list of generic rows, mypy would infer Any for requests."""
         self.request, self.key, self.reach, self.rules = request, request.__api_key__, reach, rules
         self.handler, self.start, self.prepare = handler, start, prepare
         self.failed, self.audited = failed, audited
@@ -159,7 +159,7 @@ class Row:
 
 
 def _explain(part: Struct, reason: str, *, everywhere: bool) -> None:
-    """Put the reason in place of empty messages, or of all: the rules know only the text of a denial."""
+    """Write `reason` into each empty error_message of a response, or into all if `everywhere`."""
     for field in part.__fields__:
         value = getattr(part, field.name)
         if field.name == "error_message" and (everywhere or value == ""):
@@ -193,7 +193,7 @@ class Table:
 
 
 def _check_names(row: Row) -> None:
-    """Each kind of name in a request needs a rule about it, or else a right on the cluster."""
+    """Raises ValueError unless each kind of name in a request has a rule, or a cluster permission does."""
     if fields := unmarked(row.request) + unmarked(RESPONSES[row.key]):
         raise ValueError(f"{row.key.name} does not say whether {fields[0]} is a name")
     named = {None if isinstance(mark, ByType) else mark for mark in entities_of(row.request)}

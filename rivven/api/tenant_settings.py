@@ -1,4 +1,4 @@
-"""The settings that the clients of a namespace may read and change. The machines are the operator's."""
+"""The settings that the clients of a namespace may read and change. The rest belong to the operator."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def check_topic_settings(
 
 
 def _check_bounds(name: str, value: float, bounds: TopicBounds) -> None:
-    if value < 0:  # It means "without end".
+    if value < 0:  # A negative value means "unlimited".
         value = math.inf
     if bounds.min is not None and value < bounds.min:
         reason = f"at least {bounds.min}"

@@ -50,11 +50,11 @@ GROUP_APIS = frozenset(
         ApiKey.OFFSET_FETCH,
     }
 )
-"""Clients send these on a separate connection, which must not be muted for long. A member that misses its
-heartbeats loses its partitions, and the whole group has to rebalance."""
+"""The group APIs, whose separate connection must not be muted for long. A member that misses its heartbeats
+loses its partitions, and the whole group has to rebalance."""
 
 GROUP_THROTTLE_MS_MAX = 1000
-"""A third of a usual heartbeat interval, and what Kafka's request quota waits at most."""
+"""The longest throttle of a group API: a third of a usual heartbeat interval, and Kafka's own maximum."""
 
 TOPIC_CHARACTERS_KEPT = 250
 """One more than the longest topic name. This bounds the memory for invented names, and a truncated name is
@@ -84,11 +84,11 @@ class Usage:
     def __init__(self, meter: Meter | None = None) -> None:
         self.meter = meter
         self.busy_s = 0.0
-        """Seconds the broker's loop worked on it; waiting does not count."""
+        """The seconds that the event loop spent on the request, not counting waits."""
         self.mutations = 0
         """Partitions created or deleted."""
         self.throttle_ms = 0
-        """What was charged before the request was handled."""
+        """The throttle time from the charges made before the request was handled."""
 
 
 class Throttling:
@@ -105,15 +105,15 @@ class Throttling:
         """Whether anything is limited or measured. It is a plain attribute because every request reads it."""
 
     def refresh(self) -> None:
-        """Must be called whenever the stored quotas may have changed."""
+        """Recompute `active`. Call this whenever the stored quotas may have changed."""
         self.active = self._quotas.active or self._limits_of is not None
 
     def measure_realms(self, limits_of: Callable[[str], RealmLimits | None]) -> None:
-        """There are tenants. `limits_of` gives None for a realm that is gone."""
+        """Start metering tenants. `limits_of` returns None for a realm that no longer exists."""
         self._limits_of, self.active = limits_of, True
 
     def meter_of(self, subject: Subject) -> Meter | None:
-        """What counts the use of the caller's namespace, or None in the root."""
+        """Returns the usage meter of the caller's namespace, or None in the root."""
         if self._limits_of is None or not subject.principal.realm:
             return None
         limits = self._limits_of(subject.principal.realm)
@@ -166,7 +166,7 @@ class Throttling:
         return throttle_ms if meter is None else max(throttle_ms, meter.answered(busy_s))
 
     def of_produce(self, subject: Subject, topic: str) -> ProduceQuotas | MeteredProduce | None:
-        """What a caller's Produce requests for one topic are charged to, or None if there is nothing."""
+        """Returns the quotas for a caller's Produce requests to one topic, or None if none apply."""
         on_arrival, on_answer = self._on_arrival(subject, [topic]), self._on_answer(subject, [topic])
         quotas = ProduceQuotas(self, topic, on_arrival, on_answer) if on_arrival or on_answer else None
         meter = self.meter_of(subject)
@@ -262,7 +262,7 @@ class MeteredProduce:
         self._quotas = quotas
 
     def charge(self, size: int, busy_s: float, mute: Callable[[int], None]) -> Callable[[], int] | None:
-        """Returns None if nothing is left to charge or to tell. That usual case makes no further call."""
+        """Charge a Produce. Returns the callback that settles it, or None in the usual, unthrottled case."""
         meter = self._meter
         busy, produced, records = meter.busy, meter.produced, meter.records
         meter.requests += 1

@@ -58,13 +58,13 @@ from rivven.rights.authorizer import Subject
 from rivven.rules.rule import DataRule
 
 HANDLES_MAX = 64
-"""The handles that one connection keeps: some 20 KB. For further topics, they are made again and again."""
+"""The most topic handles that a connection caches (about 20 KB). Beyond that, the oldest is evicted."""
 
 TURN_BYTES = 1 << 20
-"""Page-cached bytes read in one turn of the loop: about 0.3 ms of copying, so others are not held up."""
+"""Page-cached bytes read in one time slice: about 0.3 ms of copying, so others are not held up."""
 
 BUCKET_SECONDS = 8.0
-"""The longest wait for the bucket. It is shorter than the console's for another node."""
+"""The longest wait for the bucket. It is shorter than the console's timeout for a call to another node."""
 
 _Found = tuple[list[Buffer], int, list[Aborted] | None]
 
@@ -95,15 +95,15 @@ class TopicHandles:
         self.producers = ProducerShares(replicas)
         self.room = memoryview(bytearray(INLINE_INFLATED_MAX))
         self.rules_of: Callable[[str], TopicDataRules | None] = lambda _topic: None
-        """The rules on data of a stored topic, or None if it has none."""
+        """Returns the data rules of a topic by its stored name, or None if it has none."""
         self.commits = 0
 
     def outdate(self) -> None:
-        """Must be called after each commit of the metadata, which includes the quotas."""
+        """Invalidate all cached handles. Call this after each metadata commit, including quota changes."""
         self.commits += 1
 
     def get(self, context: RequestContext, name: str) -> TopicHandle:
-        """The caller's handle for a topic. It describes the present, so get it again after a wait."""
+        """Returns the caller's handle for a topic. A handle can go stale, so get it again after an await."""
         kept, subject = context.session.topics, context.access.subject
         version = self.commits + self.replicas.version  # Both only rise.
         handle: TopicHandle | None = kept.get(name)
@@ -118,9 +118,9 @@ class TopicHandles:
         return handle
 
     def check_masks(self, context: RequestContext, partition: Partition) -> None:
-        """Raises RivvenError if the records that a request has read lack a mask that holds by now.
+        """Raises RivvenError if the records that a request has read lack a mask that applies by now.
 
-        Whoever has waited since `read` asks this last, if `commits` has risen or the request has `masks`.
+        A handler that awaited after `read` calls this last, if `commits` rose or the request has `masks`.
         """
         if partition.kept:
             raise PartitionDeleted
@@ -136,7 +136,7 @@ class TopicHandle:
     def __init__(
         self, shared: TopicHandles, subject: Subject, name: str, version: int, names: Names | None
     ) -> None:
-        """Without `names`, the broker itself reads, and gives no record to the subject."""
+        """`names` is None when the broker reads for itself, and sends no record to the subject."""
         hosted = shared.replicas.partitions_of(name)
         self._shared = shared
         self.subject = subject
@@ -148,7 +148,7 @@ class TopicHandle:
         self._read_only = self._mirror or shared.replicas.is_internal(name)
         self._meter = shared.throttling.meter_of(subject)
         self.owner = realm_of(name)
-        """The namespace that has the topic, and whose rules about records hold for every reader."""
+        """The namespace that owns the topic. Its data rules apply to every reader."""
         self._foreign = names is not None and not names.owns(name)
         self.export = names.export_of(name) if names is not None and self._foreign else None
         """The export through which the caller reads a topic of another namespace."""
@@ -180,11 +180,11 @@ class TopicHandle:
         *,
         transactional: bool = False,
     ) -> tuple[Partition, BatchHeader, Opening | None]:
-        """Check a produced batch, and raise the error for its producer. With an `Opening`, only what that
-        returns may be appended.
+        """Validate a produced batch, or raise the error for its producer. If an `Opening` is returned, append
+        only the batch that it returns.
 
-        A repeated Produce hands a batch that it cannot finish back to the general way, which checks it again.
-        So this must have no effect, except that it corrects the batch's largest timestamp.
+        The fast path for repeated Produce may decline a batch after this check, and the normal path then
+        checks it again. So this must have no side effect, except to correct the batch's largest timestamp.
         """
         shared, config = self._shared, self.config
         if acks not in (-1, 0, 1):
@@ -221,13 +221,13 @@ class TopicHandle:
     async def _apply_rules(
         self, partition: Partition, header: BatchHeader, records: memoryview, opening: Opening | None
     ) -> memoryview:
-        """The batch that the rules on data make of a checked one. It keeps its producer and sequences."""
+        """Returns the batch after the data rules have run on it. It keeps its producer id and sequences."""
         assert self.rules is not None and self.config is not None
         try:
             opened = records if opening is None else await opening()
             return await self.rules.write(self.subject, opened, self.config.max_message_bytes)
         except RivvenError as error:
-            # The rules may be newer than the first attempt, and a refusal would say that it was lost.
+            # A retry may meet newer data rules. Refusing it would imply that the stored batch was lost.
             if (stored := _first_attempt(partition, header)) is not None:
                 if stored.last_offset < partition.high_watermark:
                     raise RivvenError("it is stored already", ErrorCode.DUPLICATE_SEQUENCE_NUMBER) from None
@@ -261,7 +261,7 @@ class TopicHandle:
         try:
             if meter is not None and meter.full is not None and _first_attempt(partition, header) is None:
                 raise meter.refused(meter.full)
-            # A busy engine may have refused the producer's first batch. A transaction has its own check.
+            # A busy rule engine may have refused the producer's first batch. Transactions check separately.
             if shared.clustered or (self._ruled and not header.is_transactional):
                 shared.gaps.check_first(partition, header, now_ms)
             if header.producer_id >= 0 and partition.log.usable().producers.get(header.producer_id) is None:
@@ -290,7 +290,7 @@ class TopicHandle:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def masks(self, context: RequestContext, *, audited: bool = False) -> tuple[DataRule, ...]:
-        """The masks that hold for the caller now. No right of an importer lifts one."""
+        """Returns the masks that apply to the caller now. An importer's permissions never lift a mask."""
         if self.rules is None:
             return ()
         if self._foreign:
@@ -318,9 +318,9 @@ class TopicHandle:
         reaches `records_max` may be left out. With `spans`, a `FileSpan` may stand in for a buffer.
         A request gets no records while they are on their way from the bucket; the broker itself waits.
         """
-        if partition.kept:  # No rule covers it under its present name.
+        if partition.kept:  # No data rule covers a deleted topic under its kept name.
             raise PartitionDeleted
-        if self._foreign and self.export is None:  # It was withdrawn while the request waited.
+        if self._foreign and self.export is None:  # The export was withdrawn during a wait.
             raise RivvenError("the topic is not exported", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         rules, room = self.rules, bytes_max
         masks: tuple[DataRule, ...] = ()
@@ -347,7 +347,7 @@ class TopicHandle:
     async def offset_for_timestamp(self, partition: Partition, timestamp: int, bound: int) -> Place | None:
         """The first record below `bound` that is not older than `timestamp`."""
         searched_end = 0
-        while True:  # Segments may go during either search, and the bucket then has their records.
+        while True:  # Local segments may move to the bucket during either search.
             start, end = partition.log_start_offset, partition.local_start_offset
             if partition.remote is not None and (offset := max(start, searched_end)) < end:
                 reader = partition.remote.readable().reader
@@ -374,7 +374,7 @@ class TopicHandle:
 
 @asynccontextmanager
 async def _bounded() -> AsyncIterator[None]:
-    """Downloads go on after the time is up, so whoever asks again gets further."""
+    """Limit a wait for the bucket. Downloads continue after the timeout, so a retry gets further."""
     try:
         async with asyncio.timeout(BUCKET_SECONDS):
             yield
@@ -395,7 +395,7 @@ async def _read_tiers(
     spans: bool,
     wait: bool,
 ) -> _Found:
-    """An answer comes from one tier. Without `wait`, a miss has no records, and wakes the fetches later."""
+    """Read from the bucket or the disk. Without `wait`, a cache miss is empty and wakes fetches later."""
     while True:
         remote, end = partition.remote, partition.local_start_offset
         if remote is not None and remote.start <= offset < end:
@@ -456,7 +456,7 @@ async def _read_local(
 
 
 def _first_attempt(partition: Partition, header: BatchHeader) -> SentBatch | None:
-    """Where the partition has this batch already. A refusal would tell its producer that it was lost."""
+    """Returns the stored batch that this one duplicates, if any. Such a retry must not be refused."""
     try:
         return partition.log.usable().producers.check(header)
     except SequenceRefused:

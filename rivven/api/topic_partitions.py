@@ -26,7 +26,7 @@ PARTITIONS_PER_ANSWER_MAX = 2_000
 """Kafka's max.request.partition.size.limit; a client that asks for more gets a cursor earlier."""
 
 NAMES_SORTED_AT_ONCE = 5_000
-"""Names put in order in one go: about a millisecond."""
+"""How many names are sorted between two pauses: about a millisecond of work."""
 
 DESCRIBE_TOPIC_PARTITIONS_RULES = (DESCRIBE_TOPIC,)
 
@@ -34,7 +34,7 @@ DESCRIBE_TOPIC_PARTITIONS_RULES = (DESCRIBE_TOPIC,)
 def describe_topic_partitions_failed(
     request: m.DescribeTopicPartitionsRequest, _version: int, code: ErrorCode
 ) -> m.DescribeTopicPartitionsResponse:
-    """The answer to an unexpected error; without named topics there is no place to say it."""
+    """The response to an unexpected error. Only named topics can carry the code."""
     return m.DescribeTopicPartitionsResponse(
         topics=[_Topic(name=topic.name, error_code=code) for topic in request.topics]
     )
@@ -51,7 +51,7 @@ class TopicPartitionsHandler:
         self, context: RequestContext, request: m.DescribeTopicPartitionsRequest
     ) -> m.DescribeTopicPartitionsResponse:
         """The named topics, or all that the caller may describe, starting at the cursor."""
-        context.access.used = True  # a malformed request asks nothing
+        context.access.used = True  # A malformed request needs no authorisation.
         start_name, start_index = "", 0
         if request.cursor is not None:
             start_name, start_index = request.cursor.topic_name, request.cursor.partition_index

@@ -28,7 +28,7 @@ _Topics = list[tuple[UUID, str]]
 
 
 class TopicReaders:
-    """A single node has no `links`. No answer names a group, which the caller may have no right to see."""
+    """Asks the coordinators whether groups read a topic. It names no group, which could be confidential."""
 
     def __init__(self, node_id: int, groups: GroupCoordinator, links: Links | None) -> None:
         self._node_id = node_id
@@ -36,7 +36,7 @@ class TopicReaders:
         self._links = links
 
     async def refusals(self, topics: Sequence[Topic]) -> dict[UUID, RivvenError]:
-        """Why some of these topics must stay, by their ids."""
+        """Returns the refusal, by topic id, for each topic that a group reads or may be reading."""
         asked = [(topic.topic_id, topic.name) for topic in topics]
         try:
             async with asyncio.timeout(ASK_SECONDS):

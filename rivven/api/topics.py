@@ -99,7 +99,7 @@ def delete_topics_failed(
 
 
 _SEE_SETTINGS = Each(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, audited="grants")
-"""Who creates a topic has not asked for its settings, so leaving them out is not a denial."""
+"""A topic's creator has not asked for its settings, so omitting them is not audited as a denial."""
 
 _DELETE = Each(Operation.DELETE, ResourceType.TOPIC, unless=Operation.DELETE, describe_first=True)
 
@@ -177,7 +177,7 @@ class TopicHandlers:
         return response
 
     def _check_for_tenant(self, item: m.CreateTopicsRequest.CreatableTopic) -> None:
-        """Tools copy a topic with all its settings. Those of the operator that it gets anyway are dropped."""
+        """Check a tenant's topic settings. Drop operator-only ones that just repeat the effective value."""
         present = {}
         if any(is_operators(config.name) for config in item.configs):
             tenant = self._metadata.image.realms.tenants.get(tenant_of(realm_of(item.name)))
@@ -283,7 +283,7 @@ class TopicHandlers:
         self, context: RequestContext, request: m.DeleteTopicsRequest
     ) -> m.DeleteTopicsResponse:
         """Delete by name or id. The answer does not reveal topics that the caller may not describe."""
-        context.access.used = True  # a request for no topics asks nothing
+        context.access.used = True  # An empty request needs no authorisation.
         response, turn = m.DeleteTopicsResponse(), this_turn()
         context.names.pin()
         topics, seen = list[Topic](), set[UUID]()
@@ -296,7 +296,7 @@ class TopicHandlers:
                 await turn.next()
             times = mentions.pop(_mention(name, topic_id), 0)
             if not times:
-                continue  # named again, and answered
+                continue  # This topic is a repeat, and already has its result.
             found = _twice() if times > 1 else self._deletable(context, item)
             if isinstance(found, Topic) and found.topic_id in seen:
                 found = _twice()
@@ -399,8 +399,8 @@ class TopicHandlers:
 
 
 async def wait_for_partitions(replicas: Replicas, topic: Topic) -> None:
-    """Wait until this node's partitions are as the committed topic says. Only a single node raises: in a
-    cluster the change stands, and other copies take the place of one that has failed."""
+    """Wait until this node's partitions match the committed topic. Only a single node raises: in a cluster
+    the change stands, and other replicas take over from one that has failed."""
     try:
         await replicas.ensure(topic)
     except RivvenError:
@@ -409,7 +409,7 @@ async def wait_for_partitions(replicas: Replicas, topic: Topic) -> None:
 
 
 async def _deleted_by_followers(partition: Partition, offset: int, deadline: float) -> ErrorCode:
-    """Until the followers have deleted the records too, a change of leader would bring them back."""
+    """Wait until the followers have deleted the records too, or a leader change would restore them."""
     try:
         async with asyncio.timeout_at(deadline):
             await partition.wait_log_start(offset)
@@ -435,14 +435,14 @@ async def _by_name(turn: TimeSlice, items: list[_Named]) -> tuple[list[_Named], 
 
 
 def _mention(name: str | None, topic_id: UUID) -> str | UUID | bytes:
-    """The name or id of a topic in a request. It is no tuple, which the garbage collector would scan."""
+    """Returns a key for a topic's name and id. It is not a tuple, which the garbage collector would scan."""
     if name is None:
         return topic_id
     return name if topic_id == NULL_UUID else topic_id.bytes + name.encode(errors="surrogatepass")
 
 
 def _overcome(topic: Topic) -> str:
-    """The protection that a client may overcome. The controller refuses any other, also a newer one."""
+    """Returns the deletion protection that this handler checks. The controller refuses any other."""
     return WHILE_READ if topic.configs.get(PROTECTION) == WHILE_READ else UNPROTECTED
 
 

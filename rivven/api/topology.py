@@ -1,10 +1,10 @@
 """What clients are told about brokers and about the replicas of partitions.
 
 In a cluster this comes from the committed metadata, so all nodes say the same. A single node has neither
-nodes nor rows there, and describes itself.
+nodes nor partition states there, and describes itself.
 
-A node that is cut off does not name itself for what it has let go, and cannot know the successor. Clients ask
-whichever node they are connected to, again and again, so it also sends away those that keep asking.
+A node that is cut off does not name itself as leader of partitions that it gave up, and cannot know the new
+leader. Clients keep asking the node that they are connected to, so it disconnects those that persist.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ LEADER_MOVED = frozenset({ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEA
 """The errors that come with the name of the leader (KIP-951)."""
 
 NO_QUORUM = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.REQUEST_TIMED_OUT})
-"""How a change of the metadata fails while it has no leader. Only administrative clients expect these."""
+"""The errors of a metadata change while there is no controller. Only admin clients expect these."""
 
 STAY_MS, STAY_REQUESTS = 2_000, 3
-"""A client that has asked in vain for this long and this often is waiting for a leader."""
+"""A client that has asked a cut-off node for leaders this long and this often is disconnected."""
 FORGET_MS = 30_000
-"""Periodic refreshes are further apart, and do not add up."""
+"""The count of such requests restarts after this time, so that periodic refreshes do not add up."""
 AWAY_MS = 2_000
-"""Java reconnects at once, but asks another node while it is throttled. It retries within 1.2 s."""
+"""The throttle time at that disconnect. Java retries within 1.2 s, but avoids a throttled node."""
 
 _Redirecting = m.ProduceResponse | m.FetchResponse | m.ShareFetchResponse | m.ShareAcknowledgeResponse
 _Redirected = (
@@ -103,7 +103,7 @@ class Brokers(NamedTuple):
 
 
 class Topology:
-    """`image` is asked anew each time, because a snapshot replaces it. A single node has no `membership`."""
+    """Describes brokers and leaders from the current `image`. A single node has no `membership`."""
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class Topology:
         self._replicas = replicas
 
     def brokers(self, listener: ListenerFacts) -> Brokers:
-        """The live brokers. Any node takes changes, so this one stands in for a controller that is absent."""
+        """Returns the live brokers. If no controller is listed, this node is named, as any takes changes."""
         nodes = self._image().nodes
         endpoints = {node: found for node in sorted(nodes.alive) if (found := self.endpoint(node, listener))}
         controller = NO_LEADER if self.membership is None else self.membership.controller
@@ -162,7 +162,7 @@ class Topology:
         return () if topic is None else topic.rows
 
     def leader(self, topic: str, index: int) -> int:
-        """The node that clients should take for the leader of a partition that has a row."""
+        """Returns the leader to report for a replicated partition, or NO_LEADER if it has stepped down."""
         row = self.rows(topic)[index]
         gone = self.cut_off and self._shares_machine(row.leader)
         return NO_LEADER if gone and _let_go(row, self.node_id, self._copy(topic, index)) else row.leader
@@ -202,7 +202,7 @@ class Topology:
         *,
         close: bool = True,
     ) -> None:
-        """Note an answer that other nodes may give better, and send a client that keeps asking there."""
+        """Count a request that other nodes could answer better. Throttle and drop a client that persists."""
         session, now_ms = context.session, context.now_ms
         since_ms, count = session.asked_in_vain
         if not 0 <= now_ms - since_ms < FORGET_MS:
@@ -237,30 +237,30 @@ class Topology:
 
     @property
     def informed(self) -> bool:
-        """A node that is cut off from the voters cannot know who is still synced."""
+        """Whether this node holds its lease. Without one, it cannot know which replicas are in sync."""
         return self.membership is not None and self.membership.leased
 
 
 def _endpoint(node_id: int, host: str, port: int, rack: str | None, listener: ListenerFacts) -> Endpoint:
-    """Nodes register the root's host, so the node that answers adds the label of the client's namespace."""
+    """Build an endpoint. Nodes register the root's host, so the client's namespace label is added here."""
     return Endpoint(node_id, listener.label + host, port, rack)
 
 
 def _let_go(row: PartitionRow, node_id: int, copy: Partition | None) -> bool:
-    """Whether a leader on this machine, which is cut off, has let its clients go. Another process has its
-    synced copies on other machines. If this node named it, clients would go round among the processes."""
+    """Whether a leader on this cut-off machine counts as stepped down. Another process does if it has other
+    in-sync replicas. If this node named it, clients would cycle among the machine's processes."""
     if row.leader != node_id:
         return len(row.synced) > 1
     return copy is None or not copy.leads
 
 
 def read_replica(partition: Partition, offset: int, near: Collection[int]) -> int:
-    """A synced follower among `near` that has the log up to `offset`, or -1."""
+    """Returns an in-sync follower among `near` that has the log up to `offset`, or -1."""
     row = partition.row
     assert row is not None
     remote = partition.remote
     if remote is not None and remote.two_tiers and (remote.log is None or offset < remote.end):
-        return -1  # A follower may have deleted it, and only the leader reads the bucket.
+        return -1  # Followers may have deleted the offset, and only the leader reads the bucket.
     for node in without(row.in_sync(near), row.removing):
         if partition.follower_end(node) >= offset:
             return node

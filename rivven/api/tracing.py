@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from rivven.telemetry.spans import Spans
 
 PARTITIONS_MAX = 1000
-"""A span describes only so many partitions of a request, because it is made in one turn of the loop."""
+"""The most partitions of a request that a span describes, because it is built without a pause."""
 
 LISTED_MAX = 8
 """The most topics, and the most links, of one span."""
@@ -55,7 +55,7 @@ class _Batches:
 
 
 class RequestTracing:
-    """`sampled` decides for each request. Clients have no say, or they could make the broker slow."""
+    """Traces Produce and Fetch. Only `sampled` picks requests, so that clients cannot slow the broker."""
 
     def __init__(self, spans: Spans, sampled: Callable[[], bool]) -> None:
         self._spans = spans

@@ -112,7 +112,7 @@ class TransactionAdminHandlers:
     async def describe(
         self, context: RequestContext, request: m.DescribeTransactionsRequest
     ) -> m.DescribeTransactionsResponse:
-        """Topics that the caller may not describe are left out."""
+        """Describe transactions, leaving out the topics that the caller may not describe."""
         response, turn = m.DescribeTransactionsResponse(), this_turn()
         for name in dict.fromkeys(request.transactional_ids):
             try:
@@ -128,7 +128,7 @@ class TransactionAdminHandlers:
     async def list_transactions(
         self, context: RequestContext, request: m.ListTransactionsRequest
     ) -> m.ListTransactionsResponse:
-        """Those of this coordinator that pass every filter, and whose ids the caller may describe."""
+        """List this coordinator's transactions that match every filter and that the caller may describe."""
         context.access.used = True  # there may be nothing to list
         states, producers = set(request.state_filters), set(request.producer_id_filters)
         response = m.ListTransactionsResponse(unknown_state_filters=list(states - _STATE_NAMES))

@@ -41,7 +41,7 @@ _COORDINATOR_CODES = {
 
 
 def known_code(error: RivvenError, recent: bool) -> ErrorCode:
-    """The error's code, or the one that stood for it before the request's version was `recent` enough."""
+    """Returns the error's code, or its older equivalent if the request's version is not `recent`."""
     return error.code if recent else _OLDER_CODES.get(error.code, error.code)
 
 

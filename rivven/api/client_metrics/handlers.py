@@ -25,7 +25,7 @@ _RULES = (Self_("A client reports only about itself."),)
 
 
 def client_metrics_rows(handlers: ClientMetricsHandlers | None) -> list[Row]:
-    """There are none without a collector, because clients use these APIs whenever they are offered."""
+    """Returns the telemetry rows, or none without a collector: clients use these APIs if offered."""
     if handlers is None:
         return []
     return [
@@ -106,7 +106,7 @@ class ClientMetricsHandlers:
         )
 
     async def _instance(self, context: RequestContext, instance_id: UUID) -> ClientInstance | None:
-        """None if Kafka reserves the id, or if the connection has used another."""
+        """Returns the connection's client instance; None if the id is reserved or differs from its first."""
         instance = context.session.client_instance or ClientInstance(instance_id)
         if instance_id.int in (0, 1) or instance.id != instance_id:
             return None

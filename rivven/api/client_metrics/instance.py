@@ -13,7 +13,7 @@ from rivven.cluster.metadata.client_metrics import DEFAULT_INTERVAL_MS, INTERVAL
 
 @dataclass(slots=True)
 class ClientInstance:
-    """Its times are seconds of the monotonic clock."""
+    """One client instance's telemetry subscription. Its times are seconds of the monotonic clock."""
 
     id: UUID
     basis: object = None

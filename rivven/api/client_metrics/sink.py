@@ -21,7 +21,7 @@ from rivven.telemetry import Metrics
 _log = logging.getLogger("rivven.api")
 
 CODECS = ZSTD, LZ4, GZIP
-"""In the order of preference. Snappy's blocks are walked in Python, which would compete with the loop."""
+"""The accepted codecs, preferred first. Snappy is left out: parsing it in Python would slow the loop."""
 
 PUSH_BYTES_MAX = 1 << 20
 QUEUE_BYTES_MAX = 16 << 20
@@ -35,7 +35,7 @@ _BATCH_BYTES = 1 << 20
 
 
 class MetricsSink:
-    """Raises ValueError if the secret cannot be read. A push that cannot be delivered is dropped."""
+    """Queues pushed metrics, and drops undeliverable ones. Raises ValueError for an unreadable secret."""
 
     def __init__(self, config: ClientMetricsConfig, metrics: Metrics) -> None:
         authorization = config.authorization.reveal() if config.authorization else ""
@@ -47,7 +47,7 @@ class MetricsSink:
         self._tasks = Tasks()
         self._queue: asyncio.Queue[tuple[dict[str, str], bytes]] = asyncio.Queue()
         self._bytes: Counter[str] = Counter()
-        """What each principal has in the queue."""
+        """The bytes that each principal has in the queue."""
         self._failing = False
 
     async def take(self, sender: dict[str, str], codec: int, pushed: bytes) -> ErrorCode:

@@ -1,4 +1,4 @@
-"""One ShareFetch on its way to records: ask the coordinator where to read, read, and have it lock them."""
+"""Acquires records for a ShareFetch: asks the coordinator where to read, reads, and has them locked."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ LOOK_SECONDS = 1.0
 
 PLACES_PER_LOOK = 64
 PLACES_PER_COMMAND = 16
-"""Even the largest windows of so many partitions stay below 16 MiB, the most that a group writes at once."""
+"""The most partitions in one command. Their largest windows fit the 16 MiB that a group writes at once."""
 
 
 class FetchQueue(asyncio.Lock):
-    """A group's fetches on this node. They take turns, or all of them would read the same records."""
+    """Serialises a share group's fetches on this node, which would otherwise all read the same records."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -61,7 +61,7 @@ class Acquisition:
         committed_only = configs.text(group_id, ISOLATION) == "read_committed"
         self._reading = Reading(handles, answer.context, configs.text(group_id, OFFSET_RESET), committed_only)
         self._places: dict[Partition, Place] = {}
-        """By partition, for those that wake this fetch."""
+        """The topic id and index of each partition that wakes this fetch."""
         self._waiter = FetchWaiter()
         self._commits = handles.commits
         self._tried: dict[Place, SharePosition] = {}
@@ -107,14 +107,14 @@ class Acquisition:
             this_turn().again()
             if not answer.may_still_read(self._group_id):
                 raise RivvenError("not authorised for this group", ErrorCode.GROUP_AUTHORIZATION_FAILED)
-            if self._session.epoch != self._epoch:  # The member has given this request up.
+            if self._session.epoch != self._epoch:  # The member has abandoned this request.
                 answer.due = True
                 return
             await answer.authorise(places)
             self._tried.clear()
             min_bytes = min(request.min_bytes, request.max_bytes) if loop.time() < deadline else 0
             turn_end = loop.time() + LOOK_SECONDS
-            # Clients know no error of a coordinator here. Their heartbeats tell them what is wrong.
+            # Clients expect no coordinator error in a ShareFetch. Their heartbeats report the problem.
             with suppress(RivvenError):
                 while await self._attempt(places, min_bytes) and loop.time() < turn_end:
                     pass
@@ -131,7 +131,7 @@ class Acquisition:
             adjustments = {}
             for (place, partition), position in zip(led.items(), positions, strict=True):
                 if self._tried.get(place) == position:
-                    continue  # This turn has tried it already, in vain.
+                    continue  # This position was already tried without success.
                 try:
                     if offer := await self._reading.adjustment(partition, position):
                         self._tried[place], adjustments[place] = position, Found(offer)
@@ -202,7 +202,7 @@ class Acquisition:
             lease.settle(sum(self.sent.values()))
 
     def _is_masked_enough(self, place: Place, found: Found) -> bool:
-        """A mask may have come while the coordinator decided. The records then stay locked for a while."""
+        """Whether the records have every mask that applies now. If not, they stay locked but are not sent."""
         handles, context = self._reading.handles, self._answer.context
         try:
             if context.masks is not None or handles.commits != self._commits:

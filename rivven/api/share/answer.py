@@ -27,7 +27,7 @@ class Answer:
         self.names: dict[UUID, str] = {}
         self.refused: dict[UUID, ErrorCode] = {}
         self.due = False
-        """Whether it has records or an error, and so must not wait."""
+        """Whether the response has records or an error, and so must be sent without waiting."""
         self._fetched: dict[UUID, ShareFetchResponse.Topic] = {}
         self._acknowledged: dict[UUID, ShareAcknowledgeResponse.Topic] = {}
 

@@ -90,7 +90,7 @@ class ShareFetchHandler:
         return response
 
     def _room(self, context: RequestContext) -> int:
-        """The bytes that an answer may have. A namespace that is deep in debt gets none."""
+        """Returns the most bytes that a response may have: none if the namespace is far over its quota."""
         subject = context.subject
         meter = None if subject is None else self._handles.throttling.meter_of(subject)
         return self._bytes_max if meter is None else math.ceil(min(self._bytes_max, meter.fetch_room()))
@@ -158,7 +158,7 @@ class ShareFetchHandler:
             except RivvenError as error:
                 if error.code is ErrorCode.GROUP_ID_NOT_FOUND:
                     return [ErrorCode.INVALID_RECORD_STATE] * len(command.spans)
-            if self._topology.cut_off:  # No new coordinator will be heard of, and the member must move on.
+            if self._topology.cut_off:  # A cut-off node learns of no new coordinator.
                 break
             await asyncio.sleep(RETRY_SECONDS)
         return [ErrorCode.REQUEST_TIMED_OUT] * len(command.spans)
@@ -182,7 +182,7 @@ async def _named(request: _Request) -> dict[Place, list[_Batch]]:
 
 
 def _spans(batches: list[_Batch], may_renew: bool) -> list[Span] | None:
-    """None if the acknowledgements are malformed, or cover more records than anybody can hold."""
+    """Returns the acknowledged ranges, or None if they are malformed or exceed the limit on locks."""
     spans, end, total = [], 0, 0
     for batch in batches:
         kinds, count = batch.acknowledge_types, batch.last_offset - batch.first_offset + 1

@@ -16,7 +16,7 @@ from rivven.protocol import messages as m
 from rivven.types import Operation
 
 MEMBER_ID_BYTES_MAX = 64
-"""It is stored with every lock. Clients send a UUID."""
+"""The size limit of a member id, which is stored with every lock. Clients send a UUID."""
 
 TOPICS_MAX = 1_000
 TOPIC_CHARACTERS_MAX = 249

@@ -24,8 +24,8 @@ _Deleted = m.DeleteShareGroupOffsetsResponse
 async def describe(
     relay: Relay, context: RequestContext, request: m.DescribeShareGroupOffsetsRequest
 ) -> m.DescribeShareGroupOffsetsResponse:
-    """Needs Describe on each topic. A partition that the group has not begun has the offset -1."""
-    context.access.used = True  # a request for no groups asks nothing
+    """Returns a share group's start offsets (-1 for an unread partition). Needs Describe on each topic."""
+    context.access.used = True  # An empty request needs no authorisation.
     response, seen = _Described(), set[str]()
     async for (asked,) in this_turn().slices(request.groups, 1):
         if asked.group_id in seen:
@@ -81,7 +81,7 @@ async def _topics(
 
 
 async def alter(relay: Relay, context: RequestContext, request: m.AlterShareGroupOffsetsRequest) -> _Altered:
-    """It creates the group if there is none, so that an operator can choose where a new group begins."""
+    """Set a share group's start offsets. A missing group is created, so that its start can be chosen."""
     if not request.group_id or not group_id_fits(request.group_id):
         return _Altered(error_code=ErrorCode.INVALID_GROUP_ID)
     response = _Altered()

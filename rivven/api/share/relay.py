@@ -39,7 +39,7 @@ _REPLIES: dict[type, Any] = {
 
 
 def _rest(command: Any, reply: Any) -> _Question | None:
-    """The command for the places that the machine has left out, if there are any."""
+    """Returns the command for the partitions that the reply did not cover, or None if it covered all."""
     match command:
         case FindPositions(member_id, places) if len(reply) < len(places):
             return FindPositions(member_id, places[len(reply) :])
@@ -52,7 +52,7 @@ def _rest(command: Any, reply: Any) -> _Question | None:
 
 
 class Relay:
-    """A single node has no `links`. Failures are raised as RivvenError."""
+    """Routes share group commands to their coordinator. A single node has no `links`. Raises RivvenError."""
 
     def __init__(
         self, node_id: int, groups: GroupCoordinator, replicas: Replicas, links: Links | None

@@ -27,9 +27,9 @@ class ShareSession:
     connection_id: str
     epoch: int = OPEN
     places: dict[Place, None] = field(default_factory=dict)
-    """The partition that has waited longest for its turn comes first."""
+    """The session's partitions, with the one that delivered records longest ago first."""
     served: set[Place] = field(default_factory=set)
-    """Where the member may hold locks, even if it no longer fetches there."""
+    """The partitions in which the member may hold locks, even if it no longer fetches from them."""
 
 
 class ShareSessions:
@@ -38,7 +38,7 @@ class ShareSessions:
         self._sessions: dict[Key, ShareSession] = {}
 
     def advance(self, key: Key, epoch: int, connection_id: str) -> ShareSession:
-        """The session of a request. `keep` must follow for a new one."""
+        """Returns a request's session with its epoch advanced. Call `keep` afterwards to store a new one."""
         session = self._sessions.get(key)
         if epoch == OPEN:
             session = ShareSession(connection_id)
@@ -73,7 +73,7 @@ class ShareSessions:
             raise RivvenError("there is no room for this session", ErrorCode.SHARE_SESSION_LIMIT_REACHED)
 
     def _usage(self) -> Counter[object]:
-        """How much each user has of a bound that is exceeded. It is empty if none is."""
+        """Returns each user's usage of the limit that is exceeded, or nothing if none is exceeded."""
         if len(self._sessions) > self._sessions_max:
             return Counter[object](map(_party, self._sessions))
         usage = Counter[object]()
@@ -88,5 +88,5 @@ class ShareSessions:
 
 
 def _party(key: Key) -> object:
-    """All users of a tenant count as one."""
+    """Returns whom a session is charged to: its tenant, or else its principal."""
     return tenant_of_holder(key[0]) or key[0]

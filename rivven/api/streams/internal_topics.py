@@ -17,7 +17,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 
 TOPICS_AT_ONCE = 100
-"""The heartbeat waits for them. The next one creates more."""
+"""The most topics that one heartbeat creates and waits for. The next heartbeat creates more."""
 
 _KEY, _VERSION = ApiKey.CREATE_TOPICS, 4
 _Create = m.CreateTopicsRequest
@@ -27,12 +27,12 @@ class InternalTopics:
     def __init__(self, dispatch: Dispatch) -> None:
         self._dispatch = dispatch
         self._paused: dict[object, str] = {}
-        """Why nothing is tried now for a principal, or for a principal in one group."""
+        """Why topic creation is paused for a principal, or for a principal in one group."""
 
     async def create(
         self, context: RequestContext, group_id: str, topics: Sequence[InternalTopic], retry_ms: int
     ) -> str:
-        """Returns what the member should be told about the attempt."""
+        """Try to create missing internal topics. Returns the status text for the member."""
         assert context.subject is not None
         who, loop = context.subject.principal, asyncio.get_running_loop()
         if reason := self._paused.get(who) or self._paused.get((who, group_id)):
