@@ -143,8 +143,7 @@ class MetadataHandler:
                 await turn.next()
         if in_vain:
             topology.send_away(context, response)
-            # Omit this machine's other processes, which are cut off too. Keep this node: the rest may be
-            # down.
+            # Omit the other cut-off processes of this machine. This node stays, as the rest may be down.
             needless = brokers.cut_off - needed
             response.brokers = [broker for broker in response.brokers if broker.node_id not in needless]
 

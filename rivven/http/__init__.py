@@ -1,1 +1,1 @@
-"""Serves metrics, health and the Admin API over HTTP. It never serves records or Kafka messages."""
+"""Serves metrics, health, the Admin API and the console over HTTP."""

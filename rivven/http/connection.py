@@ -52,7 +52,7 @@ T = TypeVar("T")
 
 
 class HttpConnection:
-    """Belongs to the event loop. `closed(self)` is called exactly once."""
+    """One HTTP/1.1 connection on the event loop. `closed(self)` is called exactly once."""
 
     def __init__(self, transport: Transport, host: str, closed: Callable[[HttpConnection], None]) -> None:
         self.peer = HttpPeer(host, transport.tls)

@@ -29,7 +29,7 @@ _OPENMETRICS = ("application/openmetrics-text", "1.0.0")
 
 
 class MetricsCollector(Collector):
-    """What prometheus-client asks for the current values."""
+    """Passes the current values of the metric families to prometheus-client."""
 
     def __init__(self, families: Callable[[], list[AnyFamily]]) -> None:
         self._families = families
@@ -40,7 +40,7 @@ class MetricsCollector(Collector):
 
 class _OwnProcess(ProcessCollector):
     def _boot_time(self) -> float:
-        """The base class reads /proc/stat, and reports nothing where systemd's ProcSubset hides that file."""
+        """Returns the boot time without /proc/stat, which systemd's ProcSubset can hide."""
         since_boot = getattr(time, "CLOCK_BOOTTIME", None)  # Only Linux has it, and only Linux has /proc.
         return (
             0 if since_boot is None else round(SystemClock().now_ms() / 1000 - time.clock_gettime(since_boot))

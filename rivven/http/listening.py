@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from rivven.http.connection import HttpConnection
 
 STOP_SECONDS_MAX = 2.0
-"""Requests get half of this to finish when the broker stops, and the rest to say that they were cancelled."""
+"""The time to stop. Requests get half of it to finish, and the rest to report their cancellation."""
 
 ACCEPT_RETRY_SECONDS = 0.5
 """The pause after `accept` has failed, usually because the process has no descriptor left."""
@@ -50,7 +50,7 @@ def listening_socket(address: Address) -> socket.socket:
 
 
 async def first_connection(sock: socket.socket) -> None:
-    """Return once somebody wants to connect to a listening socket; nobody is accepted here."""
+    """Wait until a connection is pending on a listening socket, without accepting it."""
     loop = asyncio.get_running_loop()
     asked = asyncio.Event()
     loop.add_reader(sock.fileno(), asked.set)
@@ -72,7 +72,7 @@ class HttpListener(ABC):
         """The open connections, oldest first."""
 
     def bind(self) -> Address:
-        """Take the address and return the real one; answers come after `start`. Raises OSError."""
+        """Bind the socket and return its real address. Serving begins at `start`. Raises OSError."""
         if self._socket is None:
             self._socket = listening_socket(self._bind)
         return Address(*self._socket.getsockname()[:2])

@@ -30,7 +30,7 @@ class MetricsListener(HttpListener):
     """Serves /metrics and the probes between `start` and `stop`; belongs to the event loop."""
 
     async def start(self) -> Address:
-        """Serve and return the real address; raises OSError when it cannot be had."""
+        """Start serving and return the bound address. Raises OSError if the address cannot be bound."""
         address = self.bind()
         self._application = await self._load(self._build)
         self._accepting.spawn(self._accept(), "metrics listener")
@@ -42,7 +42,7 @@ class MetricsListener(HttpListener):
         """Make the application. This runs on a thread."""
 
     def _admit(self, sock: socket.socket, host: str) -> Transport | None:
-        """The oldest idle connection makes room, so that holding connections keeps nobody out."""
+        """Admit a connection. At the limit, evict the oldest idle one, so idlers lock nobody out."""
         if len(self._connections) >= CONNECTIONS_MAX:
             oldest = next((held for held in self._connections if not held.answering), None)
             if oldest is None:
@@ -86,7 +86,7 @@ class MetricsServer(MetricsListener):
         return serve
 
     def _expose(self) -> Exposition:
-        """Prometheus's library takes several megabytes, which a broker saves until its first scrape."""
+        """Import prometheus-client at the first scrape, because it takes several megabytes."""
         from rivven.http.exposition import Exposition
 
         return Exposition(self._metrics)

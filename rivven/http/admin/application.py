@@ -1,6 +1,6 @@
-"""The rows of the Admin API as an ASGI application: finds a request's row, and checks it against the models.
+"""The Admin API as an ASGI application: finds a request's route, and validates it against the models.
 
-It decides nothing: `hygiene` stands before it, and `dispatch` is asked before a body is read.
+This module makes no access decision: `hygiene` runs before it, and `dispatch` before any body is read.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from rivven.http.peer import peer_in
 from rivven.text import json_shown
 
 INVITATION_HEADER = "x-felix-bootstrap-token"
-"""Programs that were written for Felix send an invitation in it."""
+"""The header in which programs written for Felix send a tenant's invitation token."""
 
 Admit = Callable[[Route, Request, Mapping[str, str]], Awaitable[AdminRequest]]
 """Identifies and authorises the caller of a route, given the parameters of its path."""
@@ -61,7 +61,7 @@ def build_application(
 
 
 class Router:
-    """The application that serves `rows` to those whom `admit` lets in. It needs `Hygiene` before it."""
+    """The ASGI application that serves `rows` to the callers that `admit` accepts. Wrap it in `Hygiene`."""
 
     def __init__(self, rows: Sequence[Route], dispatch: AdminDispatch, admit: Admit) -> None:
         self._rows = [(row, row.path.split("/"), bool(other_paths(row))) for row in rows]
@@ -78,7 +78,7 @@ class Router:
         await answer(scope, receive, send)
 
     def _find(self, method: str, path: str) -> tuple[Route, dict[str, str]]:
-        """The first row that fits, and the parameters as they were sent. Raises the 404 or 405 problem."""
+        """Returns the first matching route and its undecoded parameters. Raises the 404 or 405 problem."""
         plain, place = plain_path(path)
         whole, within, allowed = path.split("/"), plain.split("/"), set[str]()
         for row, pattern, also_in_realms in self._rows:
@@ -104,7 +104,7 @@ class Router:
         return answer if isinstance(row.response, Media) else _shown(answer)
 
     async def _serve_form(self, row: Route, request: Request) -> Response:
-        """OAuth's form is read first, because it holds the credential."""
+        """Serve an OAuth token request. The form is read before the login, as it holds the credential."""
         headers, form = request.headers, None
         try:
             length = headers.get("content-length", "")
@@ -152,7 +152,7 @@ def _matched(pattern: list[str], segments: list[str]) -> dict[str, str] | None:
 
 
 def _name_unheard(answer: Response, nodes: Sequence[int]) -> None:
-    """Some revocations have no body, and giving them one would change their status."""
+    """Name nodes that missed a revocation in a header and any body. A new body would change a 204."""
     answer.headers[UNHEARD_HEADER] = ", ".join(map(str, nodes))
     if answer.body:
         content = json.loads(bytes(answer.body)) | {UNHEARD_FIELD: nodes}
@@ -161,7 +161,7 @@ def _name_unheard(answer: Response, nodes: Sequence[int]) -> None:
 
 
 def _shown(answer: Response) -> Response:
-    """The answer with nothing in its JSON that would drive the terminal of who looks at it."""
+    """Returns the response with control characters escaped, so that its JSON cannot drive a terminal."""
     body = json_shown(bytes(answer.body).decode()).encode()
     if body != answer.body:
         answer.body = body
@@ -183,7 +183,7 @@ async def _admitted(row: Route, admit: Admit, request: Request) -> AdminRequest:
 
 
 def _needs_no_type(row: Route, request: Request) -> bool:
-    """A tenant's route takes a request without a body as it is, unless another site's form could send it."""
+    """Whether a bodyless request to a tenant's route may omit Content-Type: only if no form can send it."""
     headers = request.headers
     empty = headers.get("content-length", "0") == "0" and "transfer-encoding" not in headers
     no_form = row.method == "DELETE" or headers.get("authorization", "").lower().startswith("bearer ")

@@ -134,7 +134,7 @@ def managed_tenant(call: AdminRequest) -> str:
 
 
 def root_only(call: AdminRequest) -> bool:
-    """Whether what concerns tenants must be kept from the caller, who lacks Alter on the cluster."""
+    """Whether the caller lacks Alter on the cluster, and so must see nothing about tenants."""
     return not call.access.probe_cluster(Operation.ALTER)
 
 

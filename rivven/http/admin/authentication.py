@@ -42,19 +42,19 @@ CHALLENGES = (
 )
 
 HEADER_LENGTH_MAX = 24_576
-"""A bearer token has at most 16 KiB; Basic is base64 of far less."""
+"""The longest Authorization header. A bearer token has at most 16 KiB, and Basic needs far less."""
 
 _log = logging.getLogger("rivven.http")
 
 
 class PasswordLogin(Protocol):
-    """Checks a password; a token in a password's place is its business too."""
+    """Checks a password, or an API token that is sent in place of one."""
 
     def verify(self, user: str, password: str, host: str) -> Awaitable[Authenticated | Rejected]: ...
 
 
 class BearerVerifier(Protocol):
-    """Checks a bearer token: one of ours or of an identity provider."""
+    """Checks a bearer token: a Rivven API token, or an identity provider's JWT."""
 
     def verify(self, text: str, host: str, now_ms: int, *, realm: str = "") -> Step | Deferred: ...
 
@@ -72,16 +72,16 @@ class _Verifiers(NamedTuple):
 
 
 def trust(peer: HttpPeer, principal: Principal) -> None:
-    """Let a connection keep its place. Raises the 429 problem if the principal has its share of them."""
+    """Protect a logged-in connection from eviction. Raises the 429 problem if the principal has too many."""
     if refusal := peer.take_place(principal):
         raise Problem(429, refusal, headers=[("Retry-After", "1"), ("Connection", "close")])
     peer.trusted = True
 
 
 class RequestAuthentication:
-    """Belongs to the event loop. A verifier is None if the broker does not offer that method. `anonymous`
-    admits callers without TLS as ``User:ANONYMOUS`` (``insecure: true`` only). With `logins`, each request
-    gets its verifiers from there, so that it can be one of a tenant."""
+    """Authenticates HTTP requests on the event loop. A verifier is None if its method is not offered.
+    `anonymous` admits callers without TLS as ``User:ANONYMOUS`` (``insecure: true`` only). With `logins`,
+    each request gets its verifiers from there, so that tenants can log in."""
 
     def __init__(
         self,
@@ -138,7 +138,7 @@ class RequestAuthentication:
         if distrusted is not None:
             step = Rejected(f"the client certificate is refused: {distrusted}")
         if isinstance(step, Authenticated) and (whose := step.credential.for_kafka_only):
-            # Some routes need no right, such as the list of one's own tokens.
+            # Refuse it here, because some routes need no permission, such as listing one's own tokens.
             step = Rejected(f"the token of a {whose} is for Kafka only")
         if isinstance(step, Authenticated) and self._ended(step):
             step = Rejected(f"the credential of {step.principal} has expired")
@@ -194,7 +194,7 @@ class RequestAuthentication:
     async def _step(
         self, authorization: Sequence[str], peer: HttpPeer, by: _Verifiers, realms: Sequence[str]
     ) -> tuple[str, Step]:
-        """A header takes precedence, so a wrong password fails even with a valid certificate."""
+        """Verify the credential. A header wins, so a wrong password fails despite a valid certificate."""
         if not authorization:
             return CERTIFICATE, self._by_certificate(by.certificates, peer)
         scheme, _, value = authorization[0].partition(" ")

@@ -37,13 +37,13 @@ from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 NAME_LENGTH_MAX = 2_048
 
 CANDIDATES_MAX = 10_000
-"""Principals one answer of who-can looks at; decisions take some microseconds each."""
+"""The most principals that one who-can request checks. Each decision takes a few microseconds."""
 
 CANDIDATES_PER_TURN = 100
-"""About a millisecond; then others get their turn."""
+"""How many principals are checked before yielding the event loop: about a millisecond of work."""
 
 EFFECTS_MAX = 10_000
-"""Lines of one answer of show."""
+"""The most entries in one listing of a principal's permissions."""
 
 GROUPS_MAX = 100
 
@@ -176,7 +176,7 @@ class ShowAnswer(BaseModel):
 
 
 class AuthzRoutes:
-    """The handlers. `explainer` is the root's."""
+    """The handlers of /v1/authz. `explainer` explains the root's decisions."""
 
     def __init__(self, explainer: Explainer, realms: LiveRealms) -> None:
         self._root = explainer
@@ -226,7 +226,7 @@ class AuthzRoutes:
         subject = replace(subject, **changed) if changed else subject
         accounts = [explainer.explain(subject, action, anywhere=not query.address) for action in actions]
         if call.realm is not None and not explainer.roles_of(call.subject) and not _sees_rules(call):
-            # A tenant's user can ask in each of its namespaces, also in one where it is a stranger.
+            # A tenant's user can ask in any of its namespaces, so hide roles where it has none.
             accounts = [_without_roles(account) for account in accounts]
         return ExplainAnswer(
             realm=call.chosen,
@@ -366,7 +366,7 @@ def _check_address(address: str) -> None:
 
 
 def _walled(realm: Realm, subject: Subject, action: Action) -> Decision | None:
-    """No rule of a namespace opens the tenant's audit trail, or lets anybody write to an imported topic."""
+    """Returns tenant isolation's verdict, which no ACL overrides, on the audit topic or an import."""
     wall = realm.gate.wall
     if wall is None or realm is realm.tenant or action.resource_type is not ResourceType.TOPIC:
         return None

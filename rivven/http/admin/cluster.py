@@ -139,7 +139,7 @@ class _Changes:
         return self._membership
 
     async def _catch_up(self) -> None:
-        """A command that changes nothing waits for the end of an election, and for all earlier changes."""
+        """Bring this node's metadata up to date with a no-op command, which also waits out an election."""
         self._cluster()
         await self._metadata.submit(InitialiseCluster(self._metadata.image.cluster_id))
 
@@ -158,7 +158,7 @@ class _Changes:
         return reply
 
     async def of_node(self, command: type, call: AdminRequest) -> None:
-        """The members of the body have the names of the command's fields."""
+        """Submit `command` for the node in the path. The body's fields are named like the command's."""
         if not re.fullmatch("[0-9]{1,10}", call.path["node"]):
             raise not_found("a node is named by its id")
         await self._submit(call, command(int(call.path["node"]), **call.body.model_dump(exclude={"dry_run"})))
@@ -186,7 +186,7 @@ class _Changes:
             call, [each.known_as for each in image.topics_by_id.values()], Operation.DESCRIBE
         )
         moves = await this_turn().through(planning)
-        # These stand beside the items, because a client may send an item as it is to an older node.
+        # Sizes and reasons stay outside the items, because a client may send an item to an older node.
         details = {"bytes": [move.size for move in moves], "reasons": [move.reason for move in moves]}
         return await _listed(moves, details if moves else {})
 
@@ -250,7 +250,7 @@ class _Changes:
         return Elected(elected=errors.count(None), impossible=len(errors) - errors.count(None))
 
     def _topic(self, name: str) -> Topic:
-        """A node that drains has to give up its replicas of kept topics too."""
+        """Returns a topic, or raises 404. Kept topics count, because a drain must move them too."""
         if (topic := self._metadata.image.find_topic(name)) is None:
             raise not_found(f"there is no topic {name}")
         return topic

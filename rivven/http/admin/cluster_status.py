@@ -1,4 +1,4 @@
-"""The route that says how the cluster is. Without a quorum it answers from what this node last knew."""
+"""The route for the cluster's status. Without a quorum, it answers from this node's last known metadata."""
 
 from __future__ import annotations
 
@@ -151,7 +151,7 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
 
 
 class _Survey:
-    """Fills in the answer from the image as it was at the beginning."""
+    """Fills in a `ClusterInfo` from the metadata as it was when the request began."""
 
     def __init__(self, info: ClusterInfo, image: MetadataImage, access: Access) -> None:
         self._info = info
@@ -179,13 +179,13 @@ class _Survey:
                 info.replicas_max, info.most_copies = most, Affected()
             if most == info.replicas_max:
                 self._note(info.most_copies, topic, topic.name)
-            if few and topic.internal:  # The controller adds those copies by itself.
+            if few and topic.internal:  # The controller adds these replicas by itself.
                 growing = len(self._machines) >= DEFAULT_COPIES
             elif few:
                 self._note(info.few_copies, topic, topic.name)
         members = {member.node_id: member for member in quorum.members} if quorum else {}
         info.nodes = [self._described(node, members.get(key)) for key, node in self._nodes.items()]
-        # A stranger that asks for approval must not hold up a rolling restart.
+        # An unknown node that waits for approval must not hold up a rolling restart.
         expected = [node for node in info.nodes if node.version or node.state != "waiting"]
         machines = sum(node.beside is None for node in expected)
         info.whole = (

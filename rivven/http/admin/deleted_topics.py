@@ -118,7 +118,7 @@ class DeletedTopicRoutes:
         return PurgedTopics(ids=[topic.topic_id for topic in found])
 
     async def _catch_up(self) -> None:
-        """Another node may have answered the deletion a moment ago. The controller checks each change."""
+        """Try to update this node's metadata, as another node may have just handled the deletion."""
         with suppress(RivvenError, TimeoutError):
             await self._news.wait(CATCH_UP_SECONDS)
 
@@ -137,7 +137,7 @@ class DeletedTopicRoutes:
         return found
 
     def _check_rights(self, call: AdminRequest, old: str, new: str) -> Generator[None, None, None]:
-        """Rights go by name, so a new name must bring no reader and lift no denial. Errors name nobody."""
+        """Refuse a new topic name that would add a reader or lift a denial. Errors name no principal."""
         explainer = explainer_for(call, self._explainer)
         if explainer.unlisted():
             reason = "an authorizer cannot list its rules, so nobody knows who could read a new name"
@@ -163,7 +163,7 @@ class DeletedTopicRoutes:
 
 
 def _check_caller_gains_nothing(call: AdminRequest, old: str, new: str) -> None:
-    """Otherwise a mere reader could move a topic to a name of their own, and change or purge it there."""
+    """Refuse a new name under which the caller could change or purge a topic that it could only read."""
     for operation in _CHANGES:
         if call.access.sees(operation, _TOPIC, new):
             if operation is Operation.DELETE:
@@ -173,7 +173,7 @@ def _check_caller_gains_nothing(call: AdminRequest, old: str, new: str) -> None:
 
 
 def _require_as_kafka(call: AdminRequest, operation: Operation, topic: str) -> None:
-    """As in CreateTopics and DeleteTopics, the right on the cluster stands for that on the topic."""
+    """Require a permission on the topic or on the cluster, as CreateTopics and DeleteTopics do."""
     if not call.access.probe_cluster(operation) or call.access.vetoed(operation, _TOPIC, topic):
         call.require(operation, _TOPIC, topic)
 

@@ -35,7 +35,7 @@ from rivven.types import ANONYMOUS, ResourceType
 LISTENER = "admin"
 
 REQUESTS_MAX = 512
-"""Running requests, including watches. A handler can outlive its connection."""
+"""The most running requests, including watches. A handler can outlive its connection."""
 
 CLIENT_ID_LENGTH_MAX = 128
 """Characters of a User-Agent that policies and the audit log see."""
@@ -44,7 +44,7 @@ _log = logging.getLogger("rivven.http")
 
 
 class AdminDispatch:
-    """Belongs to the event loop. Of callers it keeps only how many of their requests are running."""
+    """Passes Admin API requests through the gate, and limits each caller's running requests."""
 
     def __init__(
         self,
@@ -100,7 +100,7 @@ class AdminDispatch:
     def authorize(
         self, route: Route, subject: Subject, identity: Authenticated, parameters: Mapping[str, str]
     ) -> AdminRequest:
-        """The same for a caller who has logged in before."""
+        """Authorise a caller who is already authenticated. Raises a 403 or 404 problem."""
         place = self._places.find(route, subject, identity.credential, parameters)
         access = place.gate.access(place.rule, place.subject, route.path)
         number = self._drawn_id() or f"{self._started_ms:x}-{next(self._numbers)}"
@@ -117,7 +117,7 @@ class AdminDispatch:
         """Answer a request that was admitted. Raises only problems."""
         self.isolation.check(route)  # The login and the body may have taken long.
         who = call.subject.principal
-        if who.realm and call.realm is not None and not call.realm.active:  # It was suspended or has ended.
+        if who.realm and call.realm is not None and not call.realm.active:  # The realm is suspended or gone.
             raise unauthenticated()
         if not self._running.fits(who, 1, REQUESTS_MAX):
             raise Problem(429, "wait for your other requests to end")
@@ -189,7 +189,7 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
     async def intents(self) -> list[AuditEvent]:
         route, call = self._route, self._call
         if route.concerns is not None and not call.subject.principal.realm:
-            self._concerned = route.concerns(call)  # The handler may delete what tells it.
+            self._concerned = route.concerns(call)  # Ask now: the handler may delete the source.
         return self._events(INTENT)
 
     async def results(self, answer: Any) -> list[AuditEvent]:

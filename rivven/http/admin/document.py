@@ -24,7 +24,7 @@ class OpenApiDocument:
         self._rows, self._version = rows, version
 
     def routes(self) -> list[Route]:
-        """The row that serves it."""
+        """Returns the route that serves the OpenAPI document."""
         why = Self_("it says what the source code says")
         json_text = Media("application/json")
         return [Route("GET", PATH, Reach.DATA, why, self._serve, "This document", json_text, in_realms=True)]

@@ -24,7 +24,7 @@ JSON = Media("application/json")
 NeedsKeys = Callable[
     [Callable[[KeyService, AdminRequest], Awaitable[Any]]], Callable[[AdminRequest], Awaitable[Any]]
 ]
-"""Gives a handler its service, or answers that there is none."""
+"""A decorator that passes a handler the key service, or answers 501 if the broker does not encrypt."""
 
 
 class ShredRequest(Input):
@@ -50,7 +50,7 @@ class CertificateInfo(BaseModel):
 
 
 def shown_to(call: AdminRequest) -> Callable[[str], bool]:
-    """Says whether the caller may hear of a topic, or of an erasure, by its name."""
+    """Returns a predicate for whether the caller may see a topic or an erasure of a given name."""
     hidden = root_only(call)
     return lambda name: not (hidden and realm_erased(name))
 

@@ -29,7 +29,7 @@ BODY_SECONDS_MAX = 20.0
 """The time in which a whole body must arrive."""
 
 HEADERS_MAX = 64
-"""Browsers send some twenty."""
+"""The most headers in a request. Browsers send about twenty."""
 
 RESPONSE_HEADERS = (
     (b"cache-control", b"no-store"),

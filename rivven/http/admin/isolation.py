@@ -13,16 +13,16 @@ if TYPE_CHECKING:
     from rivven.cluster.links import Membership
 
 QUORUM_HEADER = "rivven-quorum"
-"""With the value `required`, a caller says that it would rather ask another node than one that is cut off."""
+"""With the value `required`, this header makes a cut-off node answer 503, so the caller tries another."""
 UNHEARD_HEADER = "rivven-unheard-nodes"
 UNHEARD_FIELD = "unheard_nodes"
 
 _FOR_DIAGNOSIS = frozenset({"/metrics", "/v1/cluster", "/v1/metadata", "/v1/metadata/changes"})
-"""Beside the probes, only these can be read on a node that has stopped."""
+"""The routes that a node still serves, beside the probes, after isolation has stopped it."""
 
 
 class Isolation:
-    """`stops` is ``cluster.isolated: stop``. A single node has no `membership`, and refuses nothing."""
+    """Refuses requests on a node without a quorum. `stops` is ``cluster.isolated: stop``."""
 
     def __init__(self, membership: Membership | None = None, *, stops: bool = False) -> None:
         self._membership = membership
@@ -36,7 +36,7 @@ class Isolation:
             raise self._refusal("serves nobody until it has one (cluster.isolated: stop)")
 
     def require_quorum(self) -> None:
-        """Raises the 503 problem at once, where a change would first wait for an election."""
+        """Raises the 503 problem at once if this node is cut off, instead of waiting for an election."""
         if self._membership is not None and self._membership.cut_off:
             raise self._refusal("may have missed changes")
 
@@ -50,7 +50,7 @@ class Isolation:
 
 
 def _diagnoses(route: Route) -> bool:
-    """A tenant's open routes are no probes: they judge credentials, or publish keys that may have gone."""
+    """Whether a stopped node still serves the route. Tenants' open routes could use revoked credentials."""
     if isinstance(route.permission, Open):
         return "tenant" not in route.parameters
     return route.method == "GET" and route.path in _FOR_DIAGNOSIS

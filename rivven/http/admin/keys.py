@@ -146,7 +146,7 @@ BACKUP_WARNING = (
 
 
 def routes(keys: KeyService | None, audit: Signing) -> list[Route]:
-    """The rows of this module; `keys` is None without encryption, and then only `audit` signs."""
+    """Returns the key routes. Without encryption `keys` is None, and only the audit key's routes work."""
 
     def needs_keys(
         handler: Callable[[KeyService, AdminRequest], Awaitable[Any]],

@@ -27,7 +27,7 @@ async def with_items(head: Mapping[str, Any], items: Iterable[Any]) -> Raw:
 
 
 async def require_on_topics(call: AdminRequest, names: Iterable[str], *operations: Operation) -> None:
-    """Raises the 403 problem unless the caller may do all that to every topic. Only a denial is audited."""
+    """Raises the 403 problem unless the caller has each operation on each topic. Audits only denials."""
     async for some in this_turn().slices(names, 20):
         for operation in operations:
             if hidden := set(some) - operators_topics(call.access, operation, some):
@@ -36,7 +36,7 @@ async def require_on_topics(call: AdminRequest, names: Iterable[str], *operation
 
 
 def require_on_topic(call: AdminRequest, operation: Operation, name: str) -> None:
-    """As `operators_topics` for one topic. Raises the 403 problem."""
+    """Require `operation` on a root topic, or Alter on the cluster for a tenant's. Raises the 403 problem."""
     if prefix_of(name):
         call.require(Operation.ALTER, ResourceType.CLUSTER)
     else:

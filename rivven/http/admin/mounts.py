@@ -12,7 +12,7 @@ REGISTRY_ROOT = "/registry"
 
 
 class LateMount:
-    """An ASGI application. The requests outside `root` go to `api`."""
+    """An ASGI application that builds the one under `root` at first use. Other requests go to `api`."""
 
     def __init__(self, api: AsgiApplication, root: str, build: Callable[[], AsgiApplication]) -> None:
         self._api = api

@@ -17,7 +17,7 @@ from rivven.identity.bearer import OWN_PREFIX
 FORM = "application/x-www-form-urlencoded"
 
 FORM_BYTES_MAX = 65_536
-"""A form is read before its sender is known. A token has at most 16 KiB."""
+"""The size limit of a form, which is read before its sender is authenticated. A token has at most 16 KiB."""
 
 CLIENT_CREDENTIALS = "client_credentials"
 JWT_BEARER = "urn:ietf:params:oauth:grant-type:jwt-bearer"
@@ -66,7 +66,7 @@ class TokenForm:
 
 
 def check_head(content_types: Sequence[str], codings: Sequence[str], length: str) -> None:
-    """Raises OAuthProblem for a request whose body is not worth reading."""
+    """Raises OAuthProblem if the headers show that the body is not a form, or is too large."""
     if [each.partition(";")[0].strip().lower() for each in content_types] != [FORM] or codings:
         raise _invalid(f"the body is sent as {FORM}")
     if int(length or 0) > FORM_BYTES_MAX:
@@ -74,7 +74,7 @@ def check_head(content_types: Sequence[str], codings: Sequence[str], length: str
 
 
 def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenForm:
-    """Raises OAuthProblem, whose text never holds a credential."""
+    """Parse a token request. Raises OAuthProblem, whose text never holds a credential."""
     check_head([FORM], (), str(len(body)))
     try:
         fields = parse_qs(body.decode(), errors="strict", max_num_fields=_FIELDS_MAX)
@@ -99,7 +99,7 @@ def read_form(body: bytes, authorization: Sequence[str], tenant: str) -> TokenFo
 
 
 def as_oauth(problem: Problem, form: TokenForm | None) -> OAuthProblem:
-    """The OAuth error for a problem. A credential of another realm is a wrong one."""
+    """Returns the OAuth error for a problem. A credential of another realm is reported as invalid."""
     if isinstance(problem, OAuthProblem):
         return problem
     if problem.status in (401, 403) and form is not None:
@@ -122,7 +122,7 @@ def _subject_token(form: dict[str, str]) -> str:
 
 
 def _of_client(form: dict[str, str], authorization: Sequence[str], tenant: str) -> str:
-    """A client is a user with its password, or it has an API token or a provider's JWT."""
+    """Returns the Authorization header for a client's password, API token or JWT assertion."""
     if len(authorization) + ("client_secret" in form) + ("client_assertion" in form) > 1:
         raise _invalid("the client authenticates in more than one way")
     if "client_assertion" in form:
@@ -140,8 +140,8 @@ def _of_client(form: dict[str, str], authorization: Sequence[str], tenant: str) 
 
 
 def _basic(header: str) -> tuple[str, str]:
-    """RFC 6749 wants both halves form-encoded, but Kafka's clients send them as they are. An encoded id shows
-    which it is."""
+    """Returns the id and secret of a Basic header. RFC 6749 wants both form-encoded, but Kafka's clients do
+    not encode them. So both are decoded only if the id is encoded."""
     scheme, _, value = header.partition(" ")
     try:
         user, _, secret = b64decode(value.strip(), validate=True).decode().partition(":")

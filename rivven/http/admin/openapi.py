@@ -25,7 +25,7 @@ _ERRORS: dict[int | str, dict[str, Any]] = {
         "content": {MEDIA_TYPE: {"schema": {"$ref": "#/components/schemas/ProblemDocument"}}},
     }
 }
-"""The answer of every route to everything that is not its success."""
+"""The OpenAPI description of every route's error responses."""
 
 _SCHEMES = {
     "basic": {"type": "http", "scheme": "basic"},
@@ -36,7 +36,7 @@ _UNHEARD = "The nodes that have not heard of this revocation. It is left out if 
 
 
 def document_text(rows: Sequence[Route], version: str) -> bytes:
-    """Call it on a thread, because it takes half a second."""
+    """Returns the OpenAPI document as JSON. Call this on a thread, because it takes half a second."""
     app = FastAPI(
         title="Rivven Admin API", version=version, description="What the Kafka protocol has no API for."
     )
@@ -58,7 +58,7 @@ def document_text(rows: Sequence[Route], version: str) -> bytes:
 
 
 def _endpoint(row: Route) -> Callable[..., Any]:
-    """FastAPI reads what a row takes from the signature of a function."""
+    """Returns a dummy function with a route's signature, from which FastAPI reads the parameters."""
 
     def endpoint() -> None: ...
 

@@ -15,7 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 LIMIT_DEFAULT = 100
 LIMIT_MAX = 1_000
-"""Items of one page: some 100 KB, encoded in a millisecond on the loop."""
+"""The most items on one page: about 100 KB, which the event loop encodes in a millisecond."""
 
 KEY_LENGTH_MAX = 1_024
 

@@ -32,7 +32,7 @@ _PREFIXED = re.compile("/v1/tenants/(?P<tenant>[^/]+)(?:/namespaces/(?P<namespac
 
 
 class Place(NamedTuple):
-    """Where a request acts, as whom, and under which rule. See `AdminRequest` for the last three."""
+    """A request's gate, subject, rule and realm. `AdminRequest` explains the last three fields."""
 
     gate: Gate
     subject: Subject
@@ -58,7 +58,7 @@ def plain_path(path: str) -> tuple[str, dict[str, str]]:
 
 
 def in_each_realm(of_root: list[Route], build: Callable[[Realm], list[Route]]) -> list[Route]:
-    """Serve the root's rows in realms too. For each request, `build` makes them of the realm's parts."""
+    """Serve the root's routes in realms too. For each request, `build` makes the realm's own routes."""
 
     async def handle(number: int, own: Handler, call: AdminRequest) -> BaseModel | Raw | None:
         return await (own if call.realm is None else build(call.realm)[number].handler)(call)
@@ -70,16 +70,16 @@ def in_each_realm(of_root: list[Route], build: Callable[[Realm], list[Route]]) -
 
 
 class PlaceFinder:
-    """Belongs to the event loop. `root` is the root's gate."""
+    """Finds the realm and gate of a request, on the event loop. `root` is the root's gate."""
 
     def __init__(self, root: Gate, realms: LiveRealms | None) -> None:
         self._root = root
         self._realms = realms
 
     def find(self, row: Route, subject: Subject, credential: Credential, path: Mapping[str, str]) -> Place:
-        """Raises the 403 problem, or 404 for a namespace that the caller's own tenant does not have.
+        """Returns a request's `Place`. Raises the 403 problem, or 404 for an unknown namespace.
 
-        The realm is left out if the operator names one that does not exist.
+        The place has no realm if the operator names one that does not exist.
         """
         own, named = subject.principal.realm, ""
         if row.in_realms and "tenant" in path:
@@ -114,14 +114,14 @@ class PlaceFinder:
             return Place(self._root, subject, row.permission, translation=translation)
         if row.operator is None:
             reason = "no right in the root acts inside a tenant"
-            self._refusal(row, subject, reason)  # For the trail. The usual answer would suggest an ACL.
+            self._refusal(row, subject, reason)  # Audit only: its text would suggest an ACL.
             raise Problem(403, f"{reason}: log in as USER@TENANT/NAMESPACE")
         realm = realms.of(named) if realms else None
         acting = realm.tenant if realm and row.reach is Reach.TENANT else realm
         return Place(self._root, subject, row.operator, acting, named, translation)
 
     def _refusal(self, row: Route, subject: Subject, reason: str) -> Exception:
-        """The answer does not depend on whether the other tenant exists, and the trail does not name it."""
+        """Audit a denial and return the 403 problem. Neither reveals whether the other tenant exists."""
         if self._root.trail is not None:
             operation = Operation.DESCRIBE if row.method == "GET" else Operation.ALTER
             decision = Decision.deny(f"{row.method} {row.path}: {reason}", engine=WALL, rule=WALL)
@@ -130,7 +130,7 @@ class PlaceFinder:
 
 
 def _means_default(row: Route, *, named: bool) -> bool:
-    """A tenant has no data, so it stands for its namespace `default` there, as in a login to Kafka."""
+    """Whether a bare tenant means its namespace `default` on this route, as it does in a Kafka login."""
     if row.reach is Reach.DATA:
         return not isinstance(row.permission, Self_)
     return row.for_tenant == "default" or (row.for_tenant == "default unless named" and not named)

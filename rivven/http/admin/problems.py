@@ -18,10 +18,10 @@ from rivven.text import json_shown
 MEDIA_TYPE = "application/problem+json"
 
 FIELDS_MAX = 20
-"""Wrong fields named in one answer; more would bury the first."""
+"""The most invalid fields that one response lists. More would bury the first."""
 
 DETAIL_CHARACTERS_MAX = 1_000
-"""Details may quote names that callers sent."""
+"""The length limit of a problem's detail, which may quote names that the caller sent."""
 
 
 class FieldProblem(BaseModel):
@@ -74,12 +74,12 @@ class Problem(Exception):
 
 
 def not_found(detail: str) -> Problem:
-    """There is no such thing."""
+    """Returns the 404 problem."""
     return Problem(404, detail)
 
 
 def unexpected() -> Problem:
-    """Something broke in the broker; the log has it."""
+    """Returns the 500 problem, which leaves the cause to the broker's log."""
     return Problem(500, "the broker failed to answer this request; its log says why")
 
 

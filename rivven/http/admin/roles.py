@@ -131,7 +131,7 @@ class RoleRoutes:
         return ChangedMembers(changed=[member_text(member) for member in changed])
 
     async def revoke(self, call: AdminRequest) -> ChangedMembers:
-        """A role that was deleted since may still be taken from somebody."""
+        """Take a role from a member. This also works if the role has been deleted."""
         name, member = call.path["name"], call.path["member"]
         try:
             principal = parse_member(member)

@@ -43,7 +43,7 @@ class Input(BaseModel):
 
 
 def of_tenants(description: str) -> Any:
-    """A field of an answer that is left out where it is empty, as it is in the root."""
+    """Returns a response field that is omitted when empty, which it always is in the root."""
     return Field(default="", description=description, exclude_if=lambda value: not value)
 
 
@@ -79,17 +79,17 @@ class AdminRequest:
     made: str = ""
     """The generated name of what a handler created, for the audit log (``delegation-token:id``)."""
     outcome: Mapping[str, Fact] = field(default_factory=dict)
-    """What a handler has found out, for the `facts` of its result."""
+    """Facts that the handler found, for the audit event of its result."""
     session: Session | None = None
     """The browser's session, in a request of the console."""
     unheard: Sequence[int] = ()
-    """After a row that `revokes`, the nodes that have not heard of it."""
+    """After a route that `revokes`: the nodes that have not applied the revocation yet."""
     realm: Realm | None = None
-    """Where a row `in_realms` acts, and None in the root. A row whose reach is the tenant gets the tenant."""
+    """The realm in which the request acts, or None in the root. With `Reach.TENANT`, it is the tenant."""
     chosen: str = ""
     """The name of the realm that the path or the login chose. It is `realm` or one of its namespaces."""
     translation: Translation | None = None
-    """The names of the caller's topics, groups and transactional ids; None while there is no tenant."""
+    """Maps the caller's topic, group and transactional names to stored ones; None without tenants."""
 
     @property
     def prefix(self) -> str:
@@ -109,7 +109,7 @@ class AdminRequest:
         return stored if self.translation is None else self.translation.local(stored)
 
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
-        """For rows of kind `Filter`: raises the 403 problem unless the caller may."""
+        """Raises the 403 problem unless the caller has the permission. Routes with a `Filter` call this."""
         if not self.access.allowed(operation, resource_type, name):
             raise denied()
 
@@ -138,19 +138,19 @@ class Route:
     names: Callable[[AdminRequest], str] | None = None
     facts: Callable[[AdminRequest], Mapping[str, Fact]] | None = None
     concerns: Callable[[AdminRequest], str] | None = None
-    """The tenant or namespace whose trail also gets the events, if the caller is of the root."""
+    """Returns the tenant or namespace whose audit trail also gets the events of a root caller."""
     relayed: bool = False
     """The handler acts only through Kafka requests, which are audited in place of the route."""
     only_asks: bool = False
-    """It has a body but changes nothing, so it needs no audit event."""
+    """Whether the route has a body but changes nothing, and so needs no audit event."""
     revokes: bool = False
-    """It can take a credential or a right away, so its answer names the nodes that have not heard of it."""
+    """Whether the route can revoke access. If so, its response lists the nodes that are not up to date."""
     raw_body: bool = False
     """The body has any content type, and the handler gets its bytes."""
     reads_body: bool = False
     """The handler gets a function that reads the raw body, so that it bounds memory and audits a refusal."""
     invited: bool = False
-    """The one login is the invitation of the tenant that the path names."""
+    """Whether the only accepted credential is the invitation of the tenant that the path names."""
     optional_body: bool = False
     """Without a body, the handler gets None."""
     oauth_form: bool = False
@@ -158,10 +158,10 @@ class Route:
     in_realms: bool = False
     """The handler acts on `AdminRequest.realm`. A row without this refuses the principals of tenants."""
     operator: Permission | None = None
-    """What a principal of the root needs there to use the row in a tenant. Without it, nothing is enough."""
+    """The root permission with which an operator may use the route in a tenant. None admits no operator."""
     for_tenant: Literal["itself", "default", "default unless named", "all"] = "itself"
-    """What a tenant stands for, if the reach is a namespace. With `all`, the handler asks in each namespace,
-    and a token for one of them gets that one."""
+    """What a bare tenant means on a route with `Reach.NAMESPACE`. With `all`, the handler authorises in each
+    namespace, and a token that is bound to one namespace sees only that one."""
 
     def __post_init__(self) -> None:
         if not _PATH.fullmatch(self.path):
@@ -199,5 +199,5 @@ def filled(template: str, parameters: Mapping[str, str]) -> str:
 
 
 def denied() -> Problem:
-    """The one answer for everything a caller may not do."""
+    """Returns the 403 problem, which is the same for every denial."""
     return Problem(403, "you are not allowed to do this; the audit log says why")

@@ -1,9 +1,8 @@
 """The Admin API's listener: admits connections and checks their client certificates.
 
-Driver. The application is built on a thread for the first request that is no probe: it takes 0.15 s and 6 MB,
-which a broker that nobody administers over HTTP need not spend, and for which no probe may wait. Each
-connection takes the TLS context that is current when it comes, so a reloaded certificate is used at once. It
-knows no route.
+This driver knows no route. The application is built on a thread at the first request that is not a probe.
+That takes 0.15 s and 6 MB, which a broker without HTTP administration need not spend, and no probe may wait
+for it. Each new connection takes the current TLS context, so a reloaded certificate is used at once.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
     from rivven.http.connection import HttpConnection
 
 CONNECTIONS_MAX = 512
-"""Administrators, scrapers and probes; each TLS connection costs some 60 KB."""
+"""The most connections of administrators, scrapers and probes. Each TLS connection costs about 60 KB."""
 
 CONNECTIONS_PER_PEER_MAX = 128
 """Most connections per address.
@@ -42,7 +41,7 @@ administrator out.
 """
 
 KEEP_ALIVE_SECONDS = 65
-"""Longer than a usual scrape interval: a handshake costs more than an idle connection."""
+"""The idle timeout. It outlasts a usual scrape interval: a handshake costs more than an idle connection."""
 
 NETWORK_REFUSED = "its network is not allowed (security.ip_allowlist, admin.allowed_cidrs)"
 
@@ -50,7 +49,7 @@ _log = get_logger("rivven.http")
 
 
 class AdminServer(HttpListener):
-    """Serves between `start` and `stop`; belongs to the event loop."""
+    """The Admin API's HTTP listener. It serves between `start` and `stop`, on the event loop."""
 
     def __init__(self, bind: str) -> None:
         super().__init__(bind)
@@ -160,7 +159,7 @@ class AdminServer(HttpListener):
         return None
 
     def _take_place(self, connection: HttpConnection, principal: Principal) -> str | None:
-        """A connection counts among those of this listener and among those of the broker."""
+        """Count a connection in its principal's shares of listener and broker. Returns any refusal."""
         assert self._admission is not None
         if connection not in self._connections:  # It closed during the login.
             return None

@@ -60,7 +60,7 @@ class BrokerView(Struct, frozen=True):
     listeners: Callable[[], list[ListenerView]]
     certificates: Callable[[], Mapping[str, Sequence[bytes]]]
     endpoints: Callable[[], Mapping[str, tuple[str, int]]]
-    """What clients are told, by listener."""
+    """Returns the advertised host and port by listener name."""
     disk_full: Callable[[], bool]
 
 
@@ -74,7 +74,7 @@ class AuditServices(Struct, frozen=True):
 
 
 class TenantTrailAccess(Protocol):
-    """Reads the audit trails of tenants. The answers are those of the routes, and failures RivvenErrors."""
+    """Reads tenants' audit trails. Methods return the routes' response bodies, and raise RivvenError."""
 
     def keys(self) -> list[AuditKey]: ...
     async def lines(self, tenant: str, offset: int) -> dict[str, Any]: ...
@@ -87,7 +87,7 @@ class TenantTrailAccess(Protocol):
 
 
 class AdminServices(Struct, frozen=True):
-    """What rows are built with; each part's `routes` takes the fields it needs."""
+    """The services from which routes are built. Each module's `routes` takes the fields that it needs."""
 
     broker: BrokerView
     metadata: MetadataService
@@ -100,7 +100,7 @@ class AdminServices(Struct, frozen=True):
     authentication: AuthenticationServices
     tokens: TokenService
     scram_iterations: int
-    """For passwords that people choose (``auth.scram.iterations``)."""
+    """The SCRAM iteration count for passwords that people choose (``auth.scram.iterations``)."""
     audit: AuditServices
     clock: Clock
     entropy: Entropy
@@ -113,8 +113,8 @@ class AdminServices(Struct, frozen=True):
     source_board: Callable[[], SourceBoard]
     regions: Callable[[], RegionGuard]
     membership: Membership | None
-    """None on a single node."""
+    """The cluster membership, or None on a single node."""
     keys: KeyService | None = None
-    """None on a broker that never encrypted anything."""
+    """The key service, or None on a broker that has never encrypted anything."""
     issuer_networks: Sequence[str] = ()
     insecure: bool = False

@@ -32,7 +32,7 @@ class PublicKeysInfo(BaseModel):
 
 
 class _Signers:
-    """Both signers behind one name each. With encryption on, rotations wait for other work on keys."""
+    """Finds the audit or erasure signer by name. With encryption, rotations wait for other key work."""
 
     def __init__(self, keys: KeyService | None, audit: Signing) -> None:
         self._keys = keys

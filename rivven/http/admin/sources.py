@@ -71,7 +71,7 @@ class SourceInfo(BaseModel):
 
 
 class SourceRoutes:
-    """A source's rights are those on its transactional id, which its runner needs anyway."""
+    """The handlers of /v1/sources. A source is authorised by its runner's transactional id."""
 
     def __init__(self, services: AdminServices) -> None:
         self._services = services
@@ -103,7 +103,7 @@ class SourceRoutes:
         if not call.access.probe_cluster(Operation.ALTER):
             call.require(Operation.WRITE, *_resource(call, call.path["name"]))
         known = call.path["name"] in self._reports(call)
-        await self._tell_all_nodes(call, None)  # Another node may have it, although this one has restarted.
+        await self._tell_all_nodes(call, None)  # Other nodes may know it even if this one does not.
         if not known:
             raise not_found("no runner has reported this source")
 
@@ -115,7 +115,7 @@ class SourceRoutes:
         self._services.metadata.image.nodes.require_level(SOURCES_LEVEL, "the states of sources")
 
     async def _tell_all_nodes(self, call: AdminRequest, facts: SourceFacts | None) -> None:
-        """A node that misses a report gets the next one."""
+        """Pass a report on to every live node. Failures are ignored, because the next report follows."""
         from rivven.http.relay.nodes import KeepSource
         from rivven.telemetry.source_board import SourceKey
 

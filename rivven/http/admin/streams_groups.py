@@ -44,7 +44,7 @@ class StreamsGroupDetails(StreamsGroupInfo):
 def routes(groups: GroupCoordinator) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[StreamsGroupInfo]:
-        call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # The listing may fail.
+        call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # Ask first: listing may fail.
         states = {
             each.group_id: each.state
             for each in await groups.list_groups(call.prefix)

@@ -32,7 +32,7 @@ from rivven.rights.rbac import parse_scope
 from rivven.types import Operation, Principal, ResourceType
 
 TTL_DEFAULT_MS = 90 * 86_400_000
-"""Long enough to be no burden, and short enough that a forgotten token expires."""
+"""A token's default lifetime: long enough to be no burden, short enough that a forgotten token expires."""
 
 PRINCIPAL_CHARACTERS_MAX = 256
 
@@ -176,7 +176,7 @@ def _changing(tokens: TokenService) -> list[Route]:
 
     async def rotate(call: AdminRequest) -> TokenSecret:
         token = _changeable(call, tokens)
-        own = token.owner == call.subject.principal.plain  # who rotates for another does not vouch for it
+        own = token.owner == call.subject.principal.plain  # Only the owner's credential backs a token.
         made_with = call.identity.credential if own else NO_CREDENTIAL
         rotated = await tokens.rotate(token.token_id, call.body.overlap_ms, made_with)
         return _secret(*rotated, tokens.now_ms())
@@ -279,7 +279,7 @@ async def _seen(call: AdminRequest, tokens: TokenService) -> Token:
 
 
 def _missing(call: AdminRequest) -> Exception:
-    """404 if the caller may see any token with this id, otherwise the answer for another user's token."""
+    """Returns 404 for an unknown token id, or raises 403 if the caller could not see such a token."""
     call.require(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, call.path["id"])
     return not_found("there is no such token")
 

@@ -29,7 +29,7 @@ from rivven.transactions.state import (
 from rivven.types import Operation, ResourceType
 
 DELETED_MAX = 10_000
-"""Ids that one request deletes. That takes a second or two."""
+"""The most transactional ids that one request deletes, which takes a second or two."""
 
 DELETED_AT_ONCE = 100
 
@@ -91,11 +91,11 @@ async def _delete_many(transactions: Transactions, call: AdminRequest) -> Delete
         try:
             if not wanted.dry_run:
                 await transactions.submit(DeleteId(known.transactional_id, wanted.unused_ms))
-        except TransactionRefused:  # Its producer was faster.
+        except TransactionRefused:  # The producer has just used the id.
             return False
         return True
 
-    call.access.filter(Operation.WRITE, _KIND, ())  # There may be nothing else to ask about.
+    call.access.filter(Operation.WRITE, _KIND, ())  # The gate needs a check even with no ids.
     async for some in this_turn().slices(await _own(transactions, call), DELETED_AT_ONCE):
         if result.deleted >= DELETED_MAX and not wanted.dry_run:
             result.more = True
@@ -112,7 +112,7 @@ def routes(transactions: Transactions) -> list[Route]:
 
     async def listing(call: AdminRequest) -> Listing[TransactionInfo]:
         query, first, local = call.query, list[StoredTransaction](), partial(_name, call)
-        call.access.filter(Operation.DESCRIBE, _KIND, ())  # There may be nothing else to ask about.
+        call.access.filter(Operation.DESCRIBE, _KIND, ())  # The gate needs a check even with no ids.
         async for some in this_turn().slices(await _own(transactions, call), NAMES_AT_ONCE):
             wanted = {
                 each.transactional_id: each

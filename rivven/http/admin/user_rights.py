@@ -19,7 +19,7 @@ RIGHTS_LISTED_MAX = 100
 def rights_of_name(
     user: str, groups: Sequence[str], image: MetadataImage, roles: RoleDirectory, chain: AuthorizerChain
 ) -> list[str]:
-    """One line for each. A tenant's user is looked up in all namespaces of the tenant."""
+    """Returns one line for each role and ACL of a user name, in all namespaces for a tenant's user."""
     found = _rights(user, groups, image, roles, chain)
     listed = list(islice(found, RIGHTS_LISTED_MAX))
     more = sum(1 for _ in found)

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 AUDITED = "user_change"
 
 GROUPS_MAX = 100
-"""As many as the metadata takes for one user."""
+"""The most groups of one user, which is the metadata's own limit."""
 
 Group = Annotated[str, Field(min_length=1, max_length=256)]
 
@@ -173,7 +173,7 @@ class UserRoutes:
         return await self._set_password(self._own(call).name, call.body.password)
 
     async def compare_password(self, call: AdminRequest) -> PasswordCompared:
-        """Setting a password again would end sessions, and a failed login would slow the caller down."""
+        """Compare a password without a reset, which ends sessions, or a login, whose failure is delayed."""
         stored = self._metadata.image.scram_credentials(self._own(call).name)
         password = call.body.password.get_secret_value()
 
@@ -223,7 +223,7 @@ class UserRoutes:
         return user
 
     def _own(self, call: AdminRequest) -> User:
-        """A user that may be changed here."""
+        """Returns the user in the path. Raises 404, or 409 for a user of the users file."""
         user = self._found(call.path["name"])
         if user.source == "file":
             raise Problem(409, "the user is in the users file and changed there")

@@ -33,13 +33,13 @@ def validated(row: Route, query: bytes, body: bytes) -> dict[str, BaseModel]:
 
 
 def answer_json(model: type[BaseModel], result: BaseModel) -> bytes:
-    """The answer has the fields of the row's model, even if the result is of a subclass with more."""
+    """Serialise a result with only the fields of `model`, even if it is of a subclass with more."""
     checked = model.model_validate(result, from_attributes=True)
     return model.__pydantic_serializer__.to_json(checked, by_alias=True)
 
 
 def _query_values(model: type[BaseModel], query: bytes) -> dict[str, str | list[str]]:
-    """Of a repeated parameter, a list gets all values and any other field the last."""
+    """Parse a query string. A repeated parameter gives a list field all values, and others the last."""
     fields = model.model_fields.items()
     lists = {field.alias or name for name, field in fields if get_origin(field.annotation) is list}
     sent = parse_qs(query.decode("latin-1"), keep_blank_values=True)

@@ -59,13 +59,13 @@ async def paged(
 
 
 async def containing(items: Iterable[T], key: Callable[[T], str], query: ListQuery) -> list[T]:
-    """All items that the query's text chooses."""
+    """Returns all items whose key contains the query's text, ignoring case."""
     text = query.text.lower()
     return [item async for some in this_turn().slices(items) for item in some if text in key(item).lower()]
 
 
 async def ranked(figures: Mapping[T, float | None], query: SortedQuery) -> tuple[list[T], dict[str, Any]]:
-    """As `paged`, but by a figure, and with unknown ones last. Figures move, so `after` counts rows."""
+    """Like `paged`, but sorted by a figure, unknown ones last. Figures change, so `after` counts rows."""
     after, sign = query.after or "0", 1 if query.ascending else -1
     if not (after.isdecimal() and len(after) < 10):
         raise Problem(422, "in a sorted list, `after` is a number of rows")

@@ -30,7 +30,7 @@ from rivven.http.peer import peer_in
 
 API = f"{CONSOLE_ROOT}/api"
 RETURNED_BYTES_MAX = 16_384
-"""Of the body that finishes a single sign-on. It is read before anybody has logged in."""
+"""The size limit of the body that finishes a single sign-on, which is read before any login."""
 
 PAGE_HEADERS = {
     # Without a policy for trusted types, the browser refuses every way of turning text into markup or code.
@@ -48,7 +48,7 @@ _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascrip
 
 
 class Console:
-    """An ASGI application behind `Hygiene`. Build it on a thread, because it reads its files."""
+    """The console's ASGI application, behind `Hygiene`. Build it on a thread, because it reads files."""
 
     def __init__(
         self,
@@ -176,7 +176,7 @@ class Console:
         return f"__Secure-{self._name}" if peer_in(request.scope).tls else self._name
 
     def _with_cookie(self, request: Request, response: Response, value: str) -> Response:
-        """Without TLS the cookie cannot be Secure, but then everybody is anonymous."""
+        """Set or clear the session cookie. Without TLS it cannot be Secure, but all are anonymous then."""
         cookie = f"{self._cookie_name(request)}={value}; Path={CONSOLE_ROOT}; HttpOnly; SameSite=Strict"
         secure = "; Secure" if peer_in(request.scope).tls else ""
         response.headers["set-cookie"] = cookie + secure + ("" if value else "; Max-Age=0")

@@ -44,7 +44,7 @@ _ABOUT_TENANTS = {
     ("PATCH", f"{_TENANT}/namespaces/{{namespace}}"),
     ("GET", f"{_TENANT}/namespaces/{{namespace}}/usage"),
 }
-"""No page shreds a topic, erases a tenant or removes a node, so no browser's session can."""
+"""The tenant routes of the console. No browser session can shred, erase a tenant or remove a node."""
 
 
 class OwnersQuery(Input):

@@ -29,7 +29,7 @@ Offsets = dict[Place, int]
 
 @dataclass(slots=True)
 class SeenMember:
-    """`places` are its partitions, in the topics that the caller may describe."""
+    """A group member. `places` are its partitions in the topics that the caller may describe."""
 
     id: str
     client_id: str
@@ -41,7 +41,7 @@ class SeenMember:
 
 
 class Consumers:
-    """A group is an entry of ListGroups. What a coordinator refuses or does not answer is left out."""
+    """Queries the group coordinators. Whatever a coordinator refuses or does not answer is left out."""
 
     def __init__(self, kafka: Kafka) -> None:
         self._kafka = kafka
@@ -51,7 +51,7 @@ class Consumers:
         return nodes[shard_of(call.stored(group), len(nodes))]
 
     async def listed(self, call: AdminRequest, node: int) -> dict[str, Any]:
-        """Share groups are left out, because they have no committed offsets to show or reset."""
+        """Returns one node's groups by id, without share groups, which have no committed offsets."""
         response = checked(await self._kafka.send(call, ApiKey.LIST_GROUPS, m.ListGroupsRequest(), node))
         return {
             group.group_id: group
@@ -109,7 +109,7 @@ class Consumers:
         return lags, ends
 
     async def members(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, list[SeenMember]]:
-        """The newer protocols refuse a group that reads a topic which the caller may not describe."""
+        """Returns each group's members. Newer group types are omitted if one of their topics is denied."""
         found: dict[str, list[SeenMember]] = {}
         for node, led in (await self._by_coordinator(call, groups)).items():
             with suppress(RivvenError):
@@ -124,7 +124,7 @@ class Consumers:
         return found
 
     async def at_work(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, list[SeenMember]]:
-        """`members`, without asking about empty groups."""
+        """Like `members`, but skips empty groups."""
         busy = {
             name: group
             async for some in this_turn().slices(groups.items())
@@ -166,7 +166,7 @@ class Consumers:
         return [row.leader for row in topic.rows] if topic and topic.rows else [self._kafka.metadata.node_id]
 
     async def _by_coordinator(self, call: AdminRequest, names: Iterable[str]) -> dict[int, list[str]]:
-        """Nothing is asked about a group for which the caller would be refused."""
+        """Returns the names of the groups that the caller may describe, by coordinator node."""
         led: dict[int, list[str]] = {}
         stored = map(call.stored, names)
         allowed = await visible_names(call.access, Operation.DESCRIBE, ResourceType.GROUP, stored)
@@ -177,7 +177,7 @@ class Consumers:
 
 
 def _descriptions(groups: list[Any]) -> Iterator[tuple[ApiKey, Any]]:
-    """Each type of group has its own request."""
+    """Yields one describe request, with its API key, for each group type among `groups`."""
     for kind in {group.group_type.lower() for group in groups}:
         names = [group.group_id for group in groups if group.group_type.lower() == kind]
         yield {

@@ -72,7 +72,7 @@ class NewOffsets(Input):
 
 
 class GroupRoutes:
-    """The handlers. A lag is null while a leader cannot be asked."""
+    """The handlers of the group pages. A lag is null while a partition's leader does not answer."""
 
     def __init__(self, kafka: Kafka) -> None:
         self._kafka, self._consumers = kafka, Consumers(kafka)

@@ -44,12 +44,12 @@ class BrowserLogin:
     ends_at: float
     idle_at: float
     logout_url: str | None = field(repr=False)
-    """Ends a single sign-on at its provider. It holds the ID token, so the browser does not store it."""
+    """The provider's logout URL. It holds the ID token, so it is kept here and not in the browser."""
     timer: asyncio.TimerHandle | None = None
 
 
 class Logins:
-    """Belongs to the event loop. It keeps only the hashes of cookies, and only in memory."""
+    """The browser sessions, on the event loop. Only hashes of cookies are kept, and only in memory."""
 
     def __init__(self, sessions: Sessions, clock: Clock, entropy: Entropy) -> None:
         self._sessions = sessions
@@ -87,7 +87,7 @@ class Logins:
         return cookie, token
 
     def find(self, cookie: str, csrf_token: str, peer: HttpPeer, *, active: bool) -> BrowserLogin:
-        """The session of a request. Only an `active` one, which a person has caused, keeps it alive."""
+        """Returns a request's session. Only an `active` request, caused by a person, extends it."""
         login = self._logins.get(_hashed(cookie))
         # A token may be limited to some networks, and that is checked only at the login.
         if login is None or (peer.host, peer.certificate) != (login.peer.host, login.peer.certificate):
@@ -108,7 +108,7 @@ class Logins:
             login.session.end("the broker is stopping")
 
     def _has_room(self, principal: Principal) -> bool:
-        """A tenant can make any number of users, so it gets only a share."""
+        """Whether another login fits. A tenant can create any number of users, so it gets only a share."""
         if not principal.realm:
             return len(self._logins) < LOGINS_MAX
         held = Ledger()

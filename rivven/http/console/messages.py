@@ -75,12 +75,12 @@ class _Scan:
     low: int
     high: int
     window: int = 0
-    """A log is read only forwards, so a step backwards fetches from this far before `high`."""
+    """How many offsets before `high` a backward step fetches, because a log is read only forwards."""
     messages: deque[dict[str, Any]] = field(default_factory=deque)
 
 
 class _Search:
-    """One request. It merges the partitions by time, and keeps the order within each."""
+    """One search request. It merges the partitions by timestamp, and keeps the order within each."""
 
     def __init__(
         self, kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, call: AdminRequest
@@ -200,7 +200,7 @@ class _Search:
         return await self._opened(batches, start, aborted, tuple(wanted))
 
     async def _opened(self, *search: Any) -> SearchResult:
-        """The worker says which schemas it has lacked, and searches again if the caller may read any."""
+        """Search batches in a worker, and again after looking up the schemas that it lacked."""
         if not self._schemas.exist():
             return SearchResult(*await self._workers.run("search_batches", *search))
         for _ in range(SCHEMA_ROUNDS_MAX):

@@ -48,7 +48,7 @@ class AuditQuery(NodeQuery):
 
 
 async def _search(nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], call: AdminRequest) -> Raw:
-    """Any node has all of a tenant's trail, so `node` does not matter there."""
+    """Search a node's audit trail, or a tenant's. Any node has all of a tenant's, so `node` is ignored."""
     query, hidden = call.query, call.realm is None and root_only(call)
     wanted = EventFilter(
         query.event_type,

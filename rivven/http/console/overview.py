@@ -30,7 +30,7 @@ def routes(kafka: Kafka, nodes: NodeRelay) -> list[Route]:
         return {nodes.node_id, *(node.node_id for node in known if node.member)}
 
     async def history(call: AdminRequest) -> Raw:
-        """The sums of all nodes. In a namespace they are those of the namespace alone."""
+        """Returns the last hour's charts, summed over all nodes. A namespace gets only its own."""
         question = ReadHistory(NODE if call.realm is None else call.realm.number, first_step(call.now_ms))
         sums: Charts = {name: [None] * STEPS for name in FIGURES}
         silent = members()

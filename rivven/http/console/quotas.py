@@ -31,7 +31,7 @@ def _entity(entry: Any) -> dict[str, str | None]:
 
 
 def _key(entry: Any) -> str:
-    """The brackets keep the default apart from a user who is named like it."""
+    """Returns an entity's sort key. Brackets tell a user named "default" from the default entity."""
     return " ".join(
         f"{kind} default" if name is None else f"{kind} [{name}]" for kind, name in _entity(entry).items()
     )

@@ -11,7 +11,7 @@ from uuid import UUID
 
 SHORTEST_SECONDS = 1.0
 LONGEST_SECONDS = 60.0
-"""An older look says little about the present rate, and is forgotten."""
+"""An older sample says little about the present rate, and is discarded."""
 
 
 class _Look(NamedTuple):
@@ -21,13 +21,13 @@ class _Look(NamedTuple):
 
 
 class TopicRates:
-    """Pure. Only a caller who has just been told a topic's end gets its rate."""
+    """Computes topics' message rates. Pure. A caller needs a topic's end offsets to get its rate."""
 
     def __init__(self) -> None:
         self._looks = OrderedDict[UUID, _Look]()
 
     def rate(self, topic: UUID, end: int | None, now: float) -> float | None:
-        """The rate since the last look, or None at the first. `end` is the sum of the partitions' ends."""
+        """Returns the rate since the last sample, or None at first. `end` is the sum of the end offsets."""
         while self._looks and next(iter(self._looks.values())).at < now - LONGEST_SECONDS:
             self._looks.popitem(last=False)
         if end is None:

@@ -26,10 +26,10 @@ from rivven.records.search import HEADERS_MAX
 from rivven.types import Operation, ResourceType
 
 TIMEOUT_MS = 8_000
-"""It is shorter than a call to another node, so that the leader's own answer arrives."""
+"""The request timeout. It is shorter than that of a call between nodes, so the leader's answer arrives."""
 
 KEY_BYTES_MAX = 64 << 10
-"""A key is hashed on the event loop."""
+"""The size limit of a message's key, which is hashed on the event loop."""
 
 _IN_DOUBT = (
     ErrorCode.REQUEST_TIMED_OUT,
@@ -80,7 +80,7 @@ class RecordRoutes:
         self._kafka, self._workers, self._schemas = kafka, workers, schemas
 
     async def produce(self, call: AdminRequest) -> Raw:
-        """It is never sent twice, because it has no producer id by which a leader would know it again."""
+        """Produce one message. It is never retried, because without a producer id that could double it."""
         body, kind = call.body, m.ProduceRequest
         topic = self._kafka.topic(call, call.path["topic"])
         key, value = await self._bytes(call, "key"), await self._bytes(call, "value")
@@ -118,7 +118,7 @@ class RecordRoutes:
         )
 
     async def delete(self, call: AdminRequest) -> None:
-        """It takes the offsets of the plan, so that what has arrived since the question stays."""
+        """Delete records up to the planned offsets, so that those produced since the plan stay."""
         name, kind, offsets = call.path["topic"], m.DeleteRecordsRequest, call.body.offsets
         places = places_of(self._kafka.topic(call, name))
         if max(offsets, default=0) >= len(places):

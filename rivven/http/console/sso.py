@@ -37,10 +37,10 @@ if TYPE_CHECKING:
 
 TICKET_SECONDS = 600
 USED_TICKETS_MAX = 4_096
-"""Forgetting one is harmless, because its provider also takes a code only once."""
+"""The most used tickets remembered. Forgetting one is harmless: the provider takes a code only once."""
 
 CALLS_MAX = 16
-"""Logins that wait for the provider. Anybody can begin one."""
+"""The most logins that may wait for the provider, since anybody can begin one."""
 CALLS_PER_HOST_MAX = 8
 
 DISCOVERY_SECONDS, RETRY_SECONDS = 300.0, 2.0
@@ -58,7 +58,7 @@ class Returned(Struct, forbid_unknown_fields=True):
 
 
 class SingleSignOn:
-    """Belongs to the event loop. Its methods raise problems."""
+    """The console's OpenID Connect login. It runs on the event loop, and its methods raise `Problem`."""
 
     def __init__(
         self,
@@ -77,10 +77,10 @@ class SingleSignOn:
         self._calls = Counter[str]()
         self._discovering = asyncio.Lock()
         self._discovered: tuple[KeySource, float, Provider | None] | None = None
-        """Where it was asked, until when the answer counts, and the answer if there was one."""
+        """The cached discovery: its source, its expiry, and the provider (None after a failure)."""
 
     async def begin(self, peer: HttpPeer) -> dict[str, str]:
-        """The ticket, its state, and where the browser has to go."""
+        """Begin a login. Returns the ticket, its state, and the provider's URL for the browser."""
         with self._place(peer):
             provider = await self._provider()
         ticket = f"{self._clock.now_ms()}.{self._entropy(32).hex()}"
@@ -99,7 +99,7 @@ class SingleSignOn:
         return {"ticket": ticket, "state": state, "url": url}
 
     async def finish(self, returned: Returned, peer: HttpPeer) -> tuple[Authenticated, str | None]:
-        """Who has logged in, and where they can log out at the provider."""
+        """Finish a login. Returns the identity, and the provider's logout URL if it has one."""
         token = ""
         with self._place(peer):
             provider = await self._provider()
@@ -124,7 +124,7 @@ class SingleSignOn:
         return identity, logout and _with_query(logout, **self._logout_query(token, peer))
 
     def _logout_query(self, token: str, peer: HttpPeer) -> dict[str, str]:
-        """Okta demands the ID token. One that also logs in as a bearer token must not stay in a link."""
+        """Returns the logout query. Okta needs the ID token, but one that can log in here is left out."""
         as_bearer = self._oidc.verifier.verify(
             token, peer.host, self._clock.now_ms(), lambda verdict: verdict
         )
@@ -149,7 +149,7 @@ class SingleSignOn:
         return None
 
     async def _identity(self, returned: Returned, provider: Provider, peer: HttpPeer) -> tuple[Step, str]:
-        """The verdict, and the ID token."""
+        """Redeem the authorisation code. Returns the result of verifying the ID token, and the token."""
         config, verifier = self.config, _derived("verifier", returned.ticket)
         try:
             token = await redeem(self._source(), provider, config, returned.code, verifier)
@@ -171,7 +171,7 @@ class SingleSignOn:
         return source
 
     async def _provider(self) -> Provider:
-        """Strangers can cause this, so a failure is remembered too."""
+        """Returns the cached provider metadata. Failures are cached too, as anybody can trigger this."""
         async with self._discovering:
             source, known = self._source(), self._discovered
             if known is None or known[0] != source or known[1] <= self._clock.monotonic():

@@ -74,7 +74,7 @@ class SettingValue(Input):
 
 
 class TopicRoutes:
-    """The handlers. A figure is null if a leader cannot be asked, or if the caller may not know it."""
+    """The handlers of the topic pages. A figure is null if its leader is silent or the caller is denied."""
 
     def __init__(self, kafka: Kafka) -> None:
         self._kafka, self._consumers, self._rates = kafka, Consumers(kafka), TopicRates()
@@ -185,7 +185,7 @@ class TopicRoutes:
     async def _totals(
         self, call: AdminRequest, topics: list[Topic], figure: str, again: bool = True
     ) -> dict[str, float | None]:
-        """One figure of all these topics. Only that one is asked for, because there may be many."""
+        """Returns one figure for each topic. Only that figure is fetched, as there may be many topics."""
         if figure == "partitions":
             return {topic.name: topic.partitions for topic in topics}
         values = await self._figure(call, await _places(topics), "end" if figure == "rate" else figure)
@@ -198,7 +198,7 @@ class TopicRoutes:
             for topic in some
         }
         if again and any(rate is None and totals[name] is not None for name, rate in rates.items()):
-            await asyncio.sleep(SHORTEST_SECONDS + 0.01)  # A rate needs two looks.
+            await asyncio.sleep(SHORTEST_SECONDS + 0.01)  # A rate needs two samples.
             return await self._totals(call, topics, figure, again=False)
         return rates
 
