@@ -52,7 +52,7 @@ def test_every_block_is_typed() -> None:
     assert len(fences) == sum(counts.values()) + len([FIRST, LOSE]) + fences.count("text")
 
 
-class ReplicaManager(Operator):
+class KeyOperator(Operator):
     """An operator whose broker is the one of docs/secure/tls.md, with and without encryption."""
 
     def prepares(self, certified: Operator) -> None:
@@ -81,15 +81,15 @@ class ReplicaManager(Operator):
 
 
 @pytest.fixture
-def keeper(tmp_path: Path, certified: Operator) -> Iterator[ReplicaManager]:
-    made = ReplicaManager(tmp_path)
+def keeper(tmp_path: Path, certified: Operator) -> Iterator[KeyOperator]:
+    made = KeyOperator(tmp_path)
     made.prepares(certified)
     yield made
     made.stops()
 
 
 @pytest.fixture
-def encrypted(keeper: ReplicaManager) -> ReplicaManager:
+def encrypted(keeper: KeyOperator) -> KeyOperator:
     """A broker with the first runbook's settings, and `customers` with one record."""
     keeper.adds(configuration(FIRST))
     keeper.types("echo admin.url=https://broker.example.com:9094 >> admin.properties")
@@ -99,7 +99,7 @@ def encrypted(keeper: ReplicaManager) -> ReplicaManager:
     return keeper
 
 
-def test_the_first_key(keeper: ReplicaManager) -> None:
+def test_the_first_key(keeper: KeyOperator) -> None:
     keeper.starts()
     keeper.asks("topic create orders")
     keeper.asks(f"produce orders '{MARKER}'")
@@ -133,7 +133,7 @@ def test_the_first_key(keeper: ReplicaManager) -> None:
     assert keeper.files_with("Canary of weather"), "the control: this topic is not encrypted"
 
 
-def test_rotate(encrypted: ReplicaManager) -> None:
+def test_rotate(encrypted: KeyOperator) -> None:
     before = encrypted.topics()["customers"]["keks"]
     rotate, rewrap, reencrypt, signing, secrets = scripts(ROTATE)
     assert "In effect now" in encrypted.types(rotate)
@@ -146,7 +146,7 @@ def test_rotate(encrypted: ReplicaManager) -> None:
     assert encrypted.asks("consume customers --from-beginning --count 1") == f"{MARKER}\n"
 
 
-def test_restore_a_backup(encrypted: ReplicaManager) -> None:
+def test_restore_a_backup(encrypted: KeyOperator) -> None:
     encrypted.stops()
     back_up, put_back, read = scripts(RESTORE)
     encrypted.types(back_up)
@@ -165,7 +165,7 @@ def test_restore_a_backup(encrypted: ReplicaManager) -> None:
         assert not away.exists(), "nothing is made in the place of what is missing"
 
 
-def test_shred(encrypted: ReplicaManager) -> None:
+def test_shred(encrypted: KeyOperator) -> None:
     encrypted.asks("topic create customer-4711")
     encrypted.asks("produce customer-4711 'forget me'")
     encrypted.stops()
@@ -201,7 +201,7 @@ def kms() -> Iterator[ScriptedKms]:
         yield server
 
 
-def test_lose_a_kms(keeper: ReplicaManager, kms: ScriptedKms) -> None:
+def test_lose_a_kms(keeper: KeyOperator, kms: ScriptedKms) -> None:
     keeper.environment |= environment() | {
         "RIVVEN_STORAGE__ENCRYPTION__KMS__ENDPOINT_URL": kms.url,
         "RIVVEN_STORAGE__ENCRYPTION__PROVIDER_TIMEOUT_SECS": "1",
