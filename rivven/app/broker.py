@@ -151,7 +151,7 @@ class Broker:
             )
             s.on_stop(Stage.NOTICE, lambda: cluster.audit_relay.hurry() if cluster.audit_relay else None)
             s.on_stop(Stage.DATA, lambda: cluster.close(s.auditing.close))
-            cluster.greeter.refused = lambda peer, reason: s.regions.refuse(
+            cluster.handshaker.refused = lambda peer, reason: s.regions.refuse(
                 "", f"node:{peer.node_id}", reason, host=peer.host
             )
             await cluster.open_storage()

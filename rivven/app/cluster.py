@@ -100,7 +100,7 @@ class Cluster:
         self.links = PeerNetwork(config, None if self._role.alone else config_path, clock)
         self.links.bind()
         self._roster = NodeRoster(self.links.address, os.urandom(8).hex())
-        self.greeter = Handshaker(
+        self.handshaker = Handshaker(
             config.node.id,
             self._roster,
             self.links,
@@ -110,7 +110,7 @@ class Cluster:
             replaces=settings.lost_disk == "replace",
             region=settings.region or "",
         )
-        self.links.serve(Call.GREET, self.greeter.answer_as_empty)
+        self.links.serve(Call.GREET, self.handshaker.answer_as_empty)
         self._founds = not settings.join
         self._is_first = settings.join[:1] == [self.links.address]
         self._listening = False
@@ -153,7 +153,7 @@ class Cluster:
         """Enrol in the existing cluster, or learn that this node has to found it."""
         self._listen()
         may_found = self._settings.found and self._is_first
-        self._roster.use(MemberState(await self.greeter.enrol(may_found=may_found)))
+        self._roster.use(MemberState(await self.handshaker.enrol(may_found=may_found)))
         self._founds = not self._roster.state.member
         if self._founds and self._storage.is_new:
             require_founder(self._config, self._config_path, has_user=False)
@@ -178,7 +178,7 @@ class Cluster:
         log.forwarded = self._audit_forwarded
         await log.start()
         self.membership = NodeMembership(
-            self._settings, file, self._roster, self.greeter, log, self.links, self._clock, self._failed
+            self._settings, file, self._roster, self.handshaker, log, self.links, self._clock, self._failed
         )
         await self.membership.catch_up()
         return metadata
@@ -216,14 +216,14 @@ class Cluster:
 
     async def _take_place(self, file: MemberFile) -> MetadataLog:
         """Read the metadata log of this member, or begin an empty one as a new member."""
-        roster, greeter = self._roster, self.greeter
+        roster, handshaker = self._roster, self.handshaker
         roster.learn(file.state.nodes or NodeList())
         if file.state.member:
             log = await self._read_log(file)
             self._role.check_alone(log.committed.image.nodes)
             self.former_ids = list(log.committed.image.topics_by_id)
-            standing = await greeter.ask_standing()
-            greeter.raise_if_incompatible()
+            standing = await handshaker.ask_standing()
+            handshaker.raise_if_incompatible()
             if standing is Standing.MEMBER:
                 return log
             # A replaced node keeps its partitions. They are compared with the leader's, as any follower's.
@@ -236,7 +236,7 @@ class Cluster:
             await log.close()
             roster.use(file.state)
         self._listen()
-        file.state.member = roster.state.member or await greeter.enrol()
+        file.state.member = roster.state.member or await handshaker.enrol()
         roster.use(file.state)
         file.state.nodes = roster.newest
         self._storage.remove_quorum_journal()
@@ -260,7 +260,7 @@ class Cluster:
 
         self._roster.use(file.state)
         self._roster.committed = committed
-        self.links.serve(Call.GREET, partial(self.greeter.answer, self._enrol))
+        self.links.serve(Call.GREET, partial(self.handshaker.answer, self._enrol))
         self._listen()
         return log
 
