@@ -20,7 +20,7 @@ from rivven.cluster.membership.handshake import Handshaker
 from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.voters import choose_voters
-from rivven.cluster.metadata.assignment import DEFAULT_COPIES, Assigner
+from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
 from rivven.cluster.metadata.nodes import Node, node_of
 from rivven.cluster.metadata.partition_state import PartitionRow, without
 from rivven.cluster.metadata.placement import ElectLeaders, FenceNode, PartitionId, Reassign, SettleRows
@@ -215,12 +215,12 @@ class Supervisor:
         self._planned_version = version
         assigner = Assigner(nodes, topics.replica_counts, topics.first_counts)
         moves: dict[PartitionId, tuple[int, ...]] = {}
-        if len(nodes.machines(nodes.alive - nodes.draining)) >= DEFAULT_COPIES:
+        if len(nodes.machines(nodes.alive - nodes.draining)) >= DEFAULT_REPLICAS:
             async for partition, row in _rows([topic for topic in topics.by_id.values() if topic.internal]):
-                if len(row.replicas) < DEFAULT_COPIES and not row.moving:
+                if len(row.replicas) < DEFAULT_REPLICAS and not row.moving:
                     target, turn = (
-                        assigner.filled(row.replicas, DEFAULT_COPIES),
-                        partition[1] % DEFAULT_COPIES,
+                        assigner.filled(row.replicas, DEFAULT_REPLICAS),
+                        partition[1] % DEFAULT_REPLICAS,
                     )
                     moves[partition] = target[turn:] + target[:turn]
         if any(topics.replica_counts[node] for node in nodes.draining):

@@ -8,14 +8,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from rivven.cluster.metadata.nodes import Node, Nodes
 from rivven.errors import ErrorCode, RivvenError
 
-DEFAULT_COPIES = 3
+DEFAULT_REPLICAS = 3
 
 
 def default_factor(nodes: Nodes) -> int:
     """Returns the default replication factor: 3, or 1 below three machines. With two replicas, the loss of
     either would stop all writes."""
     machines = {node.machine for node in nodes.by_id.values() if node.software}
-    return DEFAULT_COPIES if len(machines) >= DEFAULT_COPIES else 1
+    return DEFAULT_REPLICAS if len(machines) >= DEFAULT_REPLICAS else 1
 
 
 class Assigner:

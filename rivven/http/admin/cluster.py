@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field
 
 from rivven.api.rules import Filter, Permission, Reach
 from rivven.audit.events import Fact
-from rivven.cluster.metadata.assignment import DEFAULT_COPIES, check_replicas
+from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
 from rivven.cluster.metadata.balance import Move, plan_rebalance, plan_replication_factor
 from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, Nodes, UpgradeCluster
@@ -210,8 +210,8 @@ class _Changes:
         if self._membership is not None or call.body.replicas > 1:
             await self._catch_up()
         image, topic, copies = self._metadata.image, self._topic(call.path["topic"]), call.body.replicas
-        if topic.internal and copies < DEFAULT_COPIES:
-            raise InvalidRequest(f"the broker's own topics keep {DEFAULT_COPIES} replicas where they can")
+        if topic.internal and copies < DEFAULT_REPLICAS:
+            raise InvalidRequest(f"the broker's own topics keep {DEFAULT_REPLICAS} replicas where they can")
         moves = await this_turn().through(
             plan_replication_factor(image.nodes, image.of(Topics), topic, copies)
         )

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Literal
 from pydantic import BaseModel, Field
 
 from rivven.api.rules import Permission, Reach
-from rivven.cluster.metadata.assignment import DEFAULT_COPIES
+from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS
 from rivven.cluster.metadata.balance import is_stalled
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node
@@ -171,7 +171,7 @@ class _Survey:
             few, most = False, 0
             for index, row in enumerate(topic.rows):
                 self._judge(topic, index, row)
-                few |= len(row.replicas) - len(row.removing) < DEFAULT_COPIES
+                few |= len(row.replicas) - len(row.removing) < DEFAULT_REPLICAS
                 most = max(most, len(row.replicas) - len(row.removing))
                 if turn.over():
                     await turn.next()
@@ -180,7 +180,7 @@ class _Survey:
             if most == info.replicas_max:
                 self._note(info.most_copies, topic, topic.name)
             if few and topic.internal:  # The controller adds these replicas by itself.
-                growing = len(self._machines) >= DEFAULT_COPIES
+                growing = len(self._machines) >= DEFAULT_REPLICAS
             elif few:
                 self._note(info.few_copies, topic, topic.name)
         members = {member.node_id: member for member in quorum.members} if quorum else {}
