@@ -1,1 +1,1 @@
-"""Who somebody is: passwords, certificates, tokens, identity providers and sessions."""
+"""Authentication: passwords, certificates, tokens, identity providers and sessions."""

@@ -16,21 +16,23 @@ from rivven.core.shares import Ledger
 from rivven.types import ANONYMOUS, Principal
 
 FAILURE_DELAY_MAX_S = 4.0
-"""The delay doubles with each recent failure from the same address up to this: slows guessing, not typing."""
+"""The cap on a failed login's delay, which doubles per recent failure of an address to slow guessing."""
 
 FAILURE_MEMORY_S = 60.0
-"""A failure older than this is forgotten."""
+"""Seconds after which an address's failed logins are forgotten."""
 
 FAILING_PEERS_MAX = 10_000
-"""Addresses whose failures are remembered; beyond it the longest silent one is forgotten."""
+"""The most addresses whose failed logins are tracked. The least recently failing one is evicted."""
 
 FAILURES_HELD_PER_PEER_MAX = 64
-"""Failure answers of one address that wait for their time. They hold connections: without a bound, failing
-logins would use up the address's connections and keep out who shares it and knows its password."""
+"""The most delayed failure responses per address. Each holds a connection, so without a bound failing logins
+would use up the address's connections and lock out valid clients at that address.
+"""
 
 STRANGER_SECONDS = 2.0
-"""A login takes less. Who has held a place for longer without one gives way when all places are taken: else
-connections that never log in would keep out everybody of their address, or everybody."""
+"""When connections run out, one still unauthenticated after this long may be closed; a login is faster.
+Otherwise connections that never log in would lock out their address, or all clients.
+"""
 
 _IPV6_SITE_BITS = 64
 """One IPv6 subscriber owns at least a /64, so it counts as one address."""
@@ -57,7 +59,7 @@ class PendingConnection(Protocol):
     @property
     def authenticated(self) -> bool: ...
     def abort(self, reason: str) -> None:
-        """Close at once; `left` and `release` follow before this returns."""
+        """Close the connection. `Admission.left` and `release` are called before this returns."""
         ...
 
 
@@ -138,7 +140,7 @@ class Admission:
         self._per_peer: dict[str, int] = {}
         self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         self._held: dict[str, int] = {}
-        # These are in order of arrival. Connections that have logged in are removed lazily.
+        # Pending connections, in order of arrival. Those that have logged in are removed lazily.
         self._strangers: dict[PendingConnection, None] = {}
         self._strangers_of: dict[str, dict[PendingConnection, None]] = {}
 
@@ -218,7 +220,7 @@ class Admission:
         )
 
     def forget_failures(self) -> None:
-        """The next failed login of every address counts as its first."""
+        """Reset the failed-login counts of all addresses."""
         self._failures.clear()
 
     def hold_failure(self, host: str) -> bool:

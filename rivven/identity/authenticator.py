@@ -20,10 +20,10 @@ Entropy = Callable[[int], bytes]
 
 @dataclass(frozen=True, slots=True)
 class Challenge:
-    """The conversation goes on: send `token`, expect another.
+    """A step after which the exchange continues: send `token` and expect the peer's next token.
 
-    `failure` is set when the login has failed already and `token` says so (RFC 7628 3.2.3): the precise
-    reason, for the operator only. The peer's next token then gets a `Rejected` that is `reported`.
+    `failure` is the reason, for the operator only, if the login has already failed and `token` tells the peer
+    so (RFC 7628 3.2.3). The peer's next token then gets a `Rejected` that is `reported`.
     """
 
     token: bytes = field(repr=False)
@@ -36,9 +36,8 @@ class Credential:
 
     `kind` is one of password, token, jwt, certificate, none. `id` is the user's name, the token's id, the
     JWT's ``jti`` or the certificate's SHA-256 fingerprint in hex; `version` rises when a stored credential is
-    replaced. The rest is for JWTs (``iss``, ``sub``, ``iat``) and certificates (issuer, serial in hex).
-
-    The kind exchanged is a JWT of the broker: `serial` is its ``kid``, and `origin` what it was given for.
+    replaced. The rest is for JWTs (``iss``, ``sub``, ``iat``) and certificates (issuer, serial in hex). Kind
+    `exchanged` is a broker-issued JWT: `serial` is its ``kid``, `origin` the credential exchanged.
     """
 
     kind: str = "none"
@@ -55,14 +54,14 @@ class Credential:
 
     @property
     def for_kafka_only(self) -> str:
-        """Whose token this is, if it must serve for nothing but records and offsets."""
+        """Returns "transform" or "bridge" if the token is limited to records and offsets, else ""."""
         return "transform" if self.transform else "bridge" if self.consent else ""
 
 
 NO_CREDENTIAL = Credential()
 
 TRANSFORM = "transform"
-"""The kind of the origin of an API token that a runner was given for a transform."""
+"""The origin kind of an API token that was issued to a transform's runner."""
 
 CERTIFICATE_MECHANISM = "MTLS"
 """The mechanism that subjects, logs and metrics show for a client that logged in with its TLS certificate."""
@@ -115,7 +114,7 @@ class Deferred:
 
 @dataclass(frozen=True, slots=True)
 class AuthContext:
-    """Where a peer came in: listener name, peer address, and whether TLS protects the connection."""
+    """The listener and address of a peer's connection, and whether TLS protects it."""
 
     listener: str
     host: str
@@ -139,7 +138,7 @@ class Credentials(Protocol):
 
 
 class Authenticator(Protocol):
-    """One conversation. After `Authenticated` or `Rejected` every further step is `Rejected`."""
+    """One SASL exchange. After `Authenticated` or `Rejected`, every further step is `Rejected`."""
 
     def step(self, token: bytes, now_ms: int) -> Step | Deferred:
         """Consume one token of the peer. Must not raise for any bytes."""

@@ -11,7 +11,7 @@ from rivven.identity.jwt_verifier import Finish, JwtVerifier, Verdict
 from rivven.identity.tokens import TokenAuthentication
 
 OWN_PREFIX = "rvn_"
-"""How API tokens begin."""
+"""The prefix of every API token."""
 
 
 class BearerAuthentication:
@@ -24,9 +24,9 @@ class BearerAuthentication:
     def verify(
         self, text: str, host: str, now_ms: int, finish: Finish | None = None, realm: str = ""
     ) -> Step | Deferred:
-        """Authenticated or Rejected (through `finish`, if given), Deferred when a key has to be fetched.
+        """Returns Authenticated or Rejected (through `finish`, if given), or Deferred during a key fetch.
 
-        `realm` is what the client has selected. It means nothing until there is a tenant.
+        `realm` is the realm that the client selected. It is ignored while no tenant exists.
         """
         end = finish or _as_it_is
         if text.startswith(OWN_PREFIX):

@@ -26,7 +26,7 @@ from rivven.identity.sessions import Sessions
 from rivven.telemetry import Metrics
 
 FILE_BYTES_MAX = 32 << 20
-"""A list of the most entries with issuers; anything above is the wrong file."""
+"""The size limit of the deny-list file, which fits the maximum number of entries with issuers."""
 
 DENIED_FILE = "auth.mtls.denied_file"
 
@@ -51,7 +51,7 @@ class NamedByCertificate:
 
 
 class ClientCertificates:
-    """Belongs to the event loop. Raises StartFailed for a mapping or a list that cannot be used."""
+    """Client certificate authentication, on the event loop. Raises StartFailed for invalid settings."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ def _others_log_in(config: Config) -> bool:
 
 
 def names_by(config: Config) -> NameMapping:
-    """How names in certificates become names of users. Raises StartFailed."""
+    """Returns the configured mapping from certificate names to user names. Raises StartFailed."""
     mapping = config.auth.mtls_mapping
     try:
         return name_mapping(mapping.type, mapping.rules)
@@ -138,7 +138,7 @@ def denied_file(config: Config, metrics: Metrics) -> FollowedFile | None:
 
 
 def first_denials(file: FollowedFile) -> DeniedCertificates:
-    """What the file refuses at the start. Raises StartFailed."""
+    """Returns the denied certificates that the file lists at startup. Raises StartFailed."""
     try:
         return _read(file)
     except (OSError, ValueError) as error:

@@ -148,7 +148,7 @@ class CertificateAuthentication:
 
 
 def _alternative_names(certificate: x509.Certificate) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """(DNS names, URIs)."""
+    """Returns the certificate's subject alternative names as (DNS names, URIs)."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:

@@ -22,7 +22,7 @@ from rivven.protocol.scram import ScramMechanism, ScramVerifier
 
 
 class VerifierShape(NamedTuple):
-    """What a challenge reveals about how a verifier was made."""
+    """The iteration count and salt length of a verifier, which a SCRAM challenge reveals."""
 
     iterations: int
     salt_bytes: int
@@ -35,10 +35,10 @@ DEFAULT_SHAPES = (
     VerifierShape(8192, 26),  # the same as its documentation shows it, with iterations=8192
     VerifierShape(4096, 64),  # librdkafka's administration client, when it makes the salt
 )
-"""Verifiers as our tools and Kafka's make them."""
+"""The iteration counts and salt lengths that Rivven's and Kafka's tools use."""
 
 SHAPES_MAX = 16
-"""Shapes a decoy chooses from; each costs one hash per login attempt."""
+"""The most verifier shapes that a decoy chooses from. Each costs one hash per login attempt."""
 
 
 class Decoys:
@@ -76,9 +76,9 @@ class Decoys:
         )
 
     def password(self, user: str, argon2: Sequence[Argon2Shape]) -> PasswordVerifier:
-        """A check that no password passes and that costs as much as that of a known user.
+        """Returns a decoy verifier that accepts no password and is as slow as a real user's.
 
-        `argon2` are the costs of the Argon2id hashes that users here have: some decoys then cost the same.
+        `argon2` lists the cost parameters of real users' Argon2id hashes, which some decoys then use.
         """
         name = user.encode("utf-8", errors="surrogatepass")
         scram = self.verifier(user, ScramMechanism.SCRAM_SHA_256)

@@ -20,7 +20,7 @@ from rivven.cluster.metadata.revocations import normal_fingerprint, normal_seria
 from rivven.identity.authenticator import Credential
 
 ENTRIES_MAX = 100_000
-"""About 20 MB; a longer list calls for an authority that issues certificates for shorter times."""
+"""The deny-list's entry limit, about 20 MB. If it is too small, issue shorter-lived certificates."""
 
 _ENTRY = re.compile(
     r"sha256:(?P<fingerprint>[0-9A-Fa-f:]+)|serial:(?P<serial>[0-9A-Fa-f:]+)(?:\s+issuer:(?P<issuer>.+))?"
@@ -34,7 +34,7 @@ class DeniedEntryError(ValueError):
 class DeniedCertificates(Struct, frozen=True):
     fingerprints: frozenset[str] = frozenset()
     serials: frozenset[tuple[str, str]] = frozenset()
-    """(serial, issuer); the issuer is empty where any is meant."""
+    """Denied (serial, issuer) pairs. An empty issuer matches any issuer."""
 
     def reason(self, credential: Credential) -> str | None:
         """Why a certificate is refused, None when it is not on the list."""
@@ -52,7 +52,7 @@ class DeniedCertificates(Struct, frozen=True):
 
 
 def parse_denied(lines: Iterable[str]) -> DeniedCertificates:
-    """The list of these entries. Raises DeniedEntryError naming the entry's number."""
+    """Parse deny-list lines. Raises DeniedEntryError with the number of the bad entry."""
     fingerprints: set[str] = set()
     serials: set[tuple[str, str]] = set()
     for number, line in enumerate(lines, 1):

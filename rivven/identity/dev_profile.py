@@ -23,11 +23,11 @@ DEV_DIRECTORY = "dev"
 CLIENT_FILE = "client.properties"
 JAVA_CLIENT_FILE = "client-java.properties"
 ADMIN_FILE = "admin.properties"
-"""A file of its own: librdkafka refuses a file with keys it does not know."""
+"""The Admin API's URL has a separate file, because librdkafka refuses unknown keys."""
 AUTHORITY_FILE = "ca.crt"
 MECHANISM = "SCRAM-SHA-256"
 FOUND_BY_ITSELF = "data/dev/client.properties"
-"""Where the command line looks, from the directory it is called in."""
+"""The client file that the CLI finds by default, relative to its working directory."""
 
 _ADDRESS_KEY = "bootstrap.servers"
 
@@ -99,7 +99,7 @@ def update_address(directory: Path, bootstrap_servers: str) -> None:
 def first_start_lines(
     directory: Path, admin: FirstAdmin, bootstrap_servers: str, command: str = "rivven"
 ) -> list[str]:
-    """What the first development start shows, once. `command` is how `rivven` is typed here."""
+    """Returns the lines printed at the first development start. `command` invokes the CLI."""
     client, java = _shown(directory / CLIENT_FILE), _shown(directory / JAVA_CLIENT_FILE)
     if client != FOUND_BY_ITSELF:
         command = f"{command} --command-config {client}"
@@ -127,7 +127,7 @@ def later_start_lines(directory: Path, bootstrap_servers: str) -> list[str]:
 
 
 def console_lines(directory: Path, url: str, user: str) -> list[str]:
-    """Where the console and the schema registry are, and how to log in."""
+    """Returns the lines that show the URLs of the console and schema registry, and how to log in."""
     if has_registry_extra():
         registry = f"Schema registry: {url.removesuffix('/console')}/registry (the same login and authority)."
     else:
@@ -141,7 +141,7 @@ def console_lines(directory: Path, url: str, user: str) -> list[str]:
 
 
 def cluster_start_lines(directory: Path, bootstrap_servers: str, command: str) -> list[str]:
-    """What every start of a development cluster shows."""
+    """Returns the lines printed at every start of a development cluster."""
     client = _shown(directory / CLIENT_FILE)
     if client != "data-cluster/dev/client.properties":
         command = f"{command} --command-config {client}"
@@ -177,7 +177,7 @@ def _java_escaped(text: str) -> str:
 
 
 def _shown(path: Path) -> str:
-    """A path as one would type it here: relative where it lies below the working directory."""
+    """Returns the shell-quoted path, relative if it is below the working directory."""
     try:
         path = path.resolve().relative_to(Path.cwd())
     except ValueError:

@@ -18,10 +18,10 @@ NAME_CHARACTERS_MAX = 255
 """Longest name of a user or group, with its prefix. Access rules and the audit log must hold it."""
 
 GROUPS_MAX = 200
-"""Groups of one login; every decision may look at each of them."""
+"""The most groups of one login, because every authorization decision may check each group."""
 
 RESERVED = frozenset({"*", ANONYMOUS.name})
-"""Everybody and nobody, as rules spell them."""
+"""The wildcard and the anonymous user: names with a special meaning in ACLs."""
 
 
 class LocalNames(Protocol):
@@ -62,7 +62,7 @@ class ExternalNames(Struct, frozen=True):
     local: LocalNames
 
     def problem(self, user: str, groups: tuple[str, ...] = ()) -> str | None:
-        """Why these names (prefixes included) must not be used here, for the operator; None when they may."""
+        """Returns why these prefixed user and group names are refused, for the operator, or None."""
         if len(groups) > GROUPS_MAX:
             return f"member of more than {GROUPS_MAX} groups"
         problem = self._problem_of("user", user)

@@ -39,7 +39,7 @@ class Issuers:
 
     def __init__(self) -> None:
         self.version = 0
-        """Rises with any change."""
+        """Incremented whenever the trusted issuers change."""
         self.on_change: list[Callable[[], None]] = []
         self._trusted: dict[str, tuple[TrustedIssuer, int]] = {}
 

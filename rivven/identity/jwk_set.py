@@ -14,18 +14,18 @@ from typing import Any
 from rivven.identity.jwt_format import MalformedJwt, shown, strict_object
 
 DOCUMENT_BYTES_MAX = 262_144
-"""Bytes of a discovery document or key set. Large providers publish some 10 KiB."""
+"""The size limit of a discovery document or key set. Large providers publish about 10 KiB."""
 
 KEYS_MAX = 100
-"""Keys of one set; each costs the making of a key object at every refresh."""
+"""The most keys in one key set. Every refresh builds a key object for each."""
 
 TRIED_MAX = 16
-"""Keys that a token without `kid` is tried with: each costs some 50 µs, and strangers send tokens too."""
+"""The most keys tried for a token without `kid`: each costs about 50 µs, and anyone can send tokens."""
 
 KID_CHARACTERS_MAX = 256
 
 RSA_BITS = range(2048, 8193)
-"""Sizes of RSA keys: smaller ones are weak, larger ones make verifying a lever against us."""
+"""Accepted RSA key sizes. Smaller keys are weak, and larger ones allow denial of service."""
 
 _ALGORITHMS = {
     ("RSA", ""): ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
@@ -34,7 +34,7 @@ _ALGORITHMS = {
     ("EC", "P-521"): ("ES512",),
     ("OKP", "Ed25519"): ("EdDSA",),
 }
-"""What a key of a type and curve can verify at all."""
+"""The signature algorithms that each key type and curve supports."""
 
 
 class UnusableKeySet(ValueError):
@@ -71,8 +71,9 @@ class JwkSet:
     left_out: tuple[str, ...] = ()
 
     def choose(self, kid: str | None, algorithm: str) -> VerificationKey | None:
-        """The key a token names; for one that names none, any that its algorithm fits. None when the set does
-        not know it. Raises KeyRefused."""
+        """Returns the key with this `kid`, or without a `kid` one that tries every key of the algorithm.
+        Returns None for an unknown `kid`. Raises NoMatchingKey.
+        """
         named = [key for key in self.keys if kid is None or key.kid == kid]
         if not named:
             return None

@@ -29,13 +29,13 @@ RETRY_SECONDS_MAX = 60.0
 """The pause after failed fetches doubles from REFETCH_SECONDS_MIN up to this."""
 
 WAIT_SECONDS_MAX = 12.0
-"""A login waits no longer: one interval and one slow fetch. Clients give up after 30 s or more."""
+"""The longest that a login waits for keys: one interval plus a slow fetch. Clients wait 30 s or more."""
 
 WAITING_MAX = 64
-"""Logins that wait for one issuer; each holds a token of up to 16 KiB."""
+"""The most logins that may wait for one issuer's keys. Each holds a token of up to 16 KiB."""
 
 WAITING_PER_HOST_MAX = 8
-"""Most waiting logins from one address, so that one stranger cannot take all places."""
+"""The most waiting logins per address, so that one unauthenticated peer cannot fill the queue."""
 
 UNKNOWN_KIDS_MAX = 256
 UNKNOWN_KID_SECONDS = 30.0
@@ -113,7 +113,7 @@ class IssuerKeys:
         return any(key.kid == kid for key in self._keys.keys)
 
     def _next_fetch(self) -> asyncio.Task[None]:
-        """The one fetch that is under way or due."""
+        """Returns the running or scheduled fetch task, and starts one if there is none."""
         if self._pending is None or self._pending.done():
             self._pending = self._tasks.spawn(self._fetch_when_due(), f"keys of {self.source.issuer}")
         return self._pending

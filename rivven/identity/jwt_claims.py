@@ -17,7 +17,7 @@ LAST_SECOND = 253_402_300_799
 """The end of the year 9999, in seconds since 1970."""
 
 CLAIM_PATH_MAX = 8
-"""Steps of a path into nested claims; providers nest two deep."""
+"""The maximum depth of a path into nested claims. Providers nest two levels deep."""
 
 
 class ClaimRefused(ValueError):
@@ -65,7 +65,7 @@ def read_claims(claims: dict[str, Any], issuer: TrustedIssuer, now_ms: int) -> T
     """The token's identity, if it is meant for this broker and valid now. Raises ClaimRefused."""
     _check_audience(claims.get("aud"), issuer)
     expires_at_ms, issued_at_ms = _check_times(claims, issuer.clock_skew_ms, now_ms)
-    if "cnf" in claims:  # RFC 7800: a token for the holder of a key, worthless without proof of it
+    if "cnf" in claims:  # RFC 7800: a key-bound token needs proof of possession
         raise ClaimRefused("cnf: the token is bound to a key, which is not checked here")
     return TokenIdentity(
         name=_text(claims, issuer.principal_claim),
@@ -86,7 +86,7 @@ def _check_audience(audience: object, issuer: TrustedIssuer) -> None:
 
 
 def _check_times(claims: dict[str, Any], skew_ms: int, now_ms: int) -> tuple[int, int | None]:
-    """When the session must end, and when the token was issued."""
+    """Check the time claims, and return the session's expiry and the token's issue time."""
     expires_at_ms = _time(claims, "exp")
     if expires_at_ms is None:
         raise ClaimRefused("exp: missing")

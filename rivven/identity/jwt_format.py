@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 TOKEN_CHARACTERS_MAX = 16_384
-"""Tokens of identity providers with hundreds of groups stay below; larger ones are not parsed."""
+"""The length limit of a JWT, which is enough for hundreds of groups. Longer ones are not parsed."""
 
 SHOWN_MAX = 64
-"""Characters of a stranger's text that reach a reason, and with it a log line."""
+"""The most characters of untrusted text that an error reason, and so a log line, may quote."""
 
 _PART = re.compile(r"[A-Za-z0-9_-]*", re.ASCII)
 
@@ -28,7 +28,7 @@ class MalformedJwt(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class UnverifiedJwt:
-    """The parts; `signing_input` is what the signature covers."""
+    """The decoded parts of an unverified JWT. The signature covers `signing_input`."""
 
     header: dict[str, Any] = field(repr=False)
     claims: dict[str, Any] = field(repr=False)

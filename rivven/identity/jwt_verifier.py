@@ -36,7 +36,7 @@ class SigningKeys(Protocol):
     """The issuers' keys."""
 
     def find(self, issuer: str, kid: str | None, algorithm: str) -> VerificationKey | None:
-        """The key a token names; None when it is not known (yet). Raises KeyRefused."""
+        """Returns the key that a token names, or None if it is not known yet. Raises NoMatchingKey."""
         ...
 
     def wait(
@@ -47,7 +47,7 @@ class SigningKeys(Protocol):
 
 
 class JwtVerifier:
-    """Belongs to the event loop. `revoked` says why a credential is revoked, None when it is not."""
+    """Verifies JWTs on the event loop. `revoked` returns why a credential is revoked, or None."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class JwtVerifier:
             return self._wait(jwt, issuer, header, host, finish, client_id)
         if key.verifies(header.algorithm, jwt.signing_input, jwt.signature):
             return finish(self._verdict(identity, issuer, revision))
-        if header.kid is None and not waited:  # it may be made with a key that is newer than those known
+        if header.kid is None and not waited:  # the issuer may have signed with a key not fetched yet
             return self._wait(jwt, issuer, header, host, finish, client_id)
         return finish(Rejected(f"signature: not made by the key {shown(header.kid)} of {issuer.issuer}"))
 

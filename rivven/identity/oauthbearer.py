@@ -35,10 +35,10 @@ if TYPE_CHECKING:
 MECHANISM = "OAUTHBEARER"
 
 INVALID_TOKEN = '{"status":"invalid_token"}'  # noqa: S105 - what is sent instead of a welcome
-"""RFC 7628 3.2.2; RFC 6750 3.1 has the name of the status."""
+"""The error response for a refused token (RFC 7628 3.2.2, with the status from RFC 6750 3.1)."""
 
 EXTENSIONS_MAX = 32
-"""Key-value pairs of one message; clients send a handful."""
+"""The most key-value pairs in one OAUTHBEARER message. Clients send only a few."""
 
 _ACKNOWLEDGEMENT = b"\x01"
 _MESSAGE = re.compile(r"[ny],(?:a=(?P<authzid>[^,\x00-\x1f\x7f]+))?,\x01(?P<pairs>.*)\x01\x01", re.DOTALL)
@@ -93,7 +93,7 @@ def _authzid(text: str | None) -> str | None:
 
 
 class OAuthBearerAuthenticator:
-    """One conversation: the token, and after a bad one the client's acknowledgement."""
+    """One OAUTHBEARER exchange: the token and, if it is refused, the client's acknowledgement."""
 
     def __init__(self, bearer: BearerAuthentication, context: AuthContext) -> None:
         self._bearer = bearer

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from rivven.config.admin import SsoConfig
 
 FETCH_SECONDS_MAX = 5.0
-"""Both documents together; logins may wait for it."""
+"""The time limit for fetching discovery document and key set together. Logins may wait for them."""
 
 Addresses = Callable[[str], Awaitable[list[str]]]
 """The addresses of a host to which a fetch may connect, at least one. Raises FetchFailed or OSError."""
@@ -39,17 +39,17 @@ class FetchFailed(Exception):
 
 
 class CodeRefused(Exception):
-    """The provider gives no token for a code. The message is the provider's own, without secrets."""
+    """The provider refused an authorization code. The message is the provider's, without secrets."""
 
 
 class Provider(NamedTuple):
-    """What a login by redirect needs of a discovery document."""
+    """The parts of a discovery document that the authorization code flow needs."""
 
     authorization_endpoint: str
     token_endpoint: str
     end_session_endpoint: str | None
     names_itself: bool
-    """Whether its redirects have the parameter `iss`."""
+    """Whether the provider's authorization responses carry the `iss` parameter."""
     secret_in_form: bool
 
 
@@ -82,7 +82,7 @@ async def fetch_keys(
 
 
 async def fetch_provider(source: KeySource) -> Provider:
-    """Raises FetchFailed, also for a provider with which a login would not be safe."""
+    """Fetch the provider's endpoints. Raises FetchFailed, also if a login there would be unsafe."""
     url = source.url if source.discovery else source.issuer.rstrip("/") + DISCOVERY_PATH
     async with _session(source, url, FETCH_SECONDS_MAX) as client:
         found = _discovered(await _get(client, url, source.insecure, None), source, url)
@@ -129,7 +129,7 @@ async def redeem(source: KeySource, provider: Provider, sso: SsoConfig, code: st
     found = _object(body, "answer", url)
     if "error" in found:
         text = ": ".join(str(found[key]) for key in ("error", "error_description") if key in found)
-        # Some providers repeat what they refuse, and whoever has asked gets to read this.
+        # Redact secrets: some providers echo what they refuse, and the caller sees this text.
         basic = headers.get("Authorization", "").removeprefix("Basic ")
         for hidden in filter(None, (basic, quote_plus(secret), secret, verifier, code)):
             text = text.replace(hidden, "...")
@@ -185,7 +185,7 @@ def _client(source: KeySource, seconds_max: float) -> httpx.AsyncClient:
 async def _answer(
     client: httpx.AsyncClient, request: httpx.Request, addresses: Addresses | None
 ) -> httpx.Response:
-    """The head of the answer. The header Host and the certificate's name are those of the URL."""
+    """Send a request and return the unread response. Host and the TLS name stay those of the URL."""
     import httpx
 
     if addresses is not None:
@@ -207,7 +207,7 @@ async def _get(
     statuses: tuple[int, ...] = (200,),
     **posted: Any,
 ) -> bytes:
-    """The body of the answer. With `posted`, the request is a POST."""
+    """Returns the response body of a GET, or of a POST if `posted` is given."""
     import httpx
 
     problem = url_problem(url, insecure)

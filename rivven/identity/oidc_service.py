@@ -35,7 +35,7 @@ from rivven.rights.roles import RoleBinding, RoleDirectory
 from rivven.telemetry import Metrics
 
 EXTRA_MODULES = ("jwt", "httpx")
-"""What the extra `oidc` brings, as it is imported."""
+"""The import names of the packages that the `oidc` extra installs."""
 
 ISSUERS_FILE = "auth.oidc.issuers_file"
 
@@ -62,7 +62,7 @@ class Oidc:
         self.issuers = Issuers()
         self.issuers.on_change.append(self._bind_roles)
         self.sources: dict[str, KeySource] = {}
-        """How each trusted issuer is reached."""
+        """The key source of each trusted issuer, by issuer name."""
         self._roles = roles
         self._config = config
         self._file = issuers_file(config, metrics)

@@ -1,6 +1,6 @@
-"""Revokes the tokens of a user of the users file in a cluster, once no running node knows that user.
+"""In a cluster, revokes the tokens of a users-file user once no running node knows that user.
 
-Each node has its own file. One that is wrong, or is changed first, refuses the tokens only at that node.
+Each node has its own users file. If only one file lacks the user, only that node refuses the tokens.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ ASK_SECONDS = 2.0
 
 
 class MissingOwners:
-    """Belongs to the event loop."""
+    """Revokes the tokens of owners that no live node knows. It runs on the event loop."""
 
     def __init__(self, users: Users, metadata: MetadataService, links: Links) -> None:
         self._users = users
@@ -37,7 +37,7 @@ class MissingOwners:
         self._added.set()
 
     async def follow(self) -> None:
-        """Ask again until cancelled, because the last node may lose a user by a restart."""
+        """Poll the nodes until cancelled, because the last one may drop a user when it restarts."""
         while True:
             await wait_for_event(self._added, ASK_SECONDS if self._names else None)
             self._added.clear()

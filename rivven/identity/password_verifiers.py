@@ -15,10 +15,10 @@ from typing import NamedTuple, Protocol
 from rivven.protocol.scram import ScramVerifier, derive_verifier
 
 ARGON2_MEMORY_KIB_MAX = 1 << 20
-"""A hash that asks for more than a GiB would let a users file take the broker down."""
+"""The Argon2id memory limit, 1 GiB, so that a hash in the users file cannot crash the broker."""
 
 ARGON2_TIME_MAX = 64
-"""Passes over the memory; the library's default is 3."""
+"""The most passes of an Argon2id hash. The library's default is 3."""
 
 ARGON2_LANES_MAX = 16
 
@@ -34,7 +34,7 @@ class PasswordVerifier(Protocol):
     """Says whether a password is the right one."""
 
     def check(self, password: str) -> bool:
-        """Blocks the calling thread; must not raise for any text."""
+        """Returns whether the password is correct. It blocks, and must not raise for any text."""
         ...
 
 
@@ -71,7 +71,7 @@ class Argon2Password:
 
     @property
     def shape(self) -> Argon2Shape:
-        """What a check costs. Raises ValueError."""
+        """The hash's cost parameters. Raises ValueError."""
         found = _ARGON2ID.fullmatch(self.phc)
         if found is None:
             raise ValueError("not an Argon2id hash: $argon2id$v=19$m=...,t=...,p=...$salt$hash expected")

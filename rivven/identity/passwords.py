@@ -25,14 +25,14 @@ Clients accept up to 1,000,000.
 SALT_BYTES = 32
 
 ARGON2_COST = (3, 65_536, 1)
-"""Passes, KiB and lanes: RFC 9106's second choice, in one lane, since each lane is a thread of the broker."""
+"""Argon2id passes, KiB and lanes: RFC 9106's second choice, but one lane, as each lane is a thread."""
 
 ARGON2_SALT_BYTES = 16
 ARGON2_TAG_BYTES = 32
 
 PASSWORD_LENGTH_MIN = 8
 PASSWORD_LENGTH_MAX = 1_024
-"""Characters; PBKDF2 has no limit of its own, the wire does."""
+"""The most characters of a password. PBKDF2 has no limit, but the wire protocol does."""
 
 _GROUPS = 4
 _GROUP_LENGTH = 11
@@ -40,7 +40,7 @@ _ALPHABET = "ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz23456789"
 """57 characters, none easily mistaken for another, none special to a shell, a URL or a properties file."""
 
 _DRAWS_MAX = 256
-"""Tries for a password with an upper and lower case letter and a digit; each fails with p < 0.03."""
+"""The most attempts to generate a password with both cases and a digit. Each fails with p < 0.03."""
 
 
 def generate_password(entropy: Entropy) -> str:

@@ -20,11 +20,11 @@ from rivven.identity.authenticator import (
 from rivven.identity.services import AuthenticationServices, Passwords
 
 MESSAGE_BYTES_MAX = 16_384
-"""A name of 256 and a password of 1,024 characters take less; so does every token."""
+"""The size limit of a PLAIN message. It fits any API token, and the longest name and password."""
 
 
 class PlainAuthenticator:
-    """One conversation of one token."""
+    """One SASL PLAIN exchange, which consists of a single client message."""
 
     def __init__(self, context: AuthContext, passwords: Passwords) -> None:
         self._context = context
@@ -32,7 +32,7 @@ class PlainAuthenticator:
         self._over = False
 
     def step(self, token: bytes, now_ms: int) -> Step | Deferred:
-        """Consume the only token there is."""
+        """Parse the client's single PLAIN message and defer the password check."""
         if self._over:
             return Rejected("a token after the end of the conversation")
         self._over = True

@@ -18,14 +18,15 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 
 RULES_MAX = 64
-"""Rules of one mapping: each is tried at each login until one matches."""
+"""The most rules of one mapping. Every login tries them in order until one matches."""
 
 RULE_CHARACTERS_MAX = 1024
-"""Longer ones are a mistake in the file."""
+"""The length limit of a mapping rule. A longer rule is taken to be a mistake."""
 
 DN_CHARACTERS_MAX = 2048
-"""A longer distinguished name matches no rule: patterns are the operator's, but subjects are whoever asked
-for the certificate, and backtracking costs grow with the length."""
+"""A longer distinguished name matches no rule. The certificate's requester chooses the subject, and the cost
+of regex backtracking grows with its length.
+"""
 
 _RULE = re.compile(r"RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?)")
 _CASES: dict[str, Callable[[str], str]] = {"": str, "L": str.lower, "U": str.upper}

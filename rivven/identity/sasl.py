@@ -38,14 +38,14 @@ REAUTHENTICATION_JITTER = 0.1
 must not come back at the same time for ever."""
 
 TOKENS_MAX = 16
-"""Tokens of one conversation. SCRAM needs 2, OAUTHBEARER 2; more is a peer that never finishes."""
+"""The most tokens in one SASL exchange, to stop a peer that never finishes. SCRAM and OAUTHBEARER need 2."""
 
 TOKEN_BYTES_MAX = 65_536
-"""Bytes of one token: bearer tokens of identity providers stay below; the frame limit alone is 512 KiB."""
+"""The size limit of a SASL token, enough for providers' JWTs. The frame limit alone is 512 KiB."""
 
 
 class SaslState(Enum):
-    """Where the conversation is."""
+    """The state of a connection's SASL exchange."""
 
     OPENING = "opening"
     TOKENS = "tokens"

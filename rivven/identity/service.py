@@ -80,7 +80,7 @@ class Authentication:
             tasks.spawn(self._file.follow(), "users file")
 
     def close(self) -> None:
-        """Stop checking passwords."""
+        """Shut down password verification."""
         self.passwords.close()
 
     def _committed(self, events: tuple[Any, ...]) -> None:

@@ -24,7 +24,7 @@ class Passwords(Protocol):
     """Checks cleartext passwords. `verification` implements it."""
 
     tokens: TokenAuthentication | None
-    """Who checks passwords that are API tokens; None where there are none."""
+    """The verifier of passwords that are API tokens, or None if tokens are not in use."""
 
     def verify(self, user: str, password: str, host: str) -> Awaitable[Authenticated | Rejected]:
         """Whether this is the user's password, for a login from address `host`."""
@@ -42,10 +42,10 @@ class AuthenticationServices:
         self.users = users
         self.passwords = passwords
         self.tokens: TokenAuthentication | None = None
-        """None where no tokens are kept: then none is accepted."""
+        """The verifier of API tokens. If None, no API token is accepted."""
         self.bearer = BearerAuthentication()
         self.certificates: CertificateAuthentication | None = None
-        """None where no listener asks for client certificates."""
+        """The verifier of client certificates, or None if no listener asks for them."""
         self._decoys = decoys
 
     def scram_verifier(self, user: str, mechanism: ScramMechanism) -> ScramVerifier | None:
@@ -60,10 +60,10 @@ class AuthenticationServices:
         return self.users.identity(user)
 
     def admit(self, identity: Authenticated, host: str) -> Authenticated | Rejected:
-        """The last word on an identity that a mechanism has proved. Here there is only the root."""
+        """The final check of an authenticated identity. This class admits only the root realm."""
         return Rejected("there is no such tenant") if identity.principal.realm else identity
 
     @property
     def realm(self) -> str:
-        """The existing tenant or namespace that the login is meant for, so that its trail gets a failure."""
+        """The existing tenant or namespace that the login targets, whose audit trail records a failure."""
         return ""

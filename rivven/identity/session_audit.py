@@ -10,7 +10,7 @@ from rivven.protocol.namespaces import tenant_of
 
 
 def audit_sessions(sessions: Sessions, trail: AuditTrail) -> None:
-    """Record what happens to these sessions from now on."""
+    """Record logins, refused logins and session ends in the audit trail from now on."""
     sessions.began = lambda session: trail.event(_session_event(session, AUTHENTICATION, "login"))
     sessions.ended = lambda session: trail.event(_session_event(session, SESSION, "end", session.closing))
     sessions.refused = lambda refusal: trail.event(_refusal_event(refusal))

@@ -34,7 +34,7 @@ RECHECK_INTERVAL_S = 0.1
 revocation may take a second."""
 
 SESSIONS_PER_TURN = 500
-"""Sessions asked about in one turn of the loop, some 3 ms; requests are served between the turns."""
+"""Sessions rechecked per time slice, about 3 ms. Requests are served between slices."""
 
 _NOT_ABOUT_IDENTITY = (
     ClusterInitialised,
@@ -52,7 +52,7 @@ _NOT_ABOUT_IDENTITY = (
 
 
 class SessionsFollowMetadata:
-    """Belongs to the event loop; listens until the loop ends."""
+    """Rechecks sessions after metadata commits. It runs on the event loop until the loop ends."""
 
     def __init__(self, sessions: Sessions, metadata: MetadataService, clock: Clock) -> None:
         self._sessions = sessions

@@ -16,8 +16,9 @@ from rivven.identity.authenticator import Credential
 from rivven.rights.authorizer import Subject
 
 Validator = Callable[[Subject, Credential], str | None]
-"""Why an identity proved with a credential is no longer valid, None while it is. A few dictionary look-ups:
-it is asked about every session at every change."""
+"""Returns why a session's identity is no longer valid, or None. It must cost only a few dictionary lookups,
+because it runs for every session at every change.
+"""
 
 
 class LiveSession(Protocol):
@@ -58,8 +59,9 @@ class LiveSession(Protocol):
 
 
 class Refusal(Struct, frozen=True):
-    """A login that failed; `subject` is who the session was before, at a re-authentication. `reason` is for
-    the operator."""
+    """A failed login. `subject` is the session's previous identity, if this was a re-authentication. `reason`
+    is for the operator.
+    """
 
     session_id: str
     host: str
@@ -76,12 +78,12 @@ def _ignore(_what: LiveSession | Refusal) -> None:
 
 
 class Sessions:
-    """Belongs to the event loop. Bounded by ``limits.max_connections``."""
+    """All authenticated sessions, at most ``limits.max_connections``. It runs on the event loop."""
 
     def __init__(self) -> None:
         self.validators: list[Validator] = []
         self.realm_validators: list[Validator] = [lambda _subject, _credential: "there is no such tenant"]
-        """They take the place of `validators` for the sessions of tenants."""
+        """The validators for tenants' sessions, used instead of `validators`."""
         self.began: Callable[[LiveSession], None] = _ignore
         """Called when a session got an identity, or a new one."""
         self.ended: Callable[[LiveSession], None] = _ignore
@@ -89,11 +91,13 @@ class Sessions:
         self.refused: Callable[[Refusal], None] = _ignore
         """Called when a login failed."""
         self.recheck_soon: Callable[[str], object] = lambda _why: self.recheck()
-        """Asks about every session, well within a second; `why` is for the log. Where there is an event loop
-        it takes turns with requests."""
+        """Revalidates every session well within a second; `why` is for the log. On an event loop, the work is
+        interleaved with requests.
+        """
         self.drawn_id: Callable[[], str] = str
-        """Gives a random id once there is a tenant, and until then an empty one. Tenants read the ids of
-        their sessions and requests, and counted ones would tell them how busy their neighbours are."""
+        """Returns a random id once a tenant exists, and an empty one before. Tenants see their session and
+        request ids, and sequential ids would reveal how busy other tenants are.
+        """
         self._live: dict[str, LiveSession] = {}
         self._numbers = count(1)
 
@@ -132,7 +136,7 @@ class Sessions:
         return sum(self._check(session) for session in (self.all() if some is None else some))
 
     def _check(self, session: LiveSession) -> bool:
-        """Whether the session had to end."""
+        """End the session if it is no longer valid, and return whether it was ended."""
         subject = session.subject
         if subject is None:
             return False

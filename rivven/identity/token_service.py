@@ -40,14 +40,14 @@ from rivven.rights.authorizer import Subject
 from rivven.types import ANONYMOUS, Consent, Operation, Principal, ResourceType
 
 TOKENS_A_TURN = 500
-"""Tokens looked at for a list before others get the loop: each may cost two decisions, 5 µs."""
+"""Tokens filtered per time slice when listing. Each may cost two authorization decisions, 5 µs."""
 
 DERIVATIONS_MAX = 1
-"""Secrets hashed at once: 5 ms of a core each, and whoever may log in may ask for a token of its own."""
+"""The most token secrets hashed at once. Each costs 5 ms of CPU, and any user may request a token."""
 
 
 EXTERNAL_KINDS = ("jwt", "certificate", TRANSFORM)
-"""Credentials others issue, and deployments: what is made under one counts only while it does."""
+"""Credential kinds whose API tokens are valid only while the creating credential is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class TokenTerms:
     allowed_cidrs: tuple[str, ...] = ()
     made_with: Credential = NO_CREDENTIAL
     namespace: str | None = None
-    """In a tenant: `acme/prod`, or `acme` for the tenant's routes. By default it is the creator's realm."""
+    """A tenant token's realm, by default the creator's: `acme/prod`, or `acme` for tenant routes."""
     consent: Consent | None = None
 
 

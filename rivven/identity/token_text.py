@@ -21,13 +21,13 @@ from rivven.protocol.scram import ScramMechanism, ScramVerifier, derive_verifier
 
 PREFIX = "rvn_"
 TOKEN_USER = "rivven-token:"  # noqa: S105 - a name
-"""With a token's id after it, SCRAM takes this user name as ``tokenauth=true``, which librdkafka lacks."""
+"""This prefix plus a token id, as a SCRAM user name, means ``tokenauth=true``, which librdkafka lacks."""
 
 SECRET_BYTES = 32
 KEY_BYTES = 32
 
 HASH_KEYS_MAX = 16
-"""Keys of token hashes: a login by a token's text costs one hash, about 2 µs, with each."""
+"""The most token hash keys. A login with a token's text computes one hash per key, about 2 µs each."""
 
 SCRAM_ITERATIONS = 4_096
 """The lowest count that every client accepts: 256 random bits need no slow hash, and clients pay for it."""
@@ -116,10 +116,10 @@ class TokenHashKey:
             raise ValueError(f"a token hash key has {KEY_BYTES} bytes")
         self._key = key
         self.key_id = hmac.digest(key, b"rivven token hash key id", "sha256")[:6].hex()
-        """Tells keys apart without revealing them."""
+        """An identifier of the key that does not reveal it."""
 
     def digest(self, secret: bytes) -> bytes:
-        """What is stored of a secret: 32 bytes. The secret has 256 bits, so no slow hash is needed."""
+        """Returns the 32-byte HMAC stored for a secret. A 256-bit secret needs no slow hash."""
         return hmac.digest(self._key, b"rivven token\0" + secret, "sha256")
 
     def decoy_key(self) -> bytes:

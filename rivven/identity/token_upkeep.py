@@ -32,7 +32,7 @@ from rivven.rights.authorizer import Subject
 from rivven.types import Principal
 
 LOOK_S = 60.0
-"""Longest pause between two looks at last uses, which become due."""
+"""The longest interval between checks for last-use times that are due to be stored."""
 
 
 class ApiTokens:
@@ -54,17 +54,17 @@ class ApiTokens:
         self._tasks = tasks
         self._uses = TokenUses()
         self._ends: list[float] = []
-        """When sessions must be looked at again, by the monotonic clock."""
+        """A heap of the monotonic times at which sessions must be rechecked."""
         self._changed_at: dict[str, Callable[[], int]] = {}
-        """By token: a clock counted from its last change since the start.
+        """By token id: a clock that runs monotonically from the token's last change since startup.
 
-        A lifetime given then lasts that long, however the system clock is set meanwhile.
+        A lifetime set by that change is therefore unaffected by adjustments of the system clock.
         """
         self._changed = asyncio.Event()
         self._owners: dict[str, bool] = {}
         """Local owners of tokens, and whether each was a user when we last looked."""
         self.owner_gone: Callable[[str], None] = self._revoke_all
-        """A cluster asks its other nodes first."""
+        """Called with a deleted owner's name to revoke its tokens. A cluster asks its other nodes first."""
         self._storing: asyncio.Task[None] | None = None
         self.authentication = TokenAuthentication(lambda: self._tokens, users, keys, self._uses.used)
         self.service = TokenService(
@@ -140,7 +140,7 @@ class ApiTokens:
 
     async def _store_uses(self, lag_ms: int) -> None:
         due = self._uses.due(self._stored_use, lag_ms)
-        with suppress(RivvenError, OSError):  # They stay due.
+        with suppress(RivvenError, OSError):  # Unstored uses stay due, and are retried.
             for start in range(0, len(due), USES_MAX):
                 await self._metadata.submit(RecordTokenUses(tuple(due[start : start + USES_MAX])))
 

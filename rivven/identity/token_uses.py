@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 STORED_EVERY_MS = 3_600_000
-"""How far the stored time may lag behind; after a crash a list shows a use at most this much too early."""
+"""The most that a token's stored last-use time may lag, and so be too early after a crash."""
 
 LastUse = tuple[int | None, str]
-"""(wall clock ms or None for never, address)."""
+"""A token's last use: (wall clock ms or None if never used, client address)."""
 
 
 class TokenUses:
@@ -29,7 +29,7 @@ class TokenUses:
         self._seen[token_id] = (now_ms, host)
 
     def last(self, token_id: str, stored: LastUse) -> LastUse:
-        """The newer of what is stored and what was seen since."""
+        """Returns the token's last use: the newer of `stored` and the use tracked in memory."""
         seen = self._seen.get(token_id)
         return stored if seen is None or (stored[0] is not None and stored[0] >= seen[0]) else seen
 

@@ -27,11 +27,11 @@ from rivven.rights.authorizer import canonical_host
 from rivven.types import Consent, Principal, Revocable
 
 DECOY_SHAPES = (VerifierShape(SCRAM_ITERATIONS, SALT_BYTES),)
-"""Every token's verifiers are made alike, so an unknown id has one way to look."""
+"""Decoys for unknown token ids need one shape, because all tokens' verifiers have the same."""
 
 
 class StoredSecret(Protocol):
-    """What is stored instead of a secret."""
+    """The keyed hash and SCRAM verifiers that are stored instead of a token's secret."""
 
     @property
     def digest(self) -> bytes: ...
@@ -74,13 +74,13 @@ class StoredToken(Protocol):
 
 
 class TokenDirectory(Protocol):
-    """Where tokens are found."""
+    """Looks up stored API tokens by id."""
 
     def find(self, token_id: str) -> StoredToken | None: ...
 
 
 class TokenAuthentication:
-    """Belongs to the event loop. `used(token_id, now_ms, host)` is called on every success."""
+    """Authenticates API tokens on the event loop. Each success calls `used(token_id, now_ms, host)`."""
 
     def __init__(
         self,
@@ -94,15 +94,16 @@ class TokenAuthentication:
         self._keys = keys
         self._used = used
         self.origins: dict[str, Callable[[Credential], str | None]] = {}
-        """By kind of credential from outside: why one no longer counts, None while it does. What was made
-        with a kind that is not here is refused."""
+        """By origin kind: a function that returns why such a credential is no longer valid, or None. A token
+        whose origin kind has no entry is refused.
+        """
         self.consents: Callable[[str, Consent], str | None] = lambda _realm, _consent: None
-        """Why a consent to a bridge does not count now."""
+        """Returns why a consent to a bridge is not valid now, or None."""
         self.tenant = ""
         self.realm_of: Callable[[StoredToken], str | None] = lambda _token: ""
-        """Where a token logs in, or None if the namespace that it was made for is gone."""
+        """Returns the realm that a token logs in to, or None if its namespace was deleted."""
 
-    # -- a text that says everything: PLAIN, bearer ----------------------------------------------------------
+    # -- logins that send the whole token: PLAIN, bearer
 
     def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected:
         """The identity a token's text proves to a peer at `host`."""
@@ -162,7 +163,7 @@ class TokenAuthentication:
                 return self._identity(token, version, host, now_ms)
         return Rejected(f"API token {token_id} was rotated during the login")
 
-    # -- what both share -------------------------------------------------------------------------------------
+    # -- shared by both kinds of login
 
     def lookup(self, token_id: str) -> StoredToken | None:
         """The token with this id, even if it is no longer valid."""

@@ -26,13 +26,13 @@ from rivven.identity.users import FileUser, check_user_name
 from rivven.protocol.scram import ScramVerifier, parse_verifier
 
 HASHES_PER_USER_MAX = 4
-"""Both SCRAM mechanisms and Argon2id, and no more: the first Argon2id one is the one that counts."""
+"""The most password hashes per user. Both SCRAM mechanisms and Argon2id may have one each."""
 
 NAMES_PER_USER_MAX = 100
-"""Roles or groups of one user: each is looked up at every decision about it."""
+"""The most roles or groups per user. Every authorization decision looks up each of them."""
 
 PROBLEMS_MAX = 20
-"""A person reads them one after the other."""
+"""The most problems that one error lists, to keep it readable."""
 
 _KEYS = ("password_hash", "password_file", "roles", "groups", "enabled")
 
@@ -42,7 +42,7 @@ class UsersFileError(Exception):
 
 
 VerifiersOfFile = Callable[[str, str], tuple[ScramVerifier, ...]]
-"""Takes a user's name and the path of its password. Raises ValueError."""
+"""Returns SCRAM verifiers for a user name and the path of its password file. Raises ValueError."""
 
 
 def parse_users(text: bytes, source: str, of_file: VerifiersOfFile | None = None) -> dict[str, FileUser]:

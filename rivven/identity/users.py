@@ -22,7 +22,7 @@ from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.types import WILDCARD, Principal
 
 USER_NAME_LENGTH_MAX = 255
-"""Characters; a user name travels in principals, rules and log lines."""
+"""The most characters of a user name, which appears in principals, ACLs and log lines."""
 
 
 def check_user_name(name: str) -> None:
@@ -93,7 +93,7 @@ class User:
 
 
 class Users:
-    """Implements what mechanisms, tokens and the authorisation ask about local users."""
+    """The directory of local users, for SASL mechanisms, API tokens and authorization."""
 
     def __init__(self, store: UserStore) -> None:
         self._store = store
@@ -102,9 +102,9 @@ class Users:
         self._generation = 0
         self._groups: tuple[int, frozenset[str]] | None = None
         self._other = (-1, "")
-        """Some user of the metadata, and the version at which it was one."""
+        """(store version, name of any metadata user), for the constant-time lookup in `_looked_up`."""
         self.argon2: tuple[Argon2Shape, ...] = ()
-        """What the Argon2id hashes of the file cost, each cost once."""
+        """The distinct cost parameters of the Argon2id hashes in the users file."""
         self.on_change: list[Callable[[], None]] = []
         """Called after any user may have changed."""
 
@@ -112,7 +112,7 @@ class Users:
 
     @property
     def version(self) -> int:
-        """Rises with any change of any user."""
+        """A counter that rises whenever any user changes."""
         return self._generation + self._store.version
 
     def find(self, name: str) -> User | None:
@@ -143,7 +143,7 @@ class Users:
         return bool(self._file) or bool(self._store.names())
 
     def scram_verifier(self, name: str, mechanism: ScramMechanism) -> ScramVerifier | None:
-        """What a SCRAM login is checked against; None also for a disabled user."""
+        """Returns the user's SCRAM verifier, or None if there is none or the user is disabled."""
         known, counts = self._looked_up(name)
         found = None
         for verifier in known.verifiers:
@@ -175,7 +175,7 @@ class Users:
         return known or other or _NOBODY, known is not None and known.enabled
 
     def password_verifier(self, name: str) -> PasswordVerifier | None:
-        """What a password in the clear is checked against; None also for a disabled user."""
+        """Returns the verifier for cleartext passwords, or None if there is none or the user is disabled."""
         file_user = self._file.get(name)
         known = file_user or self._store.find(name)
         if known is None or not known.enabled:
@@ -266,7 +266,7 @@ class UserConflict(Exception):
 
 
 _NAMES_SHOWN_MAX = 10
-"""A message is read by a person."""
+"""The most names that a UserConflict message lists, to keep it readable."""
 
 
 def _shapes(verifiers: Sequence[ScramVerifier]) -> tuple[tuple[ScramMechanism, int], ...]:

@@ -31,19 +31,19 @@ from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
 
 THREADS = 2
-"""Derivations at once: each keeps a processor busy, and the event loop needs one too."""
+"""Threads for key derivation. Each keeps a core busy, and the event loop needs one too."""
 
 WAITING_PER_ADDRESS_MAX = 32
-"""Some four seconds of work for one address; more would only be answered after its clients gave up."""
+"""The queue limit per address, about four seconds of work. Clients would time out behind more."""
 
 WAITING_MAX = 256
-"""A minute of work at 600,000 rounds; connections that wait longer are closed by their deadline."""
+"""The total queue limit, a minute of work at 600,000 rounds. Longer waits exceed the login deadline."""
 
 REMEMBERED_S = 60.0
-"""How long a right password needs no derivation: enough for all clients of an application to reconnect."""
+"""Seconds for which a correct password is cached: enough for an application's clients to reconnect."""
 
 REMEMBERED_MAX = 10_000
-"""Right passwords remembered, about 200 bytes each; the one not used for longest is forgotten first."""
+"""The size of the LRU cache of correct passwords, about 200 bytes each."""
 
 PASSWORD_CHARACTERS_MAX = 1_024
 USER_CHARACTERS_MAX = 256
@@ -71,7 +71,7 @@ class _Attempt:
     password: str = field(repr=False)
     verifier: PasswordVerifier = field(repr=False)
     outcome: asyncio.Future[bool | None]
-    """True or False from the derivation, None when there was no room."""
+    """Whether the password is correct, or None if the queue was full."""
     logins: int = 0
 
 
@@ -171,7 +171,7 @@ class PasswordVerifications:
         self._running = 0
         self._pool: ThreadPoolExecutor | None = None
         self.tokens: TokenAuthentication | None = None
-        """Who checks passwords that are API tokens; None where there are none."""
+        """The verifier of passwords that are API tokens, or None if tokens are not in use."""
         self.derivations = 0
         self.refused_for_room = 0
 

@@ -28,11 +28,11 @@ _log = logging.getLogger("rivven.auth")
 
 
 FILE_BYTES_MAX = 4 << 20
-"""About 15,000 users; parsing takes a thread some half a second. More users belong in the metadata."""
+"""The users file's size limit: about 15,000 users, parsed in 0.5 s. Put more users in the metadata."""
 
 
 def _verifiers_in(name: str, path: str, salt_key: bytes = b"") -> tuple[ScramVerifier, ...]:
-    """A password that has not changed keeps its verifiers at a reload, so that its sessions go on."""
+    """Derive verifiers from a password file. The salt is stable, so sessions survive a reload."""
     password = SecretReference(f"file:{path}").reveal()
     require_complexity(password)
     return verifiers_of(password, lambda size: hmac.digest(salt_key, name.encode(), "sha512")[:size])
@@ -73,7 +73,7 @@ def first_users(
 
 
 class UsersFile:
-    """Belongs to the event loop."""
+    """Loads the users file and reloads it when it changes. It runs on the event loop."""
 
     def __init__(self, path: Path, users: Users, metrics: Metrics, salt_key: bytes = b"") -> None:
         self._salt_key = salt_key
@@ -81,7 +81,7 @@ class UsersFile:
         self._users = users
         self._metrics = metrics
         self._password_files: set[Path] = set()
-        """A new one changes the watched list, so a password that is replaced meanwhile is read again."""
+        """The watched password files. Adding one causes a reload, so a concurrent change is not missed."""
         self._files = WatchedFiles("the users file", lambda: [path, *self._password_files], self._reload)
         self.changed: Callable[[], object] = lambda: None
         """Called after users of the file have changed."""
