@@ -1,4 +1,4 @@
-"""The routes of bridges. No answer and no audit event holds the properties of a source."""
+"""The Admin API's routes for bridges. No response or audit event holds a source's connection properties."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ def _facts(call: AdminRequest) -> dict[str, Fact]:
 
 
 class _BridgeHandlers:
-    """Only what needs the source loads the service."""
+    """The handlers of the bridge routes. Only those that contact the source load `BridgeService`."""
 
     def __init__(self, metadata: MetadataService, service: Callable[[], BridgeService], region: str) -> None:
         self._metadata, self._service, self._region = metadata, service, region
@@ -137,7 +137,7 @@ class _BridgeHandlers:
         return self._metadata.image.of(Bridges).bridge(call.path["name"])
 
     def realm_of(self, call: AdminRequest) -> str:
-        """The namespace that the bridge of a request copies into, if both exist."""
+        """Returns the namespace that the request's bridge mirrors into, or "" if there is none."""
         image = self._metadata.image
         if "name" in call.path:
             found = image.of(Bridges).by_name.get(call.path["name"])

@@ -1,6 +1,6 @@
-"""The bridges of one node: it copies the partitions that it leads, and as the controller follows sources.
+"""Runs bridges on one node: mirrors the partitions that it leads, and on the controller syncs from sources.
 
-`start` imports this with the first bridge.
+`start.py` imports this module with the first bridge.
 """
 
 from __future__ import annotations
@@ -84,13 +84,13 @@ class LiveBridges:
         return None if namespace is None else self._s.meters.get(namespace.number)
 
     def _full(self, topic: str) -> str | None:
-        """Why a tenant's storage takes no more of a mirror."""
+        """Returns the reason if a tenant's storage quota blocks writes to the mirror, or None."""
         return None if (meter := self._meter(topic)) is None else meter.full
 
     def _copied(self, bridge: Bridge, topic: str, index: int, first: int, end: int, size: int) -> None:
         self._parts.audit.copied(bridge, topic, index, first, end, size)
         if bridge.realm and (meter := self._meter(topic)) is not None:
-            meter.measured = -1  # Its storage is measured again in the next round.
+            meter.measured = -1  # Forces a new measurement of the namespace's storage.
 
     async def _agree(
         self, source: SourceCluster, bridge: Bridge, topics: Mapping[str, str]
@@ -121,7 +121,7 @@ class LiveBridges:
             self._changed.set()
 
     async def _follow(self) -> None:
-        """Keep one follower for each bridge while this node is the controller."""
+        """Runs one `BridgeFollower` for each bridge while this node is the controller."""
         s = self._s
         running: dict[str, tuple[Bridge, asyncio.Task[None]]] = {}
         told: dict[UUID, set[str]] = {}

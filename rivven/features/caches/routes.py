@@ -1,4 +1,4 @@
-"""The routes of caches. `features.caches.service` does the work, and is imported by the first request."""
+"""The HTTP routes of caches. `features.caches.service` does the work, and is imported at first use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gets and puts the entries of caches, by Kafka requests in the caller's name to the partition's leader."""
+"""Reads and writes cache entries, by Kafka requests that go to the partition's leader as the caller."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rivven.features.data_rules.topic_rules import TopicRules
 
 TIMEOUT_MS = 8_000
-"""A put waits so long for the replicas, and any call for a leader."""
+"""How long a put waits for the in-sync replicas, and how long any call waits for a leader."""
 
 _NO_LEADER = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 
 class CacheEntry:
-    """One key of one cache, for one request that has passed the gate."""
+    """One key of one cache, for the duration of one authorized request."""
 
     def __init__(
         self,
@@ -66,14 +66,14 @@ class CacheEntry:
         self._rules = rules_of(self._stored)
 
     async def get(self) -> bytes | None:
-        """The value that lives, if there is one."""
+        """Returns the key's value, or None if it is missing or expired."""
         self._check_key_is_clear()
         await self._check_key_is_kept(None)
         return await self._at_leader(self._read)
 
     async def put(self, value: bytes, ttl_ms: int | None) -> None:
-        """Return once the in-sync replicas have it."""
-        # The cache's own time holds without a header too, so a default that this node misses does no harm.
+        """Writes the value, and returns once the in-sync replicas have it."""
+        # The cache's TTL applies without a header too, so it is harmless if this node misses a default.
         longest_ms = ttl_of(running_config(self._settings, {})) if "retention.ms" in self._settings else None
         if ttl_ms is not None and longest_ms is not None and ttl_ms > longest_ms:
             raise InvalidRequest(f"ttl is at most the cache's own, {longest_ms} ms")
@@ -87,7 +87,7 @@ class CacheEntry:
         await self._at_leader(lambda leader: self._write(leader, batch))
 
     def _check_key_is_clear(self) -> None:
-        """A reader who sees keys as tokens must not test guesses, so it is refused before any look-up."""
+        """Raises a 403 if a mask hides the cache's keys from the caller, who could otherwise test guesses."""
         call, rules = self._call, self._rules
         if rules is None:
             return
@@ -102,7 +102,7 @@ class CacheEntry:
                 raise Problem(403, reason, error=ErrorCode.TOPIC_AUTHORIZATION_FAILED.name)
 
     async def _check_key_is_kept(self, ttl_ms: int | None) -> None:
-        """An entry that is stored under another key would be missed, and an older one found instead."""
+        """Raises a 409 if a data rule would change the key or expiry: reads would find an older entry."""
         rules = self._rules
         if rules is None or all(isinstance(rule.config, Validate) for rule in rules.on_write):
             return
@@ -137,7 +137,7 @@ class CacheEntry:
     async def _read(self, leader: int) -> bytes | None:
         question = FindCacheKey(self._call.subject, self._stored, self._partition, self._key)
         missed = -1
-        # Between the two steps, compaction may remove the record for a newer one.
+        # Between lookup and fetch, compaction may remove the record in favour of a newer one.
         while (offset := await self._nodes.ask(leader, question)) not in (-1, missed):
             if (value := await self._value_at(leader, offset)) is not None:
                 return value
@@ -154,7 +154,7 @@ class CacheEntry:
         if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
             return None
         job = bytes(checked(entry).records or b""), offset, self._key
-        if not job[0] and response.throttle_time_ms:  # A namespace that is deep in debt gets no bytes.
+        if not job[0] and response.throttle_time_ms:  # A namespace far over its quota gets no bytes.
             retry = [("Retry-After", str(math.ceil(response.throttle_time_ms / 1000)))]
             reason = "the quota consumer_byte_rate is used up for now"
             raise Problem(429, reason, error=ErrorCode.THROTTLING_QUOTA_EXCEEDED.name, headers=retry)

@@ -1,7 +1,7 @@
-"""Collects the findings of all nodes, and scans stored records.
+"""Collects the recent PII findings of all nodes, and scans stored records for PII.
 
-A scan fetches in the caller's name, so it sees what the topic handle gives them, and counts against their
-quotas. It reads uncommitted records too, because those of aborted transactions are stored all the same.
+A scan fetches as the caller, so masks and quotas apply as for any consumer. It reads uncommitted records too,
+because the records of aborted transactions are stored as well.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _STEP_SECONDS = 4.0
 _FETCH_BYTES = 256 << 10
 _JOB_BATCHES = 256
 _COMPRESSED_BATCH_WEIGHT = 32
-"""A compressed batch may be huge, so a job takes few of them."""
+"""A compressed batch counts as this many towards `_JOB_BATCHES`, because it may decompress to a huge size."""
 
 
 @lru_cache(maxsize=16)
 def _scanning_rule(own: tuple[TextPattern, ...]) -> DataRule:
-    """A topic's patterns and the other built-in ones. Plans are kept by the identity of their rules."""
+    """Returns a rule with a topic's and all built-in patterns. Cached: plans go by a rule's identity."""
     patterns = {pattern.name: pattern for pattern in own}
     for builtin in PiiDetectionConfig().in_force():
         patterns.setdefault(builtin.name, TextPattern(builtin.name, severity=builtin.severity))
@@ -44,7 +44,7 @@ def _scanning_rule(own: tuple[TextPattern, ...]) -> DataRule:
 
 
 def _jobs(batches: memoryview) -> Iterator[tuple[memoryview, int]]:
-    """Runs of batches, each with the offset behind it."""
+    """Splits batches into groups for one worker job each, and yields each with its next offset."""
     start = weight = 0
     for at, header in iterate_batches(batches):
         end = at + header.size_bytes
@@ -55,7 +55,7 @@ def _jobs(batches: memoryview) -> Iterator[tuple[memoryview, int]]:
 
 
 class _ScanStep:
-    """One request. It ends after a few seconds, at the end of a batch."""
+    """One request of a PII scan. It ends after a few seconds, at a batch boundary."""
 
     def __init__(self, kafka: Kafka, call: AdminRequest, rules: TopicRules) -> None:
         self._kafka, self._call, self._rules = kafka, call, rules
@@ -69,7 +69,7 @@ class _ScanStep:
         return self._now() >= self._deadline or len(self.counts) >= LIMIT_MAX
 
     async def run(self, after: str) -> str | None:
-        """Returns where the next step begins: a partition, or a partition with an offset and an end."""
+        """Scans from the cursor `after`. Returns the next: `PARTITION`, `PARTITION:OFFSET:END` or None."""
         first, *span = map(int, (after or "0").split(":"))
         for partition in range(first, self._topic.partitions):
             if partition > first and self._is_over():
@@ -101,7 +101,7 @@ class _ScanStep:
         leader = self._kafka.leader(stored_topic(self._call, name), partition)
         response: m.FetchResponse = checked(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
         entry = response.responses[0].partitions[0]
-        gone = entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE  # Retention may have been faster.
+        gone = entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE  # Retention may have deleted it.
         if gone and (start := await self._offset(partition, EARLIEST)) > offset:
             return start
         if not (records := checked(entry).records):
@@ -119,7 +119,7 @@ class _ScanStep:
 
 
 class PiiSearch:
-    """Belongs to the event loop."""
+    """Serves the routes for PII scans and recent findings. Runs on the event loop."""
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class PiiSearch:
     async def scan(self, call: AdminRequest) -> ScanStep:
         topic = stored_topic(call, call.path["topic"])
         rules, owned = self._rules_of(topic), call.owns(topic)
-        # An importer does not learn which patterns the exporter has.
+        # An importer must not learn which patterns the exporter has.
         configs = [rule.config for rule in rules.on_write] if rules and owned else []
         own = tuple(each for config in configs if isinstance(config, DetectPii) for each in config.patterns)
         step = _ScanStep(self._kafka, call, self._given(topic, [_scanning_rule(own)]))

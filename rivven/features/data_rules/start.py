@@ -28,12 +28,12 @@ def _detecting_rule(config: PiiDetectionConfig) -> DataRule:
         for each in config.in_force()
     ]
     actions = [SeverityAction(each.type, each.severity) for each in config.actions]
-    # No applied rule can have a colon in its name.
+    # The colon prevents a clash: no applied data rule can have one in its name.
     return DataRule("config:pii_detection", ("*",), DetectPii(tuple(patterns), tuple(actions)))
 
 
 class DataRulesFeature:
-    """The PII detection in this node's configuration covers every topic but the internal ones."""
+    """Finds each topic's data rules. The node's configured PII detection covers all non-internal topics."""
 
     def __init__(self, s: Services) -> None:
         self._s, settings = s, s.config.data_governance
@@ -57,7 +57,7 @@ class DataRulesFeature:
         return self.given(topic, rules) if rules else None
 
     def own(self, topic: str) -> tuple[DataRule, ...]:
-        """The rules of a mirror, also of a future one, without those that it has inherited."""
+        """Returns the data rules of a mirror, existing or future, without those that it has inherited."""
         return (*self._s.metadata.image.own_rules_covering(topic), *self._local_rules)
 
     def tried(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
@@ -65,7 +65,7 @@ class DataRulesFeature:
         return self.given(topic, (*rules, *self._local_rules))
 
     def given(self, topic: str, rules: Sequence[DataRule]) -> TopicRules:
-        """Binds exactly these rules to a topic, by its stored name."""
+        """Returns an object that applies exactly these data rules to a topic, given by its stored name."""
         from rivven.features.data_rules.topic_rules import TopicRules
 
         return TopicRules(self.enforcer, topic, rules)
@@ -86,7 +86,7 @@ class DataRulesFeature:
         return PiiSearch(self._s.kafka_relay, self._s.node_relay, self.of, self.given)
 
     def _findings(self, prefix: str) -> list[dict[str, Any]]:
-        """The recent PII findings in a namespace. Where no rule has run, this does not load the enforcer."""
+        """Returns a namespace's recent PII findings, without loading the enforcer if no rule has run."""
         return self.enforcer.reports.recent.of(prefix) if "enforcer" in vars(self) else []
 
     @cached_property

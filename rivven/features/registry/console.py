@@ -22,7 +22,7 @@ from rivven.http.console.answers import TEXT_LENGTH_MAX, ListQuery, answer, page
 from rivven.types import Operation
 
 SEARCH_SCHEMA_BYTES_MAX = 8 << 20
-"""The texts of the schemas with which one request decodes messages. Further messages stay raw."""
+"""The size limit of the schemas with which one search decodes records. Further records stay raw."""
 
 _IDS_MAX = 10_000
 
@@ -36,7 +36,7 @@ class SubjectVersionQuery(SubjectQuery):
 
 
 class MessageSchemas:
-    """The schemas that one search has needed. One that the caller may not read is as unknown as any id."""
+    """The schemas that one console search has needed. A schema that the caller may not read is unknown."""
 
     def __init__(self, root: MetadataService, call: AdminRequest, topic: str) -> None:
         self._view = RegistryView(call, root)
@@ -45,14 +45,14 @@ class MessageSchemas:
         self.known: dict[int | bytes, tuple[tuple[Any, ...], dict[str, Any]] | None] = {}
 
     def _index(self) -> SubjectIndex:
-        """The ids in an imported topic are the exporter's."""
+        """Returns the registry of the topic's schema ids, which for an imported topic is the exporter's."""
         return self._view.locate(f"{self._topic}-value")[0]
 
     def exist(self) -> bool:
         return bool(self._index().subjects)
 
     async def look_up(self, ids: list[int | bytes]) -> bool:
-        """Whether any of them has been found."""
+        """Looks up schema ids or GUIDs into `known`. Returns whether any of them was found."""
         if len(self.known) > _IDS_MAX:
             self.known = {named: schema for named, schema in self.known.items() if schema}
         for named in ids:
@@ -76,7 +76,7 @@ class MessageSchemas:
         return None
 
     def _with_id(self, index: SubjectIndex, number: int) -> list[StoredSchema]:
-        """As for a client that names no context, the topic's subjects in other contexts count too."""
+        """Returns the schemas with this id: in the default context, or else in the topic's other contexts."""
         if found := index.by_id(number):
             return [found]
         schemas = [schema for context in index.last_ids if (schema := index.by_id(number, context))]
@@ -99,7 +99,7 @@ def _row(index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:
 
 
 async def _list(root: MetadataService, call: AdminRequest) -> Raw:
-    call.access.about_oneself()  # An empty registry gives the gate nothing else to decide.
+    call.access.about_oneself()  # An empty registry causes no other authorization check.
     view = RegistryView(call, root)
     visible = [name async for name in view.visible(list(view.own.subjects)) if not view.import_of(name)]
     names, position = await paged(visible, str, call.query)
@@ -114,7 +114,7 @@ async def _list(root: MetadataService, call: AdminRequest) -> Raw:
 
 
 def _located(root: MetadataService, call: AdminRequest) -> tuple[SubjectIndex, str, bool]:
-    """The registry of the subject that is asked for, its name there, and whether it is imported."""
+    """Returns the requested subject's registry, its name there, and whether it is imported."""
     view, named = RegistryView(call, root), in_context("", call.query.name)
     view.require(Operation.DESCRIBE, named)
     index, subject = view.locate(named)
@@ -124,7 +124,7 @@ def _located(root: MetadataService, call: AdminRequest) -> tuple[SubjectIndex, s
 
 
 async def _subject(root: MetadataService, call: AdminRequest) -> Raw:
-    """An importer sees the versions, but not the exporter's settings."""
+    """Returns a subject's versions and settings. An importer does not see the exporter's settings."""
     index, subject, is_imported = _located(root, call)
     versions = [_row(index, version) for version in reversed(index.versions(subject))]
     if is_imported:

@@ -19,7 +19,7 @@ class RegistryFeature:
         self._backends: list[RegistryBackend] = []
 
     def application(self, dispatch: AdminDispatch, host_names: Collection[str]) -> AsgiApplication:
-        """Call it on a thread. If the threads of both ports race here, both use the first backend."""
+        """Builds the ASGI application; call it on a thread. If two threads race, both use one backend."""
         from rivven.features.registry.application import build_registry
         from rivven.features.registry.backend import RegistryBackend
 

@@ -15,7 +15,7 @@ LOADING_TRIES = 50
 
 
 async def of_all_nodes(services: AdminServices) -> list[str]:
-    """Raises RivvenError if a live node cannot answer."""
+    """Returns the conflicting ids that the nodes report. Raises RivvenError if a live node cannot answer."""
     relay = services.nodes()
     nodes = services.metadata.image.nodes.alive | {relay.node_id}
     answers = await asyncio.gather(*(relay.ask(node, ListIdsLikeStoredNames()) for node in nodes))
@@ -23,7 +23,7 @@ async def of_all_nodes(services: AdminServices) -> list[str]:
 
 
 async def of_this_node(s: Services) -> list[str]:
-    """Returns the first few such ids. It tries again, because coordinators still load right after a start."""
+    """Returns this node's first few conflicting ids. Retries, since coordinators load after a start."""
     for _ in range(LOADING_TRIES):
         with suppress(RivvenError):
             return await _coordinated(s)

@@ -1,4 +1,4 @@
-"""Builds the security of a tenant or namespace from the classes that serve the root, and follows it.
+"""Builds a tenant's or namespace's logins and authorizers from the root's classes, and keeps them current.
 
 Nothing of the root's configuration applies here: no files, no super users and no further engines.
 """
@@ -57,16 +57,16 @@ from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 
 _OF_THE_ROOTS_RIGHTS = frozenset(codec.event for codec in (*Acls.codecs, *UserSettingsFamily.codecs))
-"""The root's roles, users and policies have versions of their own in its stamp."""
+"""The events that invalidate the root's cached decisions. Its roles, users and policies have own versions."""
 
 
 def _set_active(realm: Realm, active: bool) -> None:
-    """The wall stops repeated and waiting requests at once, before their sessions have been told to end."""
+    """Activates or suspends a realm. Isolation denies in-flight requests at once, before sessions end."""
     realm.active, realm.parts[TenantIsolation].closed = active, not active
 
 
 class _Remembered:
-    """Bounds the decisions that a tenant's chains remember together, whatever the number of namespaces."""
+    """Bounds the authorization decisions that a tenant's chains cache in total, across all its namespaces."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -82,7 +82,7 @@ class _Remembered:
 
 
 class RealmBuilder:
-    """Implements `api.realms.RealmSource`. Belongs to the event loop."""
+    """Builds and drops realms, on the event loop. Implements `api.realms.RealmSource`."""
 
     def __init__(self, s: Services, policies: PolicyStore | None) -> None:
         self._s = s
@@ -104,7 +104,7 @@ class RealmBuilder:
         self.jwts = start_tenant_jwts(s)
 
     def _is_internal(self, name: str) -> bool:
-        """The audit topic may have any name."""
+        """Whether a root topic is internal. Asks the metadata, since the audit topic may have any name."""
         topic = self._s.metadata.image.topics.get(name)
         return topic is not None and topic.internal
 
@@ -138,7 +138,7 @@ class RealmBuilder:
     def _tenant(self, metadata: RealmMetadata) -> Realm:
         s, name, tasks = self._s, metadata.realm, Tasks()
         users = Users(DynamicUsers(lambda: metadata.image))
-        sessions = Sessions()  # It only collects the validators.
+        sessions = Sessions()  # Used only to collect the session validators.
         sessions.recheck_soon = s.sessions.recheck_soon
         tokens = self._tokens[name] = ApiTokens(metadata, users, sessions, s.token_keys, s.clock, tasks)
         tokens.authentication.tenant, tokens.authentication.realm_of = name, partial(self._token_realm, name)
@@ -193,7 +193,7 @@ class RealmBuilder:
         return realm
 
     def _secure(self, realm: Realm) -> None:
-        """Give a realm its chain, and its gate with a second chain of the same engines behind the wall."""
+        """Builds a realm's authorizer chain, and its gate: the same engines behind tenant isolation."""
         s, tenant, policies = self._s, realm.tenant, self._policies
         engines: dict[str, Authorizer] = {"rbac": RbacAuthorizer(realm.roles)}
         if realm is not tenant:
@@ -243,7 +243,7 @@ class RealmBuilder:
         return token.namespace if found is not None and found.number == token.namespace_number else None
 
     def _revoked_certificate(self, tenant: Realm, credential: Credential) -> str | None:
-        """The operator's revocations count too, because the authority may be the operator's."""
+        """Returns why a certificate is revoked, by the tenant or by the operator, whose CA it may be."""
         root = self._s.authentication.services.tokens
         revoked = root.origins.get(credential.kind) if root is not None else None
         if revoked is None:
@@ -261,7 +261,7 @@ class RealmBuilder:
     # -- following the metadata ------------------------------------------------------------------------------
 
     def committed(self, events: tuple[Any, ...]) -> None:
-        """Count a change only for the realm that it is about, so that the others keep their decisions."""
+        """Applies committed events, and invalidates cached decisions only in the realms they concern."""
         live, image = self._live, self._s.metadata.image
         kinds = set(map(type, events))
         if not kinds.isdisjoint((RealmDropped, ImageReplaced)):
@@ -296,7 +296,7 @@ class RealmBuilder:
         return "" if type(event) in _OF_THE_ROOTS_RIGHTS else None
 
     def _drop_the_gone(self) -> None:
-        """The sessions end in this turn of the loop, so that none reaches a realm that is made again."""
+        """Drops deleted realms and ends their sessions without an await, so none reaches a recreated one."""
         s, built = self._s, self._live.built
         gone = {name: realm for name, realm in built.items() if not realm.metadata.exists}
         for name, realm in gone.items():

@@ -1,4 +1,4 @@
-"""Builds the trails, keys and ends of tenants, and answers their routes. It is imported at the first use."""
+"""Starts tenants' audit trails, encryption keys and deletions. This module is imported at first use."""
 
 from __future__ import annotations
 

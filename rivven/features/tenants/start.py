@@ -70,7 +70,7 @@ class TenantsFeature:
 
     @property
     def jwts(self) -> TenantJwts | None:
-        """None until there is a tenant."""
+        """The verifier and signer of tenants' JWTs, or None until there is a tenant."""
         return self.realm_builder.jwts if "realm_builder" in vars(self) else None
 
     def trails(self) -> TenantTrailReader:

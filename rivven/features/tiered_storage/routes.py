@@ -1,4 +1,4 @@
-"""The route that says where the disks of a tiered topic begin. librdkafka cannot ask ListOffsets for that."""
+"""The route that returns a tiered topic's local log start offsets, which librdkafka cannot request."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from rivven.features.tiered_storage.backup.writer import BackupWriter
 
 CLAIM_SECONDS = 60.0
-"""How often a node makes sure that the prefix is still its cluster's."""
+"""The interval at which a node checks that the bucket's prefix still belongs to its cluster."""
 CLAIM_AGAIN_SECONDS = 2.0
 
 _log = logging.getLogger("rivven.remote")
@@ -42,7 +42,7 @@ _log = logging.getLogger("rivven.remote")
 def start_remote(
     s: Services, backup_writer: Callable[[], BackupWriter | None]
 ) -> tuple[RemoteStore, Tiering]:
-    """It waits for nothing, so a broker starts and takes records while its bucket is down."""
+    """Starts tiered storage without I/O, so a broker starts and takes records while its bucket is down."""
     opened = open_bucket(s)
     store = RemoteStore(opened.bucket, opened.faults, s.clock, lambda: opened.probe.passed)
     opened.probe.check_owner = partial(_check_owner, s, store)
@@ -56,7 +56,7 @@ def start_remote(
     _give_keys(s, store, tiering)
 
     def sweeps() -> bool:
-        """The objects of a deleted topic stay while the backup may list it, or a restore would miss them."""
+        """Whether this node may sweep. A deleted topic's objects stay while the backup may list it."""
         backup = backup_writer()
         if s.replicas.backs_up and (backup is None or backup.lists_deleted_topics):
             return False
@@ -109,7 +109,7 @@ async def _check_owner(s: Services, store: RemoteStore) -> None:
 
 
 def _place_of(directory: Path) -> str:
-    """No two directories that exist at the same time share it. Without a boot id it is random."""
+    """Returns an id that no other existing data directory shares, or a random one without a boot id."""
     try:
         boot, found = Path("/proc/sys/kernel/random/boot_id").read_text(), directory.stat()
     except OSError:
@@ -120,7 +120,7 @@ def _place_of(directory: Path) -> str:
 
 
 async def _note_backup_off(s: Services, store: RemoteStore) -> None:
-    """A restore would take the last heartbeat of an earlier backup for the end of this cluster."""
+    """Marks the last heartbeat as `turned_off`, or a restore would conclude that this cluster is gone."""
     key = objects.heartbeat_key(_identity(s)[1], s.metadata.node_id)
     with suppress(Missing, Altered):
         beat, _ = await objects.read_label(store.bucket, key, objects.WriterHeartbeat)
@@ -139,7 +139,7 @@ async def _keep_claim(s: Services, opened: OpenedBucket, store: RemoteStore) -> 
                 noted = True
         except NotWritable:
             await (asyncio.sleep(CLAIM_AGAIN_SECONDS) if opened.probe.passed else opened.probe.wait())
-        except BucketError:  # It is reported.
+        except BucketError:  # The store has reported the error.
             await asyncio.sleep(CLAIM_AGAIN_SECONDS)
         else:
             await asyncio.sleep(CLAIM_SECONDS)

@@ -25,7 +25,7 @@ class TieredStorageFeature:
 
     @cached_property
     def secret(self) -> AgreedSecret:
-        """Encrypts the backup's metadata. Never rotated, so any saved key store opens any snapshot."""
+        """The secret that encrypts backed-up metadata. Never rotated, so any key store opens any snapshot."""
         return self._s.agreed_secret(BACKUP_SEALING, "back up the metadata")
 
     def start(self) -> None:
@@ -35,7 +35,7 @@ class TieredStorageFeature:
             self._remote = start_remote(self._s, lambda: self._backup)
 
     def start_backup(self) -> None:
-        """Call it once the nodes share their secrets."""
+        """Starts the backup if it is configured. Call it once the nodes share their secrets."""
         if self._remote is not None and self._s.replicas.backs_up:
             from rivven.features.tiered_storage.backup.runtime import start_backup
 
@@ -49,7 +49,7 @@ class TieredStorageFeature:
             await flush_backup(self._s, self._remote[1])
 
     def inspection(self) -> RemoteInspection:
-        """Raises RivvenError on a node without a bucket."""
+        """Returns the service behind `rivven remote`. Raises RivvenError on a node without a bucket."""
         if self._remote is None:
             raise RivvenError("this node has no storage.remote", ErrorCode.RESOURCE_NOT_FOUND)
         from rivven.features.tiered_storage.backup.runtime import inspection_of

@@ -1,6 +1,6 @@
-"""Serves the routes of `admin/transforms`. It is imported when the first of them is used.
+"""Serves the routes in `routes/transforms.py`. This module is imported when the first of them is used.
 
-What a guest prints can hold what it has read. Such lines stay in the memory of the node that was sent them,
+A Wasm module's log output can contain records. Such lines stay in the memory of the node that received them,
 and reach neither the metadata nor the audit trail.
 """
 
@@ -60,10 +60,10 @@ from rivven.identity.token_text import TOKEN_USER
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
 
 CREDENTIAL_MS = 600_000
-"""How long a transform's token outlives the last question of its runner, at most."""
+"""The longest time that a transform's token stays valid after its runner's last poll."""
 
 LOGS_MAX = 200
-"""Transforms whose lines a node keeps. The one that has been silent for longest goes first."""
+"""The most transforms whose log lines a node keeps. The one that has been silent longest is evicted."""
 
 LEADER_TRIES, LEADER_PAUSE_S = 20, 0.25
 """How long `--start latest` waits for the leaders of the input, which may have just been created."""
@@ -71,7 +71,7 @@ LEADER_TRIES, LEADER_PAUSE_S = 20, 0.25
 _READ_COMMITTED = 1
 
 _OF_ONE_RUNNER = ("signature", "module", "start")
-"""If a deployment has committed before, these failures are that runner's, and stop no other."""
+"""Failures that, once a deployment has committed, count as one runner's problem and stop no other runner."""
 
 _REASONS = {
     "": "the runner gave no reason",
@@ -148,7 +148,7 @@ class TransformDesk:
             name=name, sha256=module.sha256, deployer=str(call.subject.principal), **asked
         )
         self._check(call, deployment)
-        if not upgraded and deployment.needs_placement_level:  # An older controller could not say why.
+        if not upgraded and deployment.needs_placement_level:  # An older controller gives no reason.
             self._services.metadata.image.nodes.require_level(PLACEMENT_LEVEL, "transforms with murmur2")
         if upgraded and deployment.start == "latest":
             deployment = await self._starting_now(call, deployment, rights.transforms.by_name.get(name))
@@ -156,7 +156,7 @@ class TransformDesk:
         masked = tuple(key for key, rule in masks.items() if not _unmasks(call, rule))
         made = call.identity.credential.kind != "token"
         token_id = await self._new_token(call, rights, deployment) if made else call.identity.credential.id
-        # If the outcome is unknown, the deployment may need its token. Nobody has that token's secret.
+        # Keep the token on failure: the deployment may have been stored, and nobody has the token's secret.
         before, after = await rights.metadata.submit(
             DeployTransform(Deployed(deployment, token_id, made, masked))
         )
@@ -173,7 +173,7 @@ class TransformDesk:
     async def _starting_now(
         self, call: AdminRequest, deployment: Deployment, before: Transform | None
     ) -> Deployment:
-        """The deployment with the ends of its input. If the transform has not run yet, it keeps its start."""
+        """Sets the start offsets to the input's end. A transform that has not run keeps its old ones."""
         topic = self._kafka.topic(call, deployment.input)
         deployment, places = structs.replace(deployment, input_id=topic.topic_id.hex), places_of(topic)
         has_not_run = before is not None and not before.current.committed and before.fallback is None
@@ -204,7 +204,7 @@ class TransformDesk:
                 raise not_found(f"there is no topic {topic}; create it first")
 
     async def _new_token(self, call: AdminRequest, rights: TransformRights, deployment: Deployment) -> str:
-        """A token that nobody can use, through which the deployment follows its deployer."""
+        """Issues a token, with a discarded secret, that ties the deployment to the deployer's rights."""
         who, credential, users = call.subject.principal, call.identity.credential, rights.authentication.users
         anonymous = who == ANONYMOUS and self._services.insecure
         if not anonymous and (credential.kind != "password" or users.find(who.name) is None):
@@ -217,13 +217,13 @@ class TransformDesk:
         terms = TokenTerms(who, who, LIFETIME_MAX_MS, LIFETIME_MAX_MS, label, scope=scope)
         token, _ = await rights.tokens.issue(terms)
         if not anonymous and (users.no_longer_valid(credential, ()) or not token.local_owner):
-            await rights.tokens.revoke(token.token_id)  # The user was deleted or made anew meanwhile.
+            await rights.tokens.revoke(token.token_id)  # The user was deleted or recreated meanwhile.
             raise denied()
         return token.token_id
 
     async def delete(self, call: AdminRequest) -> None:
         rights, name = self._rights(call), _managed(call)
-        rights.transforms.get(name)  # A controller of an older version could not say that there is none.
+        rights.transforms.get(name)  # Check here: an older controller could not report a missing one.
         gone = await rights.metadata.submit(DeleteTransform(name))
         self._feature.logs.pop(_log_key(call, gone), None)
         await _revoke_unused(rights, gone, None)
@@ -261,7 +261,7 @@ class TransformDesk:
         rights, items = self._rights(call), []
         place = {"cluster_id": self._services.broker.cluster_id, "tenant": rights.realm}
         async for name in pausing(list(rights.transforms.by_name)):
-            with suppress(RivvenError):  # Without a controller, what runs goes on.
+            with suppress(RivvenError):  # Without a controller, running transforms continue.
                 await self._look_after(call, rights, rights.transforms.get(name))
             if not isinstance(rights.origin(name, ""), str):
                 claims = _claims(rights.transforms.get(name), rights) | place
@@ -313,7 +313,7 @@ class TransformDesk:
             await rights.tokens.revoke(earlier.token_id)
         token, new = await rights.tokens.issue(terms)
         if self._services.membership is not None:
-            await self._services.membership.unheard()  # The token may go to any node at once.
+            await self._services.membership.unheard()  # Wait for all nodes: the token may be used at any.
         call.outcome = {"operation": "credential", "token_id": token.token_id, "deployer": str(own.owner)}
         return TransformCredential(
             token_id=token.token_id,
@@ -325,7 +325,7 @@ class TransformDesk:
     async def report(self, call: AdminRequest) -> None:
         rights, body = self._rights(call), call.body
         transform, event = rights.transforms.get(call.path["name"]), body.event
-        # A runner that reports a regression has not heard that a record has succeeded on another runner.
+        # A runner that reports a regression does not know that a record has succeeded on another runner.
         of_one_runner = body.regression or body.reason in _OF_ONE_RUNNER
         if event == "failed" and transform.current.committed and of_one_runner:
             event = "waiting"
@@ -341,7 +341,7 @@ class TransformDesk:
     async def _record(
         self, call: AdminRequest, rights: TransformRights, before: Transform, report: ReportTransform
     ) -> None:
-        """A wait, stop or rollback gets one audit event, however many runners report it."""
+        """Submits a runner's report. A wait, stop or rollback is audited once, whoever else reports it."""
         usable = before.fallback is not None and not rights.problem(before.fallback)
         after = await rights.metadata.submit(structs.replace(report, may_roll_back=usable))
         if after is None or after.state == "running":
@@ -367,12 +367,12 @@ class TransformDesk:
 
 
 def _claims(transform: Transform, rights: TransformRights) -> dict[str, Any]:
-    """What a runner is told about the current deployment."""
+    """Returns the claims of the signed statement that describes the current deployment to a runner."""
     current, back, group = transform.current, transform.fallback, group_of(transform.name)
     deployment = current.deployment
     claims = structs.asdict(deployment) | {"group": group, "transactional_id_prefix": f"{group}."}
     if current.committed and not deployment.input_id:
-        claims["start"] = "earliest"  # It has started. If its offsets are gone, its input was created anew.
+        claims["start"] = "earliest"  # It has run before, so missing offsets mean a recreated input.
     if deployment.needs_placement_level:
         claims["start"] += "-v2"  # Older runners ignore claims that they do not know, but refuse this value.
     on_trial = deployment.dead_letter and not current.committed and not current.restores
@@ -394,7 +394,7 @@ def _unmasks(call: AdminRequest, rule: str) -> bool:
 
 
 def _managed(call: AdminRequest) -> str:
-    """The name in the path, if the caller may deploy and delete that transform."""
+    """Returns the transform's name in the path. Raises a 403 unless the caller may manage it."""
     name = call.path["name"]
     if not call.access.probe_cluster(Operation.ALTER):
         call.require(Operation.ALTER_CONFIGS, ResourceType.GROUP, call.stored(group_of(name)))
@@ -409,7 +409,9 @@ def _reads_as_well(call: AdminRequest, rights: TransformRights, topic: str, mask
 
 
 async def _masked(call: AdminRequest, rights: TransformRights, transform: Transform) -> tuple[str, ...]:
-    """A guest remembers what it has read, so a mask that was lifted once stays lifted for its logs."""
+    """Returns the masks that have always applied to a transform. Its module remembers what it has read, so a
+    mask that was lifted once counts as lifted for all later logs.
+    """
     masked = rights.still_masked(transform.current, call.subject)
     if len(masked) < len(transform.current.masked):
         await rights.metadata.submit(
@@ -427,7 +429,7 @@ def _of_users(call: AdminRequest, rights: TransformRights) -> MetadataService:
 
 
 def _tokens_of_runner(call: AdminRequest, rights: TransformRights, deployed: Deployed) -> list[Token]:
-    """The valid tokens that the caller was given for this transform."""
+    """Returns the active tokens that the calling runner was given for this transform."""
     wanted = (
         TRANSFORM,
         rights.realm,
@@ -446,7 +448,7 @@ def _tokens_of_runner(call: AdminRequest, rights: TransformRights, deployed: Dep
 
 
 async def _revoke_unused(rights: TransformRights, before: Transform | None, after: Transform | None) -> None:
-    """This only tidies up: nobody has the secrets of these tokens."""
+    """Revokes tokens that no deployment needs any more. Best effort, since nobody has their secrets."""
 
     def made_for(transform: Transform | None) -> set[str]:
         both = (transform.current, transform.fallback) if transform else ()

@@ -30,7 +30,7 @@ class TransformsFeature:
         return self._s.agreed_secret(WASM_SIGNING, "sign", self._announce_successor)
 
     async def _announce_successor(self, old: bytes, new: bytes) -> None:
-        """Signs the new key with the old one, so that runners which have pinned the old key go on."""
+        """Signs the new key with the old one, so that runners which pinned the old key accept the new."""
         from rivven_keys.wasm_signatures import public_of, succession
 
         await self._s.metadata.submit(ChangeWasm(WasmSuccession(succession(old, public_of(new)))))

@@ -1,4 +1,4 @@
-"""Routes with which a source consents to bridges. A consent is an API token of whoever gives it."""
+"""The routes with which a source consents to bridges. A consent is an API token of the user who gives it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 CONSENT_TTL_MS = 365 * 86_400_000
 CONSENT_PATTERNS_MAX = 21
-"""Of topics, of groups and of rules each. Every one is an entry of the token's scope."""
+"""The most topic, group and unmask patterns, each, in a consent. Every pattern is an entry of its scope."""
 
 
 class ConsentRequest(Input):
@@ -54,7 +54,7 @@ class ConsentRequest(Input):
 
 
 class ConsentInfo(BaseModel):
-    """One consent. Times are milliseconds since 1970."""
+    """A consent that lets a bridge read from this cluster. Times are milliseconds since 1970."""
 
     name: str
     topics: list[str]
@@ -70,7 +70,7 @@ class ConsentInfo(BaseModel):
 
 
 class ConsentSecret(ConsentInfo):
-    """A consent with its token, which is shown this once."""
+    """A new consent with its token, which is shown only once."""
 
     token: str = Field(repr=False, description="The password for PLAIN.")
     kafka_password: str = Field(repr=False, description="For SCRAM with tokenauth=true, beside token_id.")

@@ -1,4 +1,4 @@
-"""The route that tries rules on data out. `http/rule_trial` does the work."""
+"""The route for a dry run of data rules. `features.data_rules.dry_run` does the work."""
 
 from __future__ import annotations
 

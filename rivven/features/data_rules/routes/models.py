@@ -1,4 +1,4 @@
-"""A rule on data in a body of the Admin API, and the request and the answer of a trial."""
+"""The Admin API's models of a data rule, and of the request and response of a dry run."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TRIAL_RECORDS_MAX = 100
 
 
 class RuleDocument(Input):
-    """One rule, as in the YAML file."""
+    """One data rule, as in the YAML file."""
 
     name: str = Field(description="What `rule:NAME` in a permission means.")
     topics: list[str] = Field(description="Names; a last * makes one a prefix.")
@@ -39,7 +39,7 @@ class HeaderShown(Input):
 
 
 class RecordShown(Input):
-    """Each part is a text, or base64 where it is not one."""
+    """A record's key, value and headers. Each is given as text, or as base64 if it is not text."""
 
     key: str | None = None
     key_base64: str | None = None
@@ -68,7 +68,7 @@ class RecordGiven(RecordShown):
 
 
 class TrialRequest(Input):
-    """It needs Read on the topic too, and with `records` also Write."""
+    """A dry run of data rules. The caller also needs Read on the topic, and with `records` Write."""
 
     topic: str = Field(pattern=r"^[A-Za-z0-9._-]+$", max_length=NAME_CHARACTERS_MAX)
     rules: list[RuleDocument] | None = Field(
@@ -87,7 +87,7 @@ class TrialRequest(Input):
 
 
 class WriteShown(BaseModel):
-    """What would happen if the record were written under these rules."""
+    """What would happen if the record were written under these data rules."""
 
     refused: str | None
     warnings: list[str]

@@ -1,4 +1,4 @@
-"""The routes about personal data: what detection has found in writes, and what a topic holds already."""
+"""The routes about personal data: PII findings in recent writes, and scans of a topic's stored records."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class StoredPii(BaseModel):
 
 
 class ScanStep(BaseModel):
-    """What one part of a topic holds. The parts add up."""
+    """The PII findings in one part of a topic. Add up all parts for the whole topic."""
 
     records: int
     unread: int = Field(description="Records of damaged batches.")
@@ -64,7 +64,7 @@ def routes(search: Callable[[], PiiAnswers]) -> list[Route]:
         return await search().scan(call)
 
     return [
-        # It tells who wrote what, and so needs the right that the audit trail needs.
+        # Findings show who wrote what, so they need the same permission as the audit trail.
         Route(
             "GET",
             "/v1/rules/findings",

@@ -1,4 +1,4 @@
-"""The routes of rules on data: those in force, their history, changing them, and trying them out."""
+"""The routes that show data rules and their history, change them, and roll them back."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ class _ChangeRequest(Input):
 
 
 class RulesRequest(_ChangeRequest):
-    """All rules. Those that it lacks are removed."""
+    """The complete new set of data rules. Existing rules that it omits are removed."""
 
     rules: list[RuleDocument] = Field(max_length=DATA_RULES_MAX)
     revision: int | None = Field(default=None, ge=0, description=_IN_FORCE)
 
 
 class RulesPatch(_ChangeRequest):
-    """The rules that it does not name stay."""
+    """Data rules to add, replace or remove. All other rules stay."""
 
     rules: list[RuleDocument] = Field(
         default=[],
@@ -80,7 +80,7 @@ class RulesInForce(BaseModel):
 
 
 class RulesDifference(BaseModel):
-    """The names of the rules in which a revision differs from the one before."""
+    """The names of the data rules in which a revision differs from the one before."""
 
     revision: int
     added: list[str]
@@ -94,7 +94,7 @@ class LiftedInfo(BaseModel):
 
 
 class RulesChanged(RulesDifference):
-    """After a dry run, `revision` is the one that stays in force."""
+    """The result of a change of data rules. After a dry run, `revision` is the one that stays in force."""
 
     dry_run: bool
     lifted: list[LiftedInfo] = Field(description="The masks that hide less than before.")
@@ -102,7 +102,7 @@ class RulesChanged(RulesDifference):
 
 
 class RevisionInfo(RulesDifference):
-    """For the oldest revision that is kept, all rules count as added."""
+    """One revision of the data rules. In the oldest revision that is kept, all rules count as added."""
 
     principal: str
     at_ms: int
@@ -128,7 +128,7 @@ def _kept(family: DataRules, number: int) -> RulesRevision:
 
 
 def facts_of_rules(call: AdminRequest) -> dict[str, Fact]:
-    """Rules can be long, so the trail gets their digest. The history has them whole."""
+    """Returns a change's audit details. Data rules can be long, so only their digest is included."""
     documents = getattr(call.body, "rules", None)
     facts = {**call.outcome, "dry_run": True} if getattr(call.body, "dry_run", False) else dict(call.outcome)
     if documents is None:
@@ -190,7 +190,7 @@ class _Handlers:
         try:
             if given:  # Some limits hold for all rules of a topic together.
                 await self._review().compiled([document_of(rule) for rule in rules.values()])
-        except Problem as problem:  # Its places are not those of the request.
+        except Problem as problem:  # The problem's field paths refer to the merged rules, not the request.
             reasons = "; ".join(each.reason for each in problem.fields)
             raise Problem(422, f"together with the rules in force, {problem.detail}: {reasons}") from None
         command = PutDataRules(tuple(rules.values()), _author(call), after)
@@ -205,7 +205,7 @@ class _Handlers:
         return await self._change(call, before, command, call.body.in_force)
 
     async def _replaced(self, call: AdminRequest, expected: int | None) -> tuple[int, Sequence[DataRule]]:
-        """The revision in force and its rules. The controller refuses the change if that is outdated."""
+        """Returns the current revision and its rules. The controller refuses a change to a stale one."""
         if expected is not None and expected > self._family(call).revision:
             with suppress(TimeoutError):
                 await CatchUp(self._root).wait(CATCH_UP_SECONDS)
@@ -250,7 +250,7 @@ class _Handlers:
 
 
 def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
-    """Why a broker that protects masks refuses a change. Empty if the caller has named each lifted mask."""
+    """Returns why `protect_masks` refuses a change, or "" if the caller has named each lifted mask."""
     if WILDCARD in meant or not (names := [each.rule for each in lifted if each.rule not in meant]):
         return ""
     return (
@@ -260,7 +260,7 @@ def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:
 
 
 def _facts_of_lifting(lifted: Sequence[LiftedInfo]) -> dict[str, Fact]:
-    """An event drops details that are too long for its line, so only the first few masks are explained."""
+    """Returns audit details on lifted masks. Only a few are explained, as overlong details are dropped."""
     if not lifted:
         return {}
     explained = [f"{each.rule}: {each.shows}" for each in lifted[:LIFTINGS_EXPLAINED]]

@@ -32,7 +32,7 @@ DEFAULT_ADMIN = "admin"
 
 
 class FirstAdmins(Input):
-    """Who manages the tenant. Without `admin` and `initial_admin_principals`, the user admin is made."""
+    """A tenant's administrators. Without `admin` and `initial_admin_principals`, the user admin is made."""
 
     admin: str | None = Field(
         default=None,
@@ -73,12 +73,12 @@ class WayIn(BaseModel):
 
 
 def digest_of(token: str) -> str:
-    """The token is 256 random bits, so a fast hash is enough."""
+    """Returns the SHA-256 of an invitation token. The token is 256 random bits, so a fast hash is enough."""
     return hashlib.sha256(token.encode(errors="replace")).hexdigest()
 
 
 def invite(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitation, WayIn]:
-    """Raises InvalidRequest if the operator also names who gets in."""
+    """Creates an invitation and its token. Raises InvalidRequest if the request also names administrators."""
     if asked.names_somebody:
         raise InvalidRequest("with an invitation, the tenant names its administrators and issuers itself")
     token = "rvi_" + urlsafe_b64encode(entropy(32)).decode().rstrip("=")
@@ -87,7 +87,10 @@ def invite(asked: FirstAdmins, entropy: Entropy, now_ms: int) -> tuple[Invitatio
 
 
 async def admit_admins(asked: FirstAdmins, services: AdminServices) -> tuple[tuple[Any, ...], WayIn]:
-    """The commands for the tenant's realm. An existing user gets the new password. Raises RivvenError."""
+    """Returns the commands that set up administrators, resetting an existing user's password.
+
+    Raises RivvenError.
+    """
     commands: list[Any] = [put_issuer(issuer, services) for issuer in asked.idp_issuers]
     members, way = [_member(text) for text in asked.initial_admin_principals], WayIn()
     if asked.admin or asked.password or not members:
@@ -112,7 +115,7 @@ async def admit_admins(asked: FirstAdmins, services: AdminServices) -> tuple[tup
 
 
 def _member(text: str) -> str:
-    """`p:alice` and `alice` both mean `user:alice`."""
+    """Normalizes a member's name: `p:alice` and `alice` both mean `user:alice`."""
     kind, colon, name = text.partition(":")
     if colon and kind.lower() in ("user", "group"):
         return text

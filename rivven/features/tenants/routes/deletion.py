@@ -28,7 +28,7 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[Route]:
 
     async def delete_namespace(call: AdminRequest) -> None:
         realms = metadata.image.realms
-        # The request may have waited while its tenant ended and another took the name.
+        # While the request waited, its tenant may have been deleted and another created under that name.
         tenant = realms.tenant(call.path["tenant"], None if call.realm is None else call.realm.number)
         found = realms.namespace(f"{tenant.name}/{call.path['namespace']}")
         await feature.runtime.end(found.name, found.number, "", erase=False)

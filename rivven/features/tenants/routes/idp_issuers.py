@@ -27,7 +27,7 @@ from rivven.types import Operation
 
 
 class ClaimMappings(Input):
-    """Which claims name the user and its groups."""
+    """The JWT claims that name the user and its groups."""
 
     subject_claim: Text | None = Field(default=None, description="The same as principal_claim.")
     groups_claim: Text | None = None
@@ -74,7 +74,7 @@ class IssuerRequest(Input):
         return self
 
     def stored(self) -> IdpIssuer:
-        """The settings as the tenant's realm keeps them."""
+        """Returns the issuer in the form that the tenant's metadata stores."""
         mapped = self.claim_mappings or ClaimMappings()
         subject = _one("the subject's claim", mapped.subject_claim, self.subject_claim, self.principal_claim)
         groups = _one("groups_claim", mapped.groups_claim, self.groups_claim)
@@ -130,7 +130,7 @@ def _facts(call: AdminRequest) -> dict[str, Fact]:
 
 
 def put_issuer(body: IssuerRequest, services: AdminServices) -> PutIssuer:
-    """The command for an issuer whose keys this broker would fetch. Raises RivvenError."""
+    """Returns the command that stores an issuer. Raises RivvenError if its keys could not be fetched."""
     from rivven.features.tenants.issuers import check_issuer  # Only tenants need it.
 
     issuer = body.stored()

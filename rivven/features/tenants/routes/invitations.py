@@ -1,4 +1,4 @@
-"""An invitation is a login for one route, with which a tenant makes its own first administrator."""
+"""Invitations: one-time logins for the route with which a tenant creates its own first administrator."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from rivven.types import Principal
 
 
 class Initialization(FirstAdmins):
-    """Who manages the tenant. Without `admin` and `initial_admin_principals`, the user admin is made."""
+    """A tenant's administrators. Without `admin` and `initial_admin_principals`, the user admin is made."""
 
     display_name: DisplayName | None = None
 
 
 class InvitationLogin:
-    """Implements `BearerVerifier`. The principal has the name of the tenant that is invited."""
+    """Logs in with an invitation, as a principal named after the tenant. Implements `BearerVerifier`."""
 
     def __init__(self, metadata: MetadataService) -> None:
         self._metadata = metadata
 
     def verify(self, text: str, host: str, now_ms: int, *, realm: str = "") -> Authenticated | Rejected:
-        """An invitation names its tenant itself, and its route selects no `realm`."""
+        """Verifies an invitation token. `realm` is ignored, because the token identifies its tenant."""
         realms, digest = self._metadata.image.realms, digest_of(text)
         for tenant in realms.tenants.values():
             if is_invited(tenant, digest, now_ms):
@@ -50,7 +50,7 @@ def routes(services: AdminServices) -> list[Route]:
             await services.metadata.submit(command)
         except RivvenError as error:
             if error.code in (ErrorCode.SASL_AUTHENTICATION_FAILED, ErrorCode.RESOURCE_NOT_FOUND):
-                raise unauthenticated() from None  # Another request has used it since the login.
+                raise unauthenticated() from None  # Another request has used the invitation meanwhile.
             raise
         return way
 

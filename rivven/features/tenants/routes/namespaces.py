@@ -39,7 +39,7 @@ DisplayName = Annotated[str, Field(max_length=200)]
 
 
 class NamespaceInfo(BaseModel):
-    """One namespace."""
+    """A namespace with its state, quotas and usage."""
 
     name: str = Field(description="With its tenant, as in acme/prod.")
     display_name: str = of_tenants("Left out if it has none.")
@@ -57,7 +57,7 @@ class NewNamespace(Input):
 
 
 class NamespaceChange(Input):
-    """Quotas that are not named stay."""
+    """A change of a namespace. Quotas that are not named keep their values."""
 
     quotas: GivenQuotas
     display_name: DisplayName | None = None
@@ -151,7 +151,7 @@ def routes(metadata: MetadataService) -> list[Route]:
             facts=quota_facts,
         ),
         row("GET", one, Reach.NAMESPACE, look, spaces.show, "One namespace", NamespaceInfo),
-        # The tenant's chain decides, or the administrator of a namespace could lift its own quotas.
+        # The tenant's authorizers decide, or a namespace's administrator could lift its own quotas.
         row(
             "PATCH",
             one,

@@ -1,4 +1,4 @@
-"""Routes about a tenant's policies and groupings, through which delegates manage a part of its rules.
+"""The routes of a tenant's RBAC policies and groupings, through which delegates manage part of its roles.
 
 A policy is one permission of a role, and a grouping is one of its members. `features.tenants.rbac` decides.
 """
@@ -31,14 +31,14 @@ if TYPE_CHECKING:
     from rivven.features.tenants.rbac import TenantRules
 
 ATTEMPTS = 8
-"""How often a change is checked anew because the rules were changed through another node meanwhile."""
+"""The most attempts of an RBAC change while concurrent changes through other nodes invalidate its check."""
 
 _ALTER = Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
 _Parsed = TypeVar("_Parsed")
 
 
 class TenantPolicy(Input):
-    """A role may do something with an object."""
+    """An RBAC policy: permits a role one action on one object."""
 
     subject: str = Field(max_length=200, description="role:NAME.")
     object: str = Field(max_length=2_048, description="stream:acme/prod/orders, namespace:acme/*, ...")
@@ -46,7 +46,7 @@ class TenantPolicy(Input):
 
 
 class Grouping(Input):
-    """A user or a group has a role."""
+    """An RBAC grouping: gives a role to a user or a group."""
 
     user: str = Field(max_length=2_048, description="user:NAME, which p:NAME also means, or group:NAME.")
     role: str = Field(max_length=200, description="role:NAME.")
@@ -56,7 +56,7 @@ class Grouping(Input):
 
 
 class RbacRoutes:
-    """The handlers."""
+    """The handlers of the routes for RBAC policies and groupings."""
 
     def __init__(self, realms: LiveRealms) -> None:
         self._realms = realms
@@ -82,7 +82,7 @@ class RbacRoutes:
         return page(rows, _key, shown, call.query)
 
     async def change_policy(self, call: AdminRequest, *, add: bool) -> None:
-        call.access.about_oneself()  # `_decided` asks, but the body may be refused before.
+        call.access.about_oneself()  # The body may be refused before `_decided` authorizes.
         body: TenantPolicy = call.body
         role, (realm, permit) = _role(body.subject), _parsed(parse_policy, body.action, body.object)
         await self._commit(
@@ -120,13 +120,13 @@ class RbacRoutes:
     def _decided(
         self, call: AdminRequest, right: Operation, ask: Callable[[TenantRules], _Parsed]
     ) -> _Parsed:
-        """Ask the rules as they are now, and tell the audit trail. Raises the 403 problem."""
+        """Runs `ask` on the tenant's current permissions, and audits the decision. Raises a 403."""
         from rivven.features.tenants.rbac import NotDelegated, TenantRules
 
         realm, subject = call.realm, call.subject
         assert realm is not None
         call.access.about_oneself()
-        if not realm.active:  # It may have gone, and been made again, while this request waited.
+        if not realm.active:  # The tenant may have been deleted and recreated while this request waited.
             raise Problem(404, "there is no such tenant")
 
         def administers(name: str) -> bool:
@@ -207,6 +207,6 @@ def _parsed(parse: Callable[..., _Parsed], *words: str) -> _Parsed:
 
 
 def _key(row: tuple[str, str, str]) -> str:
-    """A name may be as long as the longest `after`, so a long key ends in a digest."""
+    """Returns a row's paging cursor. A long one is cut and ends in a digest, to fit the limit of `after`."""
     key = " ".join(row)
     return key if len(key) <= 500 else key[:500] + sha256(ascii(key).encode()).hexdigest()

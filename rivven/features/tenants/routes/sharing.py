@@ -33,7 +33,7 @@ _TOPIC = f"[a-zA-Z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}"
 
 
 class ExportRequest(Input):
-    """The owner's consent. The answer is the same whether or not the other namespace exists."""
+    """Exports a topic to another namespace. The response does not reveal whether that namespace exists."""
 
     topic: str = Field(pattern=f"^{_TOPIC}$")
     to: str = Field(pattern=f"^{_NAMESPACE}$", description="A namespace, such as zeta/prod.")
@@ -43,7 +43,7 @@ class ExportRequest(Input):
 
 
 class ExportInfo(BaseModel):
-    """One export. Times are milliseconds since 1970."""
+    """A topic that is exported to another namespace. Times are milliseconds since 1970."""
 
     topic: str
     to: str
@@ -52,7 +52,7 @@ class ExportInfo(BaseModel):
 
 
 class ImportRequest(Input):
-    """The reader's consent."""
+    """Imports a topic that another namespace has exported to this one."""
 
     source: str = Field(pattern=f"^{_NAMESPACE}/{_TOPIC}$", description="Such as acme/prod/orders.")
     alias: str | None = Field(
@@ -65,7 +65,7 @@ class ImportRequest(Input):
 
 
 class ImportInfo(BaseModel):
-    """One import. Times are milliseconds since 1970."""
+    """A topic that is imported from another namespace. Times are milliseconds since 1970."""
 
     alias: str
     source: str

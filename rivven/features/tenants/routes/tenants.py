@@ -1,4 +1,4 @@
-"""Routes with which the operator makes, shows, changes and suspends tenants, and lets a tenant back in."""
+"""The operator's routes that create, show, change and suspend tenants, and recover their administrators."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ from rivven.text import REGIONS_MAX
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 SHARED_TOPICS = (GROUP_TOPIC, TRANSACTION_TOPIC, "__rivven_audit")
-"""They hold records of all tenants."""
+"""The internal topics that hold records of all tenants."""
 
 Networks = Annotated[
     list[Annotated[str, Field(max_length=60)]],
@@ -61,7 +61,7 @@ Regions = Annotated[
 
 
 class TenantInfo(BaseModel):
-    """One tenant."""
+    """A tenant with its state, quotas, usage and restrictions."""
 
     name: str
     display_name: str
@@ -76,7 +76,7 @@ class TenantInfo(BaseModel):
 
 
 class AdminRecovery(FirstAdmins):
-    """Who manages the tenant. Without `admin` and `initial_admin_principals`, the user admin is made."""
+    """A tenant's administrators. Without `admin` and `initial_admin_principals`, the user admin is made."""
 
     invite: bool = Field(default=False, description="Answer with an invitation instead, good for a day.")
 
@@ -98,7 +98,7 @@ class NewTenant(AdminRecovery):
 
 
 class TenantChange(Input):
-    """What to change; what is null or not named stays."""
+    """A change of a tenant. Fields that are null or missing keep their values."""
 
     display_name: DisplayName | None = None
     quotas: GivenQuotas = {}
@@ -146,7 +146,7 @@ class TenantRoutes:
             networks=tuple(body.networks),
             regions=self._regions(call, body.name),
         )
-        # A trial refuses before a password costs a second, and before an older leader gets the command.
+        # Validate first: hashing a password takes a second, and an older controller must not get the command.
         image.realms.decide(CreateTenant(tenant), image, call.now_ms)
         if self._services.keys is not None:
             tenant = replace(tenant, key=await self._feature.runtime.key_for(body.name, body.key))
@@ -209,7 +209,7 @@ class TenantRoutes:
         )
 
     def _regions(self, call: AdminRequest, name: str) -> tuple[str, ...]:
-        """The machine checks them again. An older leader would not understand the command."""
+        """Validates the tenant's regions early, since an older controller would not know the command."""
         try:
             return checked_regions(call.body.regions, self._metadata.image, f"tenant {name}")
         except RivvenError as error:
@@ -223,7 +223,7 @@ class TenantRoutes:
             raise InvalidRequest("a tenant has a key only where storage.encryption is enabled")
 
     async def _check_root_ids(self) -> None:
-        """Once there is a tenant, such an id would be taken for one of a namespace."""
+        """Raises a 409 if a root group or transactional id would be mistaken for a namespace's."""
         from rivven.features.tenants.id_conflicts import of_all_nodes
 
         with_settings = self._metadata.image.of(GroupConfigs).by_group

@@ -1,4 +1,4 @@
-"""The routes that give a tenant's short tokens for its other credentials, and those of the signing keys.
+"""The routes that exchange a tenant's credentials for short-lived tokens, and those of the signing keys.
 
 The dispatch has checked the credential before a handler runs. Only the console reads cookies.
 """
@@ -37,7 +37,7 @@ Words = Annotated[list[Annotated[str, Field(max_length=1_200)]], Field(max_lengt
 
 
 class ExchangeRequest(Input):
-    """What the token is to be good for, at most. Without either list, that is all that the caller holds."""
+    """The most permissions that the token should have. Without either list, it gets all of the caller's."""
 
     requested: Words | None = Field(default=None, description="Actions, such as stream.publish.")
     resources: Words | None = Field(default=None, description="Objects, such as namespace:acme/prod.")
@@ -54,7 +54,7 @@ class AccessToken(BaseModel):
 
 
 class ExchangedToken(AccessToken):
-    """The same token under both names."""
+    """An exchanged token, which `access_token` and `felix_token` both hold."""
 
     felix_token: str
 
@@ -66,13 +66,13 @@ class PublicKeySet(BaseModel):
 
 
 class SigningRotation(Input):
-    """How to rotate."""
+    """The options of a rotation of a tenant's token-signing key."""
 
     now: bool = Field(default=False, description="Drop the earlier keys at once, and with them their tokens.")
 
 
 class SigningKeyInfo(BaseModel):
-    """The key that signs from now on."""
+    """The key that signs the tenant's exchanged tokens from now on."""
 
     kid: str
     generation: int
@@ -106,7 +106,7 @@ class ExchangeRoutes:
     async def _issue(
         self, call: AdminRequest, wishes: Sequence[Wish], requested: Sequence[str]
     ) -> AccessToken:
-        """Raises WordError, and problems that suit both routes."""
+        """Issues an exchanged token. Raises WordError, or a problem that suits both token routes."""
         from rivven.features.tenants.token_exchange import narrowed, oauth_scope
 
         identity, tenant = call.identity, call.realm
@@ -152,7 +152,7 @@ class ExchangeRoutes:
         if jwts is None:
             raise not_found("this broker has no tenants")
         if await services.broker_secrets.make_signing_secret() and services.membership is not None:
-            await services.membership.unheard()  # The first token may go to any node at once.
+            await services.membership.unheard()  # Wait for all nodes: the first token may be used at any.
         return jwts
 
 

@@ -19,7 +19,7 @@ from rivven.http.exposition import CONTENT_TYPE, render_families
 from rivven.types import Operation
 
 FiguresOf = Callable[[Collection[int]], Awaitable[Mapping[int, Mapping[int, Mapping[str, float]]]]]
-"""Gives the figures of the realms with these numbers, by realm and node."""
+"""Returns the usage figures of the realms with these numbers, by realm and node."""
 
 
 class NamespaceUsage(BaseModel):
@@ -63,7 +63,7 @@ class UsageRoutes:
         return self._shown(namespace, (await self._ask([namespace])).get(namespace.number, {}))
 
     async def metrics(self, call: AdminRequest) -> Raw:
-        """Counters begin anew when their node restarts, so each node has series of its own."""
+        """Renders a tenant's metrics, with series for each node, since a restart resets its counters."""
         from rivven.telemetry.tenant_metrics import TenantMetrics
 
         tenant, namespaces = self._named(call)
@@ -83,7 +83,7 @@ class UsageRoutes:
     async def _ask(self, namespaces: list[Namespace]) -> Mapping[int, Mapping[int, Mapping[str, float]]]:
         try:
             return await self._figures([namespace.number for namespace in namespaces])
-        except RivvenError:  # Its text may name the addresses of nodes.
+        except RivvenError:  # Not passed on, because the error may name the addresses of nodes.
             reason = "the controller does not have the figures of all nodes; try again"
             raise Problem(503, reason, headers=[("Retry-After", "1")]) from None
 

@@ -38,18 +38,18 @@ _log = logging.getLogger("rivven.quotas")
 ANSWER_SECONDS = 2.0
 
 REFUSAL_LOGGED_S = 10.0
-"""Some refusals have no text in the protocol, so the log names their quota. It repeats one this rarely."""
+"""The minimum interval between equal log lines on quota refusals. Some have no message in the protocol."""
 
 
 class _Question(Struct, frozen=True):
-    """The body of `Call.USAGE`: a report, or the realms whose figures somebody wants to see."""
+    """The body of `Call.USAGE`: a node's usage report, or the realms whose figures are requested."""
 
     report: UsageReport | None = None
     realms: tuple[int, ...] = ()
 
 
 class NodeUsage:
-    """Belongs to the event loop. `follow` must be called after each commit of the metadata."""
+    """Meters tenants on this node, on the event loop. Call `follow` after each metadata commit."""
 
     def __init__(self, s: Services) -> None:
         self._s = s
@@ -79,7 +79,7 @@ class NodeUsage:
             s.links.serve(Call.USAGE, self._serve)
 
     def meter(self, realm: str) -> Meter | None:
-        """The meter of a tenant or namespace, made at first use. None if there is no such realm."""
+        """Returns the meter of a tenant or namespace, created at first use, or None for an unknown realm."""
         found = self._s.metadata.image.realms.find(realm)
         if found is None:
             return None
@@ -108,14 +108,14 @@ class NodeUsage:
         return translation.local_topic(topic) if translation.knows(topic) else topic
 
     def follow(self) -> None:
-        """Take up changed quotas, forget dropped realms, and report for as long as there is a tenant."""
+        """Applies changed quotas, closes deleted realms' meters, and starts the reporting task."""
         image, meters = self._s.metadata.image, self.meters
         meters.even_share = 1 / max(len(image.nodes.alive), 1)
         if image.realms.layout_version == self._layout:
             return
         self._layout, now = image.realms.layout_version, meters.now()
         for meter in meters.active:
-            meter.settle(now)  # What was used until now must not become a debt under a new quota.
+            meter.settle(now)  # Earlier usage must not become a debt under a new quota.
         for meter in list(meters.by_number.values()):
             found = image.realms.find(meter.name)
             if found is None or found.number != meter.number:
@@ -129,7 +129,7 @@ class NodeUsage:
             self._task = self._s.tasks.spawn(self._run(), "usage of tenants")
 
     async def figures(self, realms: Collection[int]) -> ByRealm:
-        """What these realms use, by realm and node. Raises RivvenError without a controller."""
+        """Returns these realms' usage, by realm and node. Raises RivvenError without a controller."""
         found: ByRealm = await self._ask(_Question(realms=tuple(realms)), ByRealm)
         for realm in realms:
             if (meter := self.meters.by_number.get(realm)) is not None:
@@ -166,18 +166,18 @@ class NodeUsage:
         self._share_loop(used, root=of_root > 0)
         if not self._controls():
             self._book = None
-        with suppress(RivvenError):  # The last shares stay.
+        with suppress(RivvenError):  # Without a controller, the last quota shares stay in force.
             self.meters.granted(report, await self._ask(_Question(report), UsageGrant))
         self.meters.check_storage()
 
     def _share_loop(self, used: dict[Meter, float], *, root: bool) -> None:
-        """`used` is the time of each tenant's requests, and `root` whether the root has moved records."""
+        """Throttles tenants on a busy loop. `used` is their request time; `root`, if the root had traffic."""
         pacing, now = self._s.handles.throttling.pacing, self.meters.now()
         pacing.begin_period(next(iter(used)).name if len(used) == 1 and not root else None)
         before, self._loop_at = self._loop_at, (now, time.thread_time(), pacing.lined_up_s)
         seconds, cpu_s, lined_up_s = (new - old for new, old in zip(self._loop_at, before, strict=True))
         seconds = max(seconds, REPORT_S / 10)
-        # A busy loop also waits for a processor or the interpreter, which its processor time does not show.
+        # A busy loop also waits for a CPU or the GIL, which its CPU time does not show.
         busy = max(cpu_s, lined_up_s, sum(used.values())) / seconds
         crowding = {each: each.crowding for each in self.meters.by_number.values() if each.crowding}
         held = {meter for meter, rate in crowding.items() if rate.waited_s}

@@ -1,4 +1,4 @@
-"""The routes about the bucket: how old its backup is, and whether its objects are what was written."""
+"""The routes that report the age of the backup in the bucket, and verify the bucket's objects."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class BackedUpStore(BaseModel):
 
 
 class RemoteFault(BaseModel):
-    """Something that is wrong with the bucket now."""
+    """A current fault of remote storage."""
 
     subject: str
     reason: str
@@ -36,7 +36,7 @@ class RemoteFault(BaseModel):
 
 
 class RemoteStatus(BaseModel):
-    """What the bucket says of itself, and what the answering node knows."""
+    """The status of the backup in the bucket, and of remote storage on the answering node."""
 
     backup: bool = Field(description="Whether this node has storage.remote.backup.")
     problem: str = Field(default="", description="Why the bucket could not be read.")
@@ -55,7 +55,7 @@ class RemoteStatus(BaseModel):
 
 
 class RemotePlace(BaseModel):
-    """Where a verification goes on."""
+    """The position at which a verification of the bucket continues."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -65,7 +65,7 @@ class RemotePlace(BaseModel):
 
 
 class RemoteVerifyRequest(BaseModel):
-    """What to verify."""
+    """The options of a verification of the bucket."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -75,7 +75,7 @@ class RemoteVerifyRequest(BaseModel):
 
 
 class RemoteFinding(BaseModel):
-    """An object that is not as it should be."""
+    """A missing, altered or unknown object in the bucket."""
 
     problem: Literal["missing", "altered", "unknown"]
     key: str = Field(description="Its name below the prefix.")
@@ -84,7 +84,7 @@ class RemoteFinding(BaseModel):
 
 
 class RemoteVerified(BaseModel):
-    """A part of a verification."""
+    """The result of one step of a verification of the bucket."""
 
     objects: int
     bytes: int

@@ -1,4 +1,4 @@
-"""Starts the backup, and builds what answers `rivven remote`. Nothing else imports this module."""
+"""Starts the backup, and builds the service behind `rivven remote`. Only `start.py` imports this module."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ other half is left for closing the logs."""
 
 
 def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: AgreedSecret) -> BackupWriter:
-    """The secret that seals the metadata is shared by then."""
+    """Starts the backup writer. The nodes must already share the secret that encrypts the metadata."""
     encryption, settings = s.storage.encryption, s.config.storage.remote
     assert encryption is not None
     assert settings is not None

@@ -1,4 +1,4 @@
-"""The requests and answers of the routes of transforms."""
+"""The request and response models of the routes of transforms."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TopicName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,249}$")]
 
 
 class DeploymentRequest(Input):
-    """A module, its topics and its budgets."""
+    """A transform to deploy: its Wasm module, its topics and its resource limits."""
 
     module: str | None = Field(default=None, max_length=100, description="By default the transform's name.")
     version: int | None = Field(default=None, ge=1, description="By default the highest.")
@@ -37,7 +37,7 @@ class DeploymentRequest(Input):
 
 
 class TransformInfo(BaseModel):
-    """A transform's current deployment, and how it fares."""
+    """A transform's current deployment, with its state and lag."""
 
     name: str
     serial: int
@@ -70,7 +70,7 @@ class TransformLogLine(BaseModel):
 
 
 class TransformLogs(BaseModel):
-    """The newest lines, the oldest first."""
+    """A transform's most recent log lines, oldest first."""
 
     items: list[TransformLogLine]
     withheld: int = Field(description="Lines of earlier deployments that you may not read.")
@@ -86,7 +86,7 @@ class AboutDeployment(FromRunner):
 
 
 class RunnerReport(AboutDeployment):
-    """It has no free text, so that no record's content gets into a list or the audit trail."""
+    """A runner's report on a deployment. It has no free text, so no record reaches listings or audits."""
 
     event: Literal["started", "committed", "waiting", "failed", "dead_letter"]
     reason: Literal[
@@ -109,13 +109,13 @@ class AssignedDeployment(BaseModel):
 
 
 class RunnerAssignments(BaseModel):
-    """What is to run now."""
+    """The deployments that a runner should run now."""
 
     items: list[AssignedDeployment]
 
 
 class TransformCredential(BaseModel):
-    """An API token of the deployer, for Kafka only. It is renewed while its runner asks for assignments."""
+    """The deployer's API token for a transform, for Kafka only. Renewed while its runner polls."""
 
     token_id: str
     token: str = Field(repr=False)

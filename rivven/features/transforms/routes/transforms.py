@@ -1,4 +1,4 @@
-"""The routes of transforms, for deployers and for runners. `http/transforms` serves them once one is used."""
+"""The routes of transforms, for deployers and runners. `transforms/service.py` is imported at first use."""
 
 from __future__ import annotations
 
