@@ -52,7 +52,7 @@ class RealmDeleter:
         self._committed(())
 
     @property
-    def _endings(self) -> Endings:
+    def _deletions(self) -> Endings:
         return self._s.metadata.image.of(Endings)
 
     async def end(self, realm: str, number: int, principal: str, *, erase: bool) -> bytes | None:
@@ -61,12 +61,12 @@ class RealmDeleter:
         Raises RivvenError. A deletion that has begun continues in the background even then.
         """
         s = self._s
-        if not s.metadata.broker_values["delete.topic.enable"] and number not in self._endings.by_number:
+        if not s.metadata.broker_values["delete.topic.enable"] and number not in self._deletions.by_number:
             raise KeyOperationRefused("delete.topic.enable is false on this broker")
         command = BeginEnding(realm, number, principal, os.urandom(16).hex() if erase else "")
         ending: Ending = await s.metadata.submit(command)
         deadline = s.clock.monotonic() + ANSWER_SECONDS
-        while number in self._endings.by_number:
+        while number in self._deletions.by_number:
             if s.clock.monotonic() > deadline:
                 reason = f"the end of {realm} goes on in the background: {self._problems.get(number)}"
                 raise RivvenError(reason, ErrorCode.REQUEST_TIMED_OUT)
@@ -74,16 +74,16 @@ class RealmDeleter:
         return None if ending.order is None or s.keys is None else await s.keys.certificate(ending.order.id)
 
     def _committed(self, _events: tuple[Any, ...]) -> None:
-        for number in self._endings.by_number.keys() - self._problems.keys():
+        for number in self._deletions.by_number.keys() - self._problems.keys():
             self._problems[number] = ""
-            ending = self._endings.by_number[number]
+            ending = self._deletions.by_number[number]
             if "/" not in ending.realm:
                 self._began()
             self._s.tasks.spawn(self._follow(ending), f"the end of {ending.realm}")
 
     async def _follow(self, ending: Ending) -> None:
         delay, logged = POLL_SECONDS, ""
-        while ending.number in self._endings.by_number:
+        while ending.number in self._deletions.by_number:
             try:
                 problem = await self._advance(ending)
             except (RivvenError, OSError) as error:
@@ -104,9 +104,9 @@ class RealmDeleter:
     async def _advance(self, ending: Ending) -> str:
         """Does this node's pending deletion steps. Returns what is still awaited. Raises RivvenError."""
         metadata = self._s.metadata
-        while ending.number in self._endings.by_number and (
-            self._endings.deletions(ending, metadata.image)
-            or self._endings.lacks_order(ending, metadata.image)
+        while ending.number in self._deletions.by_number and (
+            self._deletions.deletions(ending, metadata.image)
+            or self._deletions.lacks_order(ending, metadata.image)
         ):
             await metadata.submit(DeleteSomeTopics(ending.number))
         # Transactions go first, because an open one may hold offsets of a group.
@@ -117,9 +117,9 @@ class RealmDeleter:
         return ""
 
     def _shards_left(self, ending: Ending, topic: str) -> list[int]:
-        if ending.number not in self._endings.by_number:
+        if ending.number not in self._deletions.by_number:
             return []
-        return self._endings.shards_left(ending.number, topic, self._s.metadata.image)
+        return self._deletions.shards_left(ending.number, topic, self._s.metadata.image)
 
     async def _clear(self, ending: Ending, topic: str) -> str:
         s, cleared = self._s, []

@@ -27,7 +27,7 @@ _REACH_USERS = Action(Operation.DESCRIBE_TOKENS, ResourceType.USER, WILDCARD)
 class TenantIsolation:
     """Implements `chain.Barrier` for one realm. Only namespaces and the root own names; a tenant has none.
 
-    An `internal` topic needs Alter on the cluster in `keeper`, the root's or the tenant's chain: in the root
+    An `internal` topic needs Alter on the cluster in `owner_chain`, the root's or the tenant's: in the root
     for reading, and in a namespace for everything, so that no listing shows it. `imported` returns the alias
     of another namespace's topic while both sides consent, and None otherwise.
     """
@@ -36,7 +36,7 @@ class TenantIsolation:
         self,
         realm: str,
         translation: Translation,
-        keeper: AuthorizerChain,
+        owner_chain: AuthorizerChain,
         imported: Callable[[str], str | None] = lambda _stored: None,
         internal: Callable[[str], bool] = RESERVED_TOPICS.__contains__,
     ) -> None:
@@ -45,7 +45,7 @@ class TenantIsolation:
         self._realm, self._tenant = realm, tenant_of(realm)
         self._has_names = not realm or realm != self._tenant
         self._translation, self._prefix = translation, translation.prefix
-        self._keeper = keeper
+        self._owner_chain = owner_chain
         self.closed = False
         """True while the realm is suspended or deleted, so that requests still in flight are denied."""
 
@@ -71,16 +71,16 @@ class TenantIsolation:
                 return FOREIGN
             name = self._translation.local(name)
         internal = kind is _TOPIC and (operation is _READ or self._realm) and self._internal(name)
-        if internal and not self._keeps(subject):
+        if internal and not self._administers(subject):
             return INTERNAL
         return tuple.__new__(Action, (operation, kind, name))
 
-    def _keeps(self, subject: Subject) -> bool:
+    def _administers(self, subject: Subject) -> bool:
         """Whether the subject may use internal topics. A token's scope names no realm, so its Alter may be
         only the namespace's; a right on users, which belong to the tenant, proves more.
         """
         needed = (_ALTER_CLUSTER, _REACH_USERS) if self._realm and subject.scope else (_ALTER_CLUSTER,)
-        return all(self._keeper.decide(subject, action).allowed for action in needed)
+        return all(self._owner_chain.decide(subject, action).allowed for action in needed)
 
     def _foreign(self, action: Action) -> Action | Decision:
         operation, kind, name = action

@@ -209,12 +209,12 @@ class RealmBuilder:
 
         ceiling = ScopeCeiling(realm.roles)
         make = partial(AuthorizerChain, engines, (), ceiling, self._observer, engine_failed=engine_failed)
-        realm.chain, walled = make(stamp=stamp), make(stamp=stamp)
+        realm.chain, isolated = make(stamp=stamp), make(stamp=stamp)
         remembered = tenant.parts.setdefault(_Remembered, _Remembered())
-        for chain in realm.chain, walled:
+        for chain in realm.chain, isolated:
             chain.remembering = partial(remembered.add, chain)
-        walled.veto = "" if policies is None else "cedar"
-        realm.parts[TenantIsolation] = walled.wall = TenantIsolation(
+        isolated.veto = "" if policies is None else "cedar"
+        realm.parts[TenantIsolation] = isolated.wall = TenantIsolation(
             realm.name,
             Translation(realm.prefix),
             tenant.chain,
@@ -222,8 +222,8 @@ class RealmBuilder:
             internal=AUDIT_TOPIC.__eq__,
         )
         if realm is not tenant:
-            walled.observer = IsolationObserver(s.trail, s.trail, lambda: realm.translation)
-        realm.gate = Gate(walled, s.trail, lambda: s.metadata.image)
+            isolated.observer = IsolationObserver(s.trail, s.trail, lambda: realm.translation)
+        realm.gate = Gate(isolated, s.trail, lambda: s.metadata.image)
         realm.closed_gate = self._closed_gate
 
     # -- sessions --------------------------------------------------------------------------------------------

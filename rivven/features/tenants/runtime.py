@@ -19,7 +19,7 @@ class TenantRuntime:
         self._encrypts = s.config.storage.encryption.enabled
         trails = TenantTrails(s)
         self.trails = TenantTrailReader(s.metadata, trails.topics)
-        self._endings = RealmDeleter(s, trails.forget_ended)
+        self._deleter = RealmDeleter(s, trails.forget_ended)
         self._keys: TenantKeys | None = None
         if s.storage.encryption is not None:
             from rivven.features.tenants.encryption_keys import TenantKeys
@@ -36,4 +36,4 @@ class TenantRuntime:
 
     async def end(self, realm: str, number: int, principal: str, *, erase: bool) -> bytes | None:
         """Deletes a realm, and waits until it is gone. An erasure returns its certificate."""
-        return await self._endings.end(realm, number, principal, erase=erase)
+        return await self._deleter.end(realm, number, principal, erase=erase)

@@ -30,10 +30,10 @@ class PartitionKeys:
     """A partition's keys for one leadership or reader. Only `sealer` may be called off the event loop."""
 
     def __init__(
-        self, metadata: MetadataService, keeper: RemoteKeyManager | None, topic_id: UUID, partition: int
+        self, metadata: MetadataService, manager: RemoteKeyManager | None, topic_id: UUID, partition: int
     ) -> None:
         self._metadata = metadata
-        self._known_keeper = keeper
+        self._known_manager = manager
         self._topic_id = topic_id
         self._partition = partition
         self._signer = ""
@@ -46,10 +46,10 @@ class PartitionKeys:
         self._pauses = iter(PATIENCE)
 
     @property
-    def _keeper(self) -> RemoteKeyManager:
-        if self._known_keeper is None:
+    def _manager(self) -> RemoteKeyManager:
+        if self._known_manager is None:
             raise KeyUnavailable("the topic's objects are sealed, and this node has no storage.encryption")
-        return self._known_keeper
+        return self._known_manager
 
     @property
     def _topic(self) -> Topic:
@@ -70,7 +70,7 @@ class PartitionKeys:
         if header is None:
             await self._allow_plain()
             return b""
-        keys = self._keeper.keys
+        keys = self._manager.keys
         # A segment that awaits re-encryption has an old data key. The oldest key marks its piece for
         # replacement.
         stale = header.topic_key_id != keys.newest(self._topic_id)
@@ -87,7 +87,7 @@ class PartitionKeys:
             if self._signer or self._used or not self._state.plain:
                 raise
             return content  # An unsigned manifest stays in use while its topic waits for the first key.
-        key = self._keeper.keys.remote_key(self._topic_id, key_id)
+        key = self._manager.keys.remote_key(self._topic_id, key_id)
         return signed(content, self._topic_id, self._partition, key.key_id, key.tag)
 
     async def verify(self, stored: bytes) -> bytes:
@@ -96,18 +96,18 @@ class PartitionKeys:
             if self._signer or (not self._state.plain and (self._encrypted or self._state.holders)):
                 raise Altered("the manifest of an encrypted topic is not signed")
             return stored
-        if key_id.hex() not in self._keeper.stored(self._topic_id):
+        if key_id.hex() not in self._manager.stored(self._topic_id):
             if key_id.hex() not in self._state.holders:
                 raise Altered("the manifest is signed with a key that the topic does not have")
-            await self._keeper.look_after(self._topic_id)
-        tag = self._keeper.keys.remote_key(self._topic_id, key_id).tag
+            await self._manager.look_after(self._topic_id)
+        tag = self._manager.keys.remote_key(self._topic_id, key_id).tag
         content = checked(stored, self._topic_id, self._partition, tag)
         self._signer = key_id.hex()
         self._lowest_round = max(self._lowest_round, round_of(self._signer))
         return content
 
     def sealer(self, header: SegmentHeader) -> Sealer:
-        return self._keeper.keys.sealer(header)
+        return self._manager.keys.sealer(header)
 
     async def of_this_round(self) -> bytes:
         """Returns the current round's key id, and rules out older keys from now on. Raises RivvenError."""
@@ -124,7 +124,7 @@ class PartitionKeys:
             )
 
     def _usable(self, from_round: int) -> list[str]:
-        state, stored = self._state, self._keeper.stored(self._topic_id)
+        state, stored = self._state, self._manager.stored(self._topic_id)
         agreed = state.usable(self._topic, self._partition, self._metadata.image.nodes)
         keys = (key for key in (self._signer, self._used, *agreed) if key in stored)
         retired = state.round if self._partition in state.resealed else state.oldest_round
@@ -134,12 +134,12 @@ class PartitionKeys:
     async def _key_id(self, from_round: int = 0, *, oldest: bool = False) -> bytes:
         """Returns the id of the newest (or `oldest`) usable remote key, creating a key if there is none."""
         if not self._usable(from_round):
-            await self._keeper.make(self._topic_id)
+            await self._manager.make(self._topic_id)
         while not (usable := self._usable(from_round)):
             if (pause := next(self._pauses, None)) is None:
                 raise KeyUnavailable("the remote key waits for all in-sync replicas, and for most replicas")
             await asyncio.sleep(pause)
         if self._used != usable[-1]:
-            await self._keeper.back_up(usable[-1])
+            await self._manager.back_up(usable[-1])
             self._used, self._pauses = usable[-1], iter(PATIENCE)
         return bytes.fromhex(usable[0 if oldest else -1])

@@ -44,12 +44,12 @@ class Resealer:
     def __init__(
         self,
         metadata: MetadataService,
-        keeper: RemoteKeyManager,
+        manager: RemoteKeyManager,
         partitions_of: Callable[[str], Iterable[Partition]],
         archive_of: Callable[[Partition], Archive],
         bytes_per_second: int,
     ) -> None:
-        self.keeper = keeper
+        self.manager = manager
         self._metadata = metadata
         self._partitions_of = partitions_of
         self._archive_of = archive_of
@@ -68,15 +68,15 @@ class Resealer:
 
     def progress(self, topic_id: UUID) -> ReencryptionProgress | None:
         """Returns a topic's re-encryption progress, or None if none has run since this node started."""
-        state = self.keeper.state(topic_id)
+        state = self.manager.state(topic_id)
         number, done = self._done.get(topic_id, (0, Counter()))
         if not state.resealing and not number:
             return None
         done = done if number == state.round else Counter()
         sizes = ((each.index, each.remote.log) for each in self._waiting(state) if each.remote)
         left = sum(max(0, remote.size_bytes - done[index]) for index, remote in sizes if remote)
-        kept = any(round_of(key.hex()) < state.round for key in self.keeper.keys.remote_ids(topic_id) or ())
-        problem = self._problems.get(topic_id) or self.keeper.problems.get(topic_id, "")
+        kept = any(round_of(key.hex()) < state.round for key in self.manager.keys.remote_ids(topic_id) or ())
+        problem = self._problems.get(topic_id) or self.manager.problems.get(topic_id, "")
         return ReencryptionProgress(done.total(), left, not state.resealing and not kept, problem)
 
     def _waiting(self, state: RemoteKeyState) -> list[Partition]:
@@ -99,7 +99,7 @@ class Resealer:
             self._done = {key: done for key, done in self._done.items() if key in states}
             self._problems = {key: text for key, text in self._problems.items() if key in topic_ids}
             for topic_id in topic_ids:
-                await self._reseal_topic(self.keeper.state(topic_id))
+                await self._reseal_topic(self.manager.state(topic_id))
             delay = min(2 * delay, FAILURE_SECONDS_MAX) if self._problems else LOOK_SECONDS
             await wait_for_event(self._changed, delay if topic_ids else None)
 
@@ -107,8 +107,8 @@ class Resealer:
         topic_id, problem = state.topic_id, ""
         if self._done.get(topic_id, (0,))[0] != state.round:
             self._done[topic_id] = state.round, Counter()
-        orders = self._metadata.image.of(KeyOrders).due(self.keeper.member)
-        if topic_id in self.keeper.keys.rewriting() or any(order.topic_id == topic_id for order in orders):
+        orders = self._metadata.image.of(KeyOrders).due(self.manager.member)
+        if topic_id in self.manager.keys.rewriting() or any(order.topic_id == topic_id for order in orders):
             return  # Until the local segments have new data keys, new pieces would carry the old ones.
         for partition in self._waiting(state):
             report = PartitionResealed(topic_id, partition.index, partition.leader_epoch, state.round)
@@ -131,12 +131,12 @@ class Resealer:
                 )
             return
         remote = partition.remote.readable()
-        async for size in reseal(remote, self.keeper, number):
+        async for size in reseal(remote, self.manager, number):
             self._done[partition.topic_id][1][partition.index] += size
             await asyncio.sleep(size / self._rate)
 
 
-async def reseal(remote: RemoteLog, keeper: RemoteKeyManager, number: int) -> AsyncIterator[int]:
+async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> AsyncIterator[int]:
     """Re-encrypts each plaintext or old-round piece, and yields its size. Raises RivvenError."""
     keys = remote.keys
     assert isinstance(keys, PartitionKeys)
@@ -146,9 +146,9 @@ async def reseal(remote: RemoteLog, keeper: RemoteKeyManager, number: int) -> As
 
     async def change(piece: Piece, data: memoryview) -> Resealed:
         key_id = await keys.of_this_round()
-        header, sealer = keeper.keys.create(remote.log.topic_id, remote.log.partition)
+        header, sealer = manager.keys.create(remote.log.topic_id, remote.log.partition)
         old = None if piece.sealed is None else Seal(piece.sealed, keys.sealer(piece.sealed))
-        listed = keeper.keys.rewrapped(header, key_id).encode()
+        listed = manager.keys.rewrapped(header, key_id).encode()
         return await _frames(data, old, piece.position, Seal(header, sealer)), listed, SEGMENT_HEADER_BYTES
 
     await keys.of_this_round()

@@ -79,8 +79,10 @@ def start_remote(
 
 
 def _give_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:
-    keeper = None
-    tiering.keys_of = lambda partition: PartitionKeys(s.metadata, keeper, partition.topic_id, partition.index)
+    manager = None
+    tiering.keys_of = lambda partition: PartitionKeys(
+        s.metadata, manager, partition.topic_id, partition.index
+    )
     if (encryption := s.storage.encryption) is None:
         return
     from rivven.features.tiered_storage.key_manager import RemoteKeyManager
@@ -90,11 +92,11 @@ def _give_keys(s: Services, store: RemoteStore, tiering: Tiering) -> None:
         era = s.metadata.image.of(RemoteFolders).era(partition.topic_id)
         return Archive(store, partition.topic_id, partition.index, tiering.keys_of(partition), era)
 
-    keeper = RemoteKeyManager(s.metadata, encryption.topic_keys, encryption.copies, s.links, os.urandom)
+    manager = RemoteKeyManager(s.metadata, encryption.topic_keys, encryption.copies, s.links, os.urandom)
     rate = s.config.storage.encryption.reencrypt_bytes_per_second
-    resealer = Resealer(s.metadata, keeper, s.replicas.partitions_of, archive_of, rate)
+    resealer = Resealer(s.metadata, manager, s.replicas.partitions_of, archive_of, rate)
     encryption.copies.resealed = resealer.progress
-    s.tasks.spawn(keeper.follow(), "remote keys")
+    s.tasks.spawn(manager.follow(), "remote keys")
     s.tasks.spawn(resealer.run(), "re-encryption of pieces")
 
 

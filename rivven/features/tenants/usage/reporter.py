@@ -57,7 +57,7 @@ class NodeUsage:
         self.meters = Meters(s.clock.monotonic, s.metrics.throttled, self._refused)
         self._limits: dict[Meter, RealmLimits] = {}
         self._layout = -1
-        self._book: QuotaAllocator | None = None
+        self._allocator: QuotaAllocator | None = None
         self._task: asyncio.Task[None] | None = None
         self._logged: dict[str, float] = {}
         self._loop_at = s.clock.monotonic(), time.thread_time(), 0.0
@@ -148,7 +148,7 @@ class NodeUsage:
             await self._report()
             self.events.write_if_due()
             await asyncio.sleep(max(due - clock.monotonic(), REPORT_S / 10))
-        self._book = None
+        self._allocator = None
 
     async def _report(self) -> None:
         used, metrics = dict[Meter, float](), self._s.metrics
@@ -165,7 +165,7 @@ class NodeUsage:
         report = self.meters.report()
         self._share_loop(used, root=of_root > 0)
         if not self._controls():
-            self._book = None
+            self._allocator = None
         with suppress(RivvenError):  # Without a controller, the last quota shares stay in force.
             self.meters.granted(report, await self._ask(_Question(report), UsageGrant))
         self.meters.check_storage()
@@ -210,13 +210,13 @@ class NodeUsage:
         if not self._controls():
             raise RivvenError("the cluster has no controller just now", ErrorCode.NOT_CONTROLLER)
         now, alive = self.meters.now(), self._s.metadata.image.nodes.alive or {self._node}
-        if self._book is None:
-            self._book = QuotaAllocator(os.urandom(8).hex(), SUMS, now)
+        if self._allocator is None:
+            self._allocator = QuotaAllocator(os.urandom(8).hex(), SUMS, now)
         if question.report is not None:
-            return self._book.take(node, question.report, alive, now)
-        if not self._book.is_complete(alive, now):
+            return self._allocator.take(node, question.report, alive, now)
+        if not self._allocator.is_complete(alive, now):
             raise RivvenError("not all nodes have reported to the controller", ErrorCode.NOT_CONTROLLER)
-        return self._book.figures_of(question.realms)
+        return self._allocator.figures_of(question.realms)
 
     # -- telling the operator --------------------------------------------------------------------------------
 
