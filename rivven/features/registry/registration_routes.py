@@ -358,7 +358,7 @@ async def look_up(request: RegistryRequest) -> Any:
     first, second = (given, full) if _CONTRACT_SETTINGS.isdisjoint(index.config(subject)) else (full, given)
     found = candidate.having(index, versions, first) or candidate.having(index, versions, second)
     for version in found or await candidate.resolving_to(index, versions, given, full):
-        if index.subjects.get(subject, {}).get(version.version) == version:  # It may be deleted by now.
+        if index.subjects.get(subject, {}).get(version.version) == version:  # Unless deleted meanwhile.
             return await describe(request, index, version)
     raise RegistryRefusal(40403, "Schema not found")
 

@@ -372,7 +372,7 @@ def _claims(transform: Transform, rights: TransformRights) -> dict[str, Any]:
     deployment = current.deployment
     claims = structs.asdict(deployment) | {"group": group, "transactional_id_prefix": f"{group}."}
     if current.committed and not deployment.input_id:
-        claims["start"] = "earliest"  # It has run before, so missing offsets mean a recreated input.
+        claims["start"] = "earliest"  # After a commit, missing offsets mean a recreated input.
     if deployment.needs_placement_level:
         claims["start"] += "-v2"  # Older runners ignore claims that they do not know, but refuse this value.
     on_trial = deployment.dead_letter and not current.committed and not current.restores
