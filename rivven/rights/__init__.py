@@ -1,1 +1,1 @@
-"""What somebody may do: access rules, roles, Cedar policies, quotas and allowed networks."""
+"""Authorization and limits: ACLs, roles, Cedar policies, quotas and allowed networks."""

@@ -49,11 +49,11 @@ class Access:
         return decision.allowed
 
     def sees(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """`filter` for one name: nothing is reported."""
+        """Whether the operation is allowed. As with `filter`, the observer is not told."""
         return self._decide_all([Action(operation, resource_type, name)])[0].allowed
 
     def grants(self, actions: Iterable[Action]) -> bool:
-        """Whether all are allowed. If not, nothing is reported, and the caller must ask again one by one."""
+        """Whether all actions are allowed. If not, none is reported, and the caller must check each."""
         subject, chain, decided = self.subject, self._chain, []
         if subject is None:
             return False
@@ -67,7 +67,7 @@ class Access:
         return True
 
     def grants_one(self, action: Action) -> bool:
-        """`grants` for one action. Every repeated Produce asks this."""
+        """Whether the action is allowed, reporting only a grant. Every repeated Produce calls this."""
         subject, chain = self.subject, self._chain
         if subject is None or not (decision := chain.decide(subject, action)).allowed:
             return False
@@ -75,11 +75,11 @@ class Access:
         return True
 
     def probe_cluster(self, operation: Operation) -> bool:
-        """`probe` about the cluster."""
+        """Whether the operation is allowed on the cluster. A denial is not reported, as with `probe`."""
         return self.probe(operation, ResourceType.CLUSTER, CLUSTER_NAME)
 
     def vetoed(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
-        """Whether the operator forbids it, so that a tenant's right on its cluster cannot stand for it."""
+        """Whether an operator's policy forbids the action, overriding a tenant's cluster permission."""
         return self.subject is None or self._chain.vetoes(
             self.subject, Action(operation, resource_type, name)
         )

@@ -22,7 +22,7 @@ AclSource = RuleSource
 
 
 def describe_rule(rule: AclBinding) -> str:
-    """One rule in words, for operators."""
+    """Returns a readable description of an ACL, for operators."""
     pattern = "prefixed " if rule.pattern_type is PatternType.PREFIXED else ""
     return (
         f"{rule.permission.name} {rule.operation.name} on {rule.resource_type.name} "
@@ -73,7 +73,7 @@ class AclAuthorizer:
         return self._new_view(subject) if view is None else view
 
     def _new_view(self, subject: Subject) -> View:
-        """``User:*``, everybody, is added by the index."""
+        """Create the view for the subject, its groups and its roles. The index adds ``User:*``."""
         groups = [f"Group:{group}" for group in subject.groups]
         roles = [f"Role:{role}" for role in roles_of_subject(self._roles, subject)]
         return self.book.view(subject.key, (subject.key[0], *groups, *roles), subject.host)

@@ -26,22 +26,22 @@ from rivven.types import (
 )
 
 FILE_BYTES_MAX = 32 << 20
-"""Some 150,000 rules; parsing takes half a second, on a thread where a broker serves."""
+"""The ACL file's size limit: about 150,000 ACLs, which a broker parses on a thread in 0.5 s."""
 
 RULES_MAX = 100_000
-"""Rules of one candidate, which are arranged anew when they change."""
+"""The most ACLs in a candidate's file. They are indexed again at every change."""
 
 _KEYS = ("principal", "host", "resource_type", "resource", "pattern", "operation", "permission")
 _PRINCIPAL_KINDS = ("User", "Group", "Role")
 
 _NAMELESS = (ResourceType.USER, ResourceType.DELEGATION_TOKEN)
-"""What the command, whose library has no names for these two, lists as ``unknown``."""
+"""The resource types that `rivven acl list` prints as ``unknown``: its library has no names for them."""
 
 _Word = TypeVar("_Word", bound=IntEnum)
 
 
 class AclFileProblem(ValueError):
-    """What is wrong with a file of access rules, with its name and the number of the rule."""
+    """An invalid ACL file. The message gives the file name and the number of the ACL."""
 
 
 def parse_rules(text: bytes, name: str) -> tuple[AclBinding, ...]:

@@ -1,10 +1,10 @@
-"""Stored ACL rules arranged so that the cost of a question does not grow with their number.
+"""Indexes ACLs, so that the cost of a lookup does not grow with their number.
 
-Rules are grouped by (principal, host, resource type); a group keeps literal names in a dict and prefixes in a
-dict per length, so a name is found by one look-up for itself, one for ``*`` and one per distinct prefix
-length. Groups are arranged when first asked for: loading 10,000 rules only files them.
+ACLs are grouped by (principal, host, resource type). A group keeps literal names and prefixes in dicts, so a
+name takes one lookup for itself, one for ``*`` and one per distinct prefix length. A group is indexed at its
+first use, so loading 10,000 ACLs only groups them.
 
-Pure: values in, values out. It must not cache answers (see `acl`) nor know super users.
+Pure: values in, values out. It must not cache decisions (see `acl`) or know super users.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class AclIndex:
         self._by_type: dict[int, _Patterns] = {}
 
     def add(self, rule: AclBinding) -> None:
-        """Add a rule behind the others, without arranging those again."""
+        """Append an ACL without rebuilding the index."""
         key = (rule.principal, canonical_host(rule.host), int(rule.resource_type))
         self._filed.setdefault(key, []).append(rule)
         for patterns in (self._arranged.get(key), self._by_type.get(rule.resource_type)):

@@ -26,7 +26,7 @@ ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
 
 
 class Remedy(Struct, frozen=True):
-    """One change that would allow what is denied, from `host`; `command` makes it."""
+    """A change that would allow a denied action from `host`, and the `command` that applies it."""
 
     kind: str
     text: str
@@ -41,7 +41,7 @@ class Advice(Struct, frozen=True):
 
 
 class Adviser:
-    """`named` tells whether an access rule or a policy names a role, which then brings more than it lists."""
+    """Suggests remedies. `named(role)` is true if an ACL or policy adds to the role's own permissions."""
 
     def __init__(self, engines: Collection[str], roles: RoleDirectory, named: Callable[[str], bool]) -> None:
         self._engines = engines
@@ -49,7 +49,7 @@ class Adviser:
         self._named = named
 
     def advise(self, member: str, action: Action, host: str) -> Advice:
-        """`host` is an address, or the wildcard."""
+        """Returns the remedies for a denied action. `host` is an address or the wildcard."""
         if note := _too_wide(member, action):
             return Advice(note=note)
         remedies = []
@@ -65,7 +65,7 @@ class Adviser:
         return Advice(note="No ACL or role of this broker can allow only this.")
 
     def _placed(self, remedy: Remedy) -> Remedy:
-        """In a tenant the command names its realm, because whoever runs it may be logged in to another."""
+        """Add the tenant's realm to the command, because its user may be logged in to another realm."""
         if not self._roles.realm:
             return remedy
         command = remedy.command.replace("rivven ", f"rivven --{realm_text(self._roles.realm)} ", 1)
@@ -92,7 +92,7 @@ class Adviser:
 
 
 def _too_wide(member: str, action: Action) -> str:
-    """Why no rule can be written for this question alone, or nothing."""
+    """Returns why no ACL or role can allow exactly this action, or "" if one can."""
     word = TYPE_WORDS[action.resource_type]
     if action.operation in RBAC_ACTIONS.values():
         return "Only the roles of a tenant hold this right. `rivven rbac add` gives it to one."
@@ -149,14 +149,14 @@ def _resource(action: Action) -> str:
 
 
 def _verb(action: Action) -> str:
-    """The action that means only this operation. In capitals, Kafka's name always does."""
+    """Returns the action word for exactly this operation, or else Kafka's name in capitals."""
     word = TYPE_WORDS[action.resource_type]
     exact = (verb for verb, by_type in ACTIONS.items() if by_type.get(word) == (action.operation,))
     return next(exact, action.operation.name)
 
 
 def _quoted(text: str) -> str:
-    """The text as one word of a shell. Shells agree on a backslash only outside of quotes."""
+    """Quote text as one shell word. Backslashes go outside the quotes, where all shells agree on them."""
     if text.isascii() and all(c.isalnum() or c in "._-:/@%+=," for c in text):
         return text
     return "'" + "".join(f"'\\{c}'" if c in "'\\" else c for c in text) + "'"

@@ -41,6 +41,7 @@ class Arrivals:
         return self._rate.use(now)
 
     def hold(self, host: str, now: float) -> float:
-        """Count a connection of an address; returns the seconds after which it must be closed unused, 0 to
-        let it begin. Closing at once would only make the peer try again at once."""
+        """Count a connection from `host`. Returns the seconds to hold it unused before closing it, or 0 to
+        accept it. Closing at once would only make the peer retry at once.
+        """
         return self._quotas.use_connection(host, now) if self._quotas.active else 0.0

@@ -15,8 +15,9 @@ from typing import NamedTuple, Protocol
 from rivven.types import Operation, Principal, ResourceType
 
 NAME_CHARACTERS_KEPT = 512
-"""Answers about longer names are not remembered. No topic has one, but whoever is logged in can ask for names
-of 32 KiB, and tens of thousands of them would be gigabytes."""
+"""Decisions about longer resource names are not cached. No topic has such a name, but any user can ask about
+32 KiB names, and tens of thousands of those would take gigabytes.
+"""
 
 
 def canonical_host(text: str) -> str:
@@ -110,7 +111,7 @@ class Decision:
 
 
 class Authorizer(Protocol):
-    """An engine. Both methods are synchronous, use local state only, and never raise for any names."""
+    """An authorization engine. Its methods are synchronous, use only local state and never raise."""
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
         """One decision per action, in order."""

@@ -31,16 +31,16 @@ SCOPE = "scope"
 """The name under which a token's scope appears as an engine in decisions."""
 
 WALL = "wall"
-"""The name under which the wall between realms appears as an engine in decisions."""
+"""The engine name under which `TenantIsolation` appears in decisions."""
 
 KNOWN_MAX = 65_536
-"""Remembered decisions and whom they are about. Names come from clients, so the memory must end somewhere."""
+"""The most cached decisions and subjects. Clients choose the names, so the cache needs a bound."""
 
 KNOWN_OF_ONE_MAX = 8_192
 """Most cached decisions of one principal. A caller that invents names evicts only its own."""
 
 _ALLOW, _DENY = Verdict.ALLOW, Verdict.DENY
-"""Found by name once: members of an Enum are looked up by Python code."""
+"""Aliases that avoid an Enum member lookup, which runs Python code, on every decision."""
 
 SUPER_USER = Decision.allow("super user", engine=SUPER_USERS, rule="authorization.super_users")
 STORED_SUPER_USER = Decision.allow("super user", engine=SUPER_USERS, rule="settings of the user")
@@ -59,7 +59,7 @@ class Ceiling(Protocol):
 
 
 class Barrier(Protocol):
-    """Is asked before super users and engines. `TenantIsolation` implements it."""
+    """A check that runs before super users and engines. `TenantIsolation` implements it."""
 
     def refusal(self, subject: Subject) -> Decision | None:
         """The denial for a subject that may do nothing here."""
@@ -134,9 +134,9 @@ class AuthorizerChain:
         self._by_session = bool(settled)
         self._ceiling = ceiling
         self.wall: Barrier | None = None
-        """It is set while requests run, and holds for those too."""
+        """The tenant isolation check. It may be set while requests run, and applies to those too."""
         self.veto = ""
-        """The engine whose denial of a name holds even where a right on the cluster stands for that name."""
+        """The engine whose denial of a resource overrides a cluster-wide permission that covers it."""
         self.remembering: Callable[[], None] | None = None
         """Called before each new entry of the cache, by chains that share one bound."""
         self._stamp: Callable[[], Hashable] = stamp or tuple
@@ -317,8 +317,8 @@ class AuthorizerChain:
         return granted or combine(asked)
 
     def explain(self, subject: Subject, action: Action) -> Explanation:
-        """The decision, and what every engine says even where super users or a denial cut the question
-        short.
+        """Returns the decision and every engine's verdict, even if a super user or a denial makes asking the
+        engines unnecessary.
         """
         verdicts: list[tuple[str, Decision]] = []
         if self.wall is not None and isinstance(passed := self.wall.passed(subject, action), Decision):
@@ -393,7 +393,7 @@ def combine(decisions: Sequence[Decision]) -> Decision:
 
 
 def any_of(resource_type: ResourceType, operation: Operation) -> Action:
-    """How a question about some resource of a type is reported."""
+    """Returns the wildcard action under which a check for any resource of a type is reported."""
     return Action(operation, resource_type, WILDCARD)
 
 

@@ -40,7 +40,7 @@ ANY_ADDRESS = "127.0.0.1"
 """The client address that is assumed when a question names none."""
 
 _NOBODY = ""
-"""The name of a user who has no right of its own; no user can have it."""
+"""The name of a placeholder user without permissions of its own. No real user can have it."""
 
 
 class LocalUsers(Protocol):
@@ -61,7 +61,7 @@ class Account(Struct, frozen=True):
 
 
 class Effect(Struct, frozen=True):
-    """One line of what somebody may or may not do."""
+    """One row in the listing of a principal's permissions and denials."""
 
     verdict: Verdict
     resource: str
@@ -88,7 +88,7 @@ def parse_question(action: str, resource: str) -> list[Action]:
 
 
 class Explainer:
-    """Explains the decisions of the live chain. `walled` gives the denial of a wall that stands before it."""
+    """Explains the live chain's decisions. `walled` returns the denial by tenant isolation, if any."""
 
     def __init__(
         self,
@@ -158,7 +158,7 @@ class Explainer:
         return in_acl or len(self._roles.parts_of(name)) > 1 or policies_name_role(self._chain, name)
 
     def _through_cluster(self, subject: Subject, action: Action, decision: Decision) -> Decision:
-        """Whoever may create on the cluster is not asked about the topic, and Alter manages all rules."""
+        """Apply cluster permissions: Create covers creating any topic, and Alter the RBAC actions."""
         creates = (action.operation, action.resource_type) == (Operation.CREATE, ResourceType.TOPIC)
         if decision.allowed or not (creates or action.operation in RBAC_ACTIONS.values()):
             return decision
@@ -185,7 +185,7 @@ class Explainer:
         return ["user:*", *sorted(found)]
 
     def holds(self, member: str, action: Action, host: str = "") -> Decision:
-        """The decision about a candidate; ``user:*`` is somebody without any right of his own."""
+        """Returns the decision for a member. ``user:*`` is a user without permissions of its own."""
         if member == "user:*":
             subject = Subject(self._nobody, host or ANY_ADDRESS, tls=True)
         else:
@@ -194,7 +194,7 @@ class Explainer:
         return self._walled(subject, action) or self._through_cluster(subject, action, decision)
 
     def effects(self, subject: Subject) -> Iterator[Effect]:
-        """What rules, roles and scopes of policies say about a subject, from whatever address."""
+        """Yield the subject's permissions and denials from ACLs, roles and policies, for any address."""
         if subject.key[0] in self._chain.super_users:
             yield Effect(Verdict.ALLOW, WILDCARD, WILDCARD, WILDCARD, "super user")
         roles = self.roles_of(subject)
@@ -224,7 +224,7 @@ class Explainer:
         ]
 
     def _policies(self) -> list[CedarAuthorizer]:
-        """A tenant is not shown the operator's policies, which may be about other tenants."""
+        """The Cedar engines to list. A tenant gets none, because policies may name other tenants."""
         if self._roles.realm:
             return []
         return [engine for engine in self._chain.engines.values() if isinstance(engine, CedarAuthorizer)]

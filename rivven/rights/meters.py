@@ -1,7 +1,7 @@
-"""Counts what each tenant and namespace uses on this node, and holds it to its quotas (ADR 0024).
+"""Measures each tenant's and namespace's usage on this node, and enforces its quotas (ADR 0024).
 
-A rate is a bucket of `rights.quotas` that is filled with this node's share of the quota. A sum is compared
-together with what the other nodes last reported. The clock is passed in, and `app/usage` sends the reports.
+A rate quota is a token bucket that refills at this node's share of the quota. A sum, such as storage, is
+checked together with the other nodes' last reports. The clock is passed in, and the caller sends the reports.
 """
 
 from __future__ import annotations
@@ -33,28 +33,30 @@ COUNTERS: Final[Mapping[str, str]] = {
     REQUEST_PERCENT: "request_seconds",
     MUTATIONS: "mutations",
 }
-"""The figure that each rate is about."""
+"""The name of the usage counter that each rate quota limits."""
 
 SUMS: Final = ("storage", "connections", "groups", "transactional_ids")
 
 SLACK_S: Final = 0.01
-"""Requests are only counted until they have used so many seconds of a rate. Then the buckets are charged."""
+"""Token buckets are charged in batches, once usage reaches this many seconds' worth of a rate."""
 
 REPORT_S: Final = 1.0
 
 THROTTLED_PART: Final = 0.25
-"""A node reports that it throttled if its clients waited for this part of the time. After a moment's wait it
-needs a little more, and must not take half of the rate from a busy node."""
+"""A node reports a rate as throttled if clients waited for this fraction of the interval. After a brief wait
+the node needs only slightly more, and must not take half of the rate from a busy node.
+"""
 
 LINGER_S: Final = 30.0
-"""An unused rate is still reported for this long. A client that hops between nodes gains little, because
-only a rate that has rested begins anew with an even share."""
+"""How long an idle rate is still reported. Only after that does it restart with an even share, so a client
+gains little by moving between nodes.
+"""
 
 DEBT_S: Final = 60.0
-"""A debt is at most so many seconds of the quota. A refused request may claim billions of partitions."""
+"""The cap on a bucket's debt, in seconds of quota. A refused request may claim billions of partitions."""
 
 LOOP_BURST_S: Final = 0.000_5
-"""The loop's time that a tenant who crowds it may take at once."""
+"""The burst of event loop time that a tenant gets while its CPU share is enforced."""
 
 
 class SharedRate:
@@ -69,14 +71,14 @@ class SharedRate:
         self.used, self.used_at, self.waited_s = 0.0, now, 0.0
 
     def change(self, quota: float, share: float, now: float) -> None:
-        """The debt stays. Forgiving it would let a node exceed the quota whenever its share changes."""
+        """Set quota and share. The debt stays, or every change would let the node exceed the quota."""
         self.bucket.use(0, now)
         self.quota, self.share = quota, share
         self.bucket.rate = quota * share
         self.bucket.burst = self.bucket.rate * BURST_S
 
     def owes(self, now: float) -> float:
-        """The seconds until its debt is repaid."""
+        """Returns the seconds until the token bucket's debt is repaid."""
         return self.bucket.use(0, now)
 
     def use(self, amount: float, now: float) -> float:
@@ -88,12 +90,12 @@ class SharedRate:
             return 0.0
         self.waited_s += wait
         bucket.level = max(bucket.level, -self.quota * DEBT_S)
-        # A small share grows with the next report, so a client waits longer only if the whole quota has to.
+        # A small share grows after the next report, so wait longer only for debt against the whole quota.
         return max(min(wait, REPORT_S), min(-bucket.level / self.quota, WAIT_MAX_S))
 
 
 class Flow:
-    """One counter of a realm. Whoever adds to `total` calls `Meter.wait_ms` once it has reached `until`."""
+    """A realm's usage counter. The caller must call `Meter.wait_ms` once `total` reaches `until`."""
 
     __slots__ = ("charged", "quota", "total", "until")
 
@@ -105,7 +107,7 @@ class Flow:
 
 
 class Meter:
-    """One realm on this node. What a namespace uses is also charged to the rates of its `tenant`."""
+    """A realm's usage on this node. A namespace's usage is also charged to its `tenant`'s rates."""
 
     __slots__ = (
         "busy", "crowding", "elsewhere", "fetched", "flows", "full", "here", "measured", "meters",
@@ -122,12 +124,12 @@ class Meter:
         self.quotas: Mapping[str, float] = {}
         self.rates: dict[str, SharedRate] = {}
         self.crowding: SharedRate | None = None
-        """A tenant's part of the loop, while it has to be held to it."""
+        """The tenant's share of event loop time, or None while no CPU share is enforced."""
         self.here: Figures = {}
-        """The sums on this node. Those of a tenant include its namespaces."""
+        """The realm's `SUMS` on this node. A tenant's totals include its namespaces."""
         self.elsewhere: Figures = {}
         self.full: str | None = None
-        """Why no batch may be stored."""
+        """The reason for refusing batches if the storage quota is used up, else None."""
         self.measured: float = 0
         """How much had been produced and mutated when its storage was last measured."""
         self.reported: Figures = {}
@@ -146,8 +148,9 @@ class Meter:
         return self.wait_ms(*flows)
 
     def fetch_room(self) -> float:
-        """The bytes that a Fetch may take. The longest wait that a client is told must repay them, or large
-        answers and many connections would outrun the quota."""
+        """Returns the most bytes that a Fetch may take. The longest throttle time must repay them, or large
+        responses on many connections would exceed the quota.
+        """
         now, room = self.meters.now(), math.inf
         for rate in self._rates_of(self.fetched, now):
             rate.owes(now)
@@ -155,9 +158,9 @@ class Meter:
         return room
 
     def wait_ms(self, *flows: Flow, told: bool = True) -> int:
-        """Charge the buckets with what these flows have counted. Returns how long the client must wait.
+        """Charge the flows' new usage to the token buckets, and return the throttle time in milliseconds.
 
-        A wait that no answer states is not `told`, and is left out of the metrics.
+        Pass `told=False` if no response reports the throttle time; it is then left out of the metrics.
         """
         now, longest, cause = self.meters.now(), 0.0, ""
         self.meters.active[self] = now
@@ -194,7 +197,7 @@ class Meter:
                 yield meter.crowding
 
     def settle(self, now: float) -> None:
-        """Charge what is left, and let the next request look at the buckets again."""
+        """Charge all uncharged usage, and make the next request check the token buckets again."""
         for flow in self.flows:
             if flow.total > flow.charged:
                 self._charge(flow, now)
@@ -230,7 +233,7 @@ class Meter:
         self.add(name, amount - self.here.get(name, 0))
 
     def refusal(self, name: str, more: float = 1) -> str | None:
-        """Names the quota that leaves no room for `more` of a sum, if there is one."""
+        """Returns a message naming the quota that `more` of a sum would exceed, or None."""
         for meter in self.lineage:
             limit = meter.quotas.get(name, math.inf)
             if meter.here.get(name, 0) + meter.elsewhere.get(name, 0) + more > limit:
@@ -269,7 +272,7 @@ class Meters:
     ) -> None:
         self.now, self.throttled, self.refused = now, throttled, refused
         self.even_share = 1.0
-        """What a rate begins with, before the controller has heard of it."""
+        """The initial share of a rate quota, until the controller grants one."""
         self.by_number: dict[int, Meter] = {}
         self.active: dict[Meter, float] = {}
         """The meters that had requests since the last report."""
@@ -291,7 +294,7 @@ class Meters:
         """Forget a realm that was dropped."""
         for name, amount in list(meter.here.items()):
             meter.add(name, -amount)
-        meter.quotas, meter.tenant = {}, None  # Its last connections must not be taken off twice.
+        meter.quotas, meter.tenant = {}, None  # Later releases must not reduce the tenant's sums twice.
         del self.by_number[meter.number]
         self.elsewhere.pop(meter.number, None)
         self.active.pop(meter, None)
@@ -299,7 +302,7 @@ class Meters:
         self._closed.add(meter.number)
 
     def report(self) -> UsageReport:
-        """What has happened since the last report. A report that gets no answer needs no further call."""
+        """Returns the usage since the last report. An unanswered report needs no cleanup."""
         now = self.now()
         seconds, self._reported_at = max(now - self._reported_at, REPORT_S / 10), now
         for meter in self.active:
@@ -310,7 +313,7 @@ class Meters:
         for meter in self.limited:
             uses = rates[meter.number] = {}
             for quota, rate in meter.rates.items():
-                rate.use(0, now)  # Clients that are muted for long send nothing, but want more.
+                rate.use(0, now)  # Long-throttled clients send nothing, but still have demand.
                 throttled = rate.waited_s > THROTTLED_PART * seconds
                 uses[quota] = RateUse(rate.used / seconds / rate.quota, throttled, rate.share)
                 rate.used = rate.waited_s = 0.0
@@ -323,7 +326,7 @@ class Meters:
         return UsageReport(self._book, self._seen, rates, figures)
 
     def granted(self, report: UsageReport, grant: UsageGrant) -> None:
-        """Take the answer to a report."""
+        """Apply the controller's grant: this node's new shares, and the other nodes' totals."""
         now = self.now()
         self._book, self._seen = grant.book, grant.version
         self._closed -= report.figures.keys()

@@ -18,7 +18,7 @@ from rivven.rights.roles import RoleDirectory, rules_of
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
 
 COMPARISONS_MAX = 10_000
-"""Pairs of a wanted pattern and a rule that one exchange compares in a realm, in some milliseconds."""
+"""The most (wanted pattern, ACL) pairs that a token exchange compares per realm: a few milliseconds."""
 
 Rights = dict[Pattern, int]
 """For each pattern the bits of its operations."""
@@ -27,7 +27,7 @@ _RBAC_BITS = bits(RBAC_ACTIONS.values())
 
 
 def rights_of(grants: Iterable[Grant], *, implied: bool) -> Rights:
-    """Wanted rights leave out what is `implied`, or publishing and subscribing would share Describe."""
+    """Returns operation bits by pattern. Requests omit `implied`, or Write and Read share Describe."""
     rights: Rights = {}
     for operation, pattern in grants:
         field = ALLOWED_BITS[operation] if implied or operation is Operation.ALL else 1 << operation
@@ -112,7 +112,7 @@ def _words(pattern: Pattern, field: int) -> Sequence[str]:
 
 
 def _denied(acls: AclAuthorizer, subject: Subject, pattern: Pattern) -> int:
-    """The operations denied on all of a pattern. A name that nobody uses stands for those of a prefix."""
+    """Returns the operations denied on a whole pattern. A prefix is tested with an unused name."""
     literal = pattern.pattern_type is PatternType.LITERAL and not _is_every(pattern)
     name = pattern.name if literal else pattern.name + "\0"
     return bits(

@@ -9,7 +9,7 @@ import ipaddress
 from collections.abc import Iterable
 
 REMEMBERED_MAX = 4096
-"""Addresses whose answer is remembered: a reconnecting client costs a look-up, not a walk over networks."""
+"""The most addresses with a cached result, so that a reconnect need not scan the networks."""
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 

@@ -30,7 +30,7 @@ from rivven.rights.trial import Candidate, Question, TrialAnswer
 from rivven.types import Operation, PatternType, Principal, ResourceType
 
 TESTS_MAX = 10_000
-"""Tests of one file; each costs about a millisecond."""
+"""The most tests in one file. Each takes about a millisecond."""
 
 _KEYS = frozenset(
     {"name", "principal", "groups", "roles", "scope", "action", "resource", "context", "expected"}
@@ -40,7 +40,7 @@ _RANGES = {"hour": range(24), "weekday": range(1, 8)}
 
 
 class TestsRefused(ValueError):
-    """A file that holds no tests of policies, with its name and the number of the test."""
+    """An invalid policy test file. The message gives the file name and the test's number."""
 
     __test__ = False  # pytest collects by name
 

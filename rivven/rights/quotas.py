@@ -19,17 +19,18 @@ from msgspec import Struct
 from rivven.types import QuotaEntity
 
 BURST_S = 1.0
-"""Seconds of a rate that may be used at once: what Kafka's sampling lets through between two samples."""
+"""The burst size in seconds of a rate, matching what Kafka allows between two quota samples."""
 
 WAIT_MAX_S = 10.0
-"""Longest wait told at once. Clients give up after 30 s without an answer; what is left of a debt is told
-next time."""
+"""The longest throttle time in one response, because clients give up after 30 s. Remaining debt is carried to
+the next response.
+"""
 
 ALLOWANCES_MAX = 50_000
-"""Allowances remembered; client ids come from clients. The one unused for longest starts anew."""
+"""The most token buckets, because clients choose their ids. The least recently used one is evicted."""
 
 RESOLVED_MAX = 20_000
-"""Remembered (user, client id) pairs; as above."""
+"""The most cached quota lookups by (key, user, client id), because clients choose their ids."""
 
 PRODUCE_BYTES = "producer_byte_rate"
 FETCH_BYTES = "consumer_byte_rate"
@@ -91,7 +92,7 @@ class TokenBucket:
 
 
 class Allowances:
-    """Allowances by key. Each is made at its first use."""
+    """Token buckets by key, each created at its first use."""
 
     def __init__(self) -> None:
         self._known: OrderedDict[tuple[str, ...], TokenBucket] = OrderedDict()
@@ -113,7 +114,7 @@ class Allowances:
 
 
 class RateBucket(NamedTuple):
-    """An allowance that applies to a request. It stays right until the quotas change."""
+    """A token bucket that a request is charged to. It is valid until the quotas change."""
 
     quota: str
     allowances: Allowances
@@ -121,7 +122,7 @@ class RateBucket(NamedTuple):
     rate: float
     burst: float
     topic: str | None = None
-    """Set if it counts the bytes of one topic."""
+    """The topic, if the bucket counts the bytes of a single topic."""
 
     def use(self, amount: float, now: float) -> float:
         """Take `amount`; returns the seconds to wait."""
@@ -164,7 +165,7 @@ class Quotas:
         return [] if limit is None else [self._bucket(key, limit)]
 
     def of_topics(self, key: str, topics: Iterable[str]) -> list[RateBucket]:
-        """The buckets of the topics that have such a quota. Whoever uses a topic waits for its debt."""
+        """Returns the buckets of topics with this quota. A topic's debt throttles all its clients."""
         self._refresh()
         if key not in self._keys:
             return []

@@ -19,10 +19,10 @@ from rivven.types import AclBinding, Operation, ResourceType
 ENGINE = "rbac"
 
 SCOPE_ENTRIES_MAX = 100
-"""Entries of one scope: it is part of a token and of every cache key about it."""
+"""The most entries of a scope, which is part of a token and of every cache key for it."""
 
 SCOPES_MAX = 1_024
-"""Compiled scopes kept; the one not used for longest goes first."""
+"""The size of the LRU cache of compiled scopes."""
 
 _ROLE = "role:"
 _ANYWHERE = ""
@@ -120,7 +120,7 @@ class _Scope:
 
 
 class ScopeCeiling:
-    """Implements `chain.Ceiling` over the entries `parse_scope` accepts; any other lets nothing through."""
+    """Implements `chain.Ceiling`. A scope with an entry that `parse_scope` rejects allows nothing."""
 
     def __init__(self, roles: RoleDirectory) -> None:
         self._by_role = RuleIndex(SCOPE, roles.rules, lambda rule: role_words(rule, roles.place(rule)))

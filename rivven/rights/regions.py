@@ -20,11 +20,11 @@ _log = logging.getLogger("rivven.regions")
 
 QUIET_SECONDS: Final = 60.0
 REFUSALS_MAX: Final = 50
-"""Different refusals that the root, or one tenant, gets reported in that time."""
+"""The most distinct refusals reported per tenant, or for the root, within `QUIET_SECONDS`."""
 
 
 class RegionGuard:
-    """Belongs to the event loop."""
+    """Enforces data residency limits and audits refusals. It runs on the event loop."""
 
     def __init__(
         self, settings: RegionConfig, image: Callable[[], MetadataImage], trail: AuditTrail, clock: Clock
@@ -39,7 +39,7 @@ class RegionGuard:
         self._left_out: dict[str, int] = {}
 
     def limits(self, realm: str) -> Iterator[tuple[str, tuple[str, ...]]]:
-        """Who limits where the data of a realm may be, and to which regions."""
+        """Yield (cluster or tenant, permitted regions) for each limit on where a realm's data may be."""
         if permitted := self._settings.permitted:
             yield "this cluster", permitted
         if (tenant := self._image().realms.tenants.get(tenant_of(realm))) and tenant.regions:
@@ -56,7 +56,7 @@ class RegionGuard:
             raise self.refuse(realm, resource, reason, principal)
 
     def consent_problem(self, realm: str, consent: Consent) -> str | None:
-        """The regions may have been narrowed since a consent was given. That is reported."""
+        """Report and return why a consent's region is no longer permitted, or return None."""
         reason = self.refusal(realm, consent.region, "the target")
         return self.refuse(realm, f"bridge-consent:{consent.name}", reason).message if reason else None
 

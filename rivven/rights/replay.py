@@ -13,7 +13,7 @@ from rivven.rights.trial import Candidate, Question
 from rivven.types import Principal
 
 ROWS_MAX = 10_000
-"""Different changes kept; what comes beyond is only counted."""
+"""The most distinct rows in a replay's result. Further ones count only in the totals."""
 
 SAME, CHANGES, CANNOT_TELL = "same", "changes", "cannot tell"
 

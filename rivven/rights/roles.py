@@ -20,7 +20,7 @@ from rivven.rights.authorizer import Subject
 from rivven.types import WILDCARD, AclBinding, Permission
 
 REMEMBERED_MAX = 10_000
-"""Users whose roles are remembered; beyond it they are looked up anew."""
+"""The most users whose roles are cached. The cache is cleared when it is full."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +192,7 @@ class RoleDirectory:
         self._rules: tuple[AclBinding, ...] = ()
 
     def without_file(self) -> RoleDirectory:
-        """Another directory of the same metadata and users, for a roles file of its own."""
+        """Returns a directory over the same metadata and users, which can load a different roles file."""
         return RoleDirectory(self._store, self._users)
 
     # -- reading ---------------------------------------------------------------------------------------------
@@ -237,7 +237,7 @@ class RoleDirectory:
         return next(iter(self.parts_of(name)), None)
 
     def parts_of(self, name: str) -> list[Role]:
-        """All that gives the name its permissions here: the realm's own role, then its tenant's."""
+        """Returns the definitions of a role name: the realm's own, then its tenant's."""
         self._refresh()
         return [roles[name] for roles in (self._compiled.roles, self._compiled.inherited) if name in roles]
 

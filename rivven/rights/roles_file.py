@@ -34,11 +34,11 @@ from rivven.core.actions import (
 from rivven.rights.roles import FileRoles, Role, RoleBinding
 
 FILE_BYTES_MAX = 4 << 20
-"""A file is parsed on the loop while clients wait; this is some 40,000 permissions."""
+"""The roles file's size limit, about 40,000 permissions. Parsing it blocks the event loop."""
 
 ROLES_MAX = 10_000
 PERMISSIONS_MAX = 1_000
-"""Permissions of one role: they are looked through when its holders are explained."""
+"""The most permissions of one role. Explaining a member's access scans them all."""
 
 MEMBERS_MAX = 100_000
 
@@ -50,7 +50,7 @@ Path = tuple[str | int, ...]
 
 
 class RolesFileProblem(ValueError):
-    """What is wrong with a roles file, with its name and line."""
+    """An invalid roles file. The message gives the file name and the line."""
 
 
 class _Reader:

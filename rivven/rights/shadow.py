@@ -24,13 +24,13 @@ QUEUE_MAX = 8_192
 """Decisions waiting to be compared, about 200 bytes each; a burst beyond it is dropped and counted."""
 
 SLICE_S, PAUSE_S = 0.002, 0.02
-"""How long the task compares before it lets others on the loop, and then rests."""
+"""The length of a time slice for comparing decisions, and of the pause between slices."""
 
 KNOWN_MAX = 10_000
-"""Differences remembered as recorded; one that was forgotten is recorded again."""
+"""The most differences kept for deduplication. An evicted one is recorded again."""
 
 RECORDS_PER_MINUTE = 60
-"""Records of new differences; names come from clients, so their number must end somewhere. Counts go on."""
+"""The rate limit on recording new differences, as clients choose the names. Metrics count them all."""
 
 _log = logging.getLogger("rivven.shadow")
 
@@ -147,7 +147,7 @@ class Shadow:
 
 
 def _ask(chain: AuthorizerChain, subject: Subject, action: Action) -> Decision:
-    """The same question again; a resource of the name ``*`` stands for some resource (see `chain.any_of`)."""
+    """Evaluate the action again. The name ``*`` means any resource of the type (see `chain.any_of`)."""
     if action.resource_name == WILDCARD:
         return chain.authorize_any(subject, action.operation, action.resource_type)
     return chain.decide(subject, action)

@@ -23,7 +23,7 @@ class AuthorizerSettings:
 
     allow_everyone_if_no_acl_found: bool = False
     roles: RoleDirectory = field(default_factory=RoleDirectory)
-    """Every role, and who has which."""
+    """The directory of all roles and their members."""
     policies: Callable[[], CompiledPolicies] | None = None
     """The Cedar policies in force."""
     now_ms: Callable[[], int] | None = None

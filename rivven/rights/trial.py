@@ -63,7 +63,7 @@ class TrialAnswer:
 
 
 class _GivenRoles:
-    """The roles a question brings with it; a `roles.UserRoles`."""
+    """A `roles.UserRoles` that holds the roles given in a `Question`."""
 
     def __init__(self) -> None:
         self.version = 0
@@ -109,7 +109,7 @@ class Candidate:
         self._looked_at = _looked_at(acls or ())
 
     def ask(self, question: Question) -> TrialAnswer:
-        """The candidate's decision, or what it would have to know."""
+        """Returns the candidate's decision, or the missing attributes that it depends on."""
         self._given.replace(question.principal.name, question.roles)
         answers = []
         if self._acl is not None:
@@ -187,7 +187,7 @@ class Candidate:
     def _missing(
         self, rules: CompiledPolicies, question: Question, asked: Operation, outcome: PolicyOutcome
     ) -> tuple[list[Policy], tuple[str, ...]]:
-        """Policies whose answer depends on what is not known, and what that is."""
+        """Returns the policies that depend on unknown attributes, and the names of those attributes."""
         unknown = set(CONTEXT) - set(question.context)
         lacking: dict[str, set[str]] = {}
         for name, reason in outcome.errors:

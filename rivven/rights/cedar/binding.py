@@ -14,20 +14,20 @@ from typing import Any
 from rivven.rights.cedar.nesting import check_json
 
 REASON_MAX = 500
-"""Characters of an error of the engine's that reach a person."""
+"""The most characters of a Cedar error message that are shown."""
 
 
 class CedarMissing(Exception):
-    """The package is not installed. The message is one line."""
+    """The optional `cedarpy` package is not installed. The message is one line."""
 
 
 class CedarRefused(Exception):
-    """Cedar did not accept a text; its reason in one line."""
+    """Cedar rejected a policy or schema. The message is its reason, in one line."""
 
 
 @cache
 def cedarpy() -> Any:
-    """The package. Raises CedarMissing."""
+    """Import and return the `cedarpy` module. Raises CedarMissing."""
     try:
         return importlib.import_module("cedarpy")
     except ImportError as error:
@@ -75,7 +75,7 @@ def compile_policies(policies: Mapping[str, Mapping[str, Any]]) -> Any:
 
 
 def validate(statements: Iterable[str], schema: Any) -> list[tuple[str, str]]:
-    """What Cedar's strict validation objects to, as (@id or empty, reason)."""
+    """Returns the errors of Cedar's strict validation, as (policy @id or empty, reason)."""
     result = cedarpy().validate_policies("\n".join(statements), schema, release_gil=True)
     ids = result.id_annotations_by_policy_id
     found = []
@@ -100,7 +100,7 @@ def parse_entities(entities: list[dict[str, Any]]) -> Any:
 
 
 def as_json(entities: list[dict[str, Any]]) -> str:
-    """Entities as the text the handle takes."""
+    """Serialize entities to the JSON text that Cedar parses."""
     return json.dumps(entities)
 
 

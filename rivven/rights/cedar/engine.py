@@ -1,11 +1,11 @@
 """Cedar policies as an `Authorizer`.
 
-A matching forbid denies, a policy that fails while it is evaluated denies, else a matching permit allows;
-where nothing matches there is no opinion. A permit for Read, Write, Delete or Alter carries Describe with it
-(AlterConfigs DescribeConfigs), as in Kafka, for whoever may in fact do it.
+A matching forbid denies, and so does a policy whose evaluation fails. Otherwise a matching permit allows, and
+without a match there is no opinion. As in Kafka, an effective permit for Read, Write, Delete or Alter implies
+Describe, and one for AlterConfigs implies DescribeConfigs.
 
-Answers are kept per (user, groups, scope, the attributes of the context that policies mention; operation;
-resource) until policies, roles or - where policies mention time - the hour change.
+Decisions are cached by user, groups, scope, the context attributes that policies use, operation and resource.
+The cache is cleared when policies or roles change, and hourly if a policy uses the time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from rivven.text import is_address
 from rivven.types import Operation, ResourceType
 
 ANSWERS_MAX = 65_536
-"""Remembered answers, the least recently used forgotten first; about 500 bytes each."""
+"""The size of the LRU cache of decisions, about 500 bytes each."""
 
 HOUR_MS = 3_600_000
 
@@ -51,11 +51,11 @@ class CompiledPolicies:
         actions = binding.action_entities(book.schema)
         self.book = book
         self.timed = bool(book.context & OF_TIME)
-        """Whether an answer may be another in another hour."""
+        """Whether a policy uses the time, so that decisions may change every hour."""
         self.exact = Evaluator({name: policy.json for name, policy in book.policies.items()}, actions)
         blind = {name: without_resource(policy.json) for name, policy in book.policies.items()}
         self.blind = Evaluator({name: rule for name, rule in blind.items() if rule is not None}, actions)
-        """The same policies asked about *some* resource (KIP-679)."""
+        """The policies without resource conditions, to decide about any resource of a type (KIP-679)."""
 
     def exactly(self, asker: Asker, operation: Operation, resource_type: ResourceType, name: str) -> Decision:
         """The decision about one named resource."""
@@ -70,7 +70,7 @@ class CompiledPolicies:
         for other in implying(operation, resource_type):
             reached = self.exact.reached(asker, other, resource_type, name)
             if reached in asked and not self.exact.reads_action:
-                continue  # these very policies permit nothing, whichever action it is
+                continue  # the same policies already permitted nothing, and ignore the action
             asked.add(reached)
             outcome = self.exact.evaluate(asker, other, resource_type, name)
             if outcome.permitted:
@@ -78,7 +78,7 @@ class CompiledPolicies:
         return _SILENT
 
     def on_some(self, asker: Asker, operation: Operation, resource_type: ResourceType) -> Decision:
-        """Whether the policies' scopes permit the operation on some resource of the type. None is tried.
+        """Whether the policies permit the operation on some resource of the type, without naming one.
 
         It errs towards yes, because a condition on the resource counts as fulfilled.
         """
@@ -156,8 +156,9 @@ class _Memory:
             "principal.kind", "principal.name", "groups", "scope", *told
         )
         self._kept = lru_cache(ANSWERS_MAX)(self._exactly)
-        """(key, resource type << 8 | operation, name): one number, as members of an Enum are hashed by Python
-        code, which would take a third of the time."""
+        """Caches decisions by (key, resource type << 8 | operation, name). The enums are packed into one
+        number, because hashing them runs Python code and would take a third of the time.
+        """
         self.on_some = lru_cache(ANSWERS_MAX)(self._on_some)
 
     def exactly(self, key: tuple[Any, ...], question: int, name: str) -> Decision:
@@ -214,15 +215,15 @@ def context_of(known: Mapping[str, Any]) -> Json:
 
 
 def time_of(hour: int) -> dict[str, int]:
-    """The attributes of the context about time, from the hours since the epoch, which was a Thursday."""
+    """Returns the context's UTC hour and weekday, given hours since the epoch (a Thursday)."""
     return {"hour": hour % 24, "weekday": (hour // 24 + 3) % 7 + 1}
 
 
 class CedarAuthorizer:
-    """Decides by the rules `source` has at the moment. Belongs to the event loop."""
+    """Authorizes by the Cedar policies that `source` currently returns. It runs on the event loop."""
 
     settled = True
-    """For a chain whose stamp covers the hour where policies ask for it (`PolicyStore.stamp`)."""
+    """The chain may cache decisions, if its stamp covers the hour (`PolicyStore.stamp`)."""
 
     def __init__(
         self,

@@ -23,7 +23,7 @@ from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import Operation, ResourceType
 
 PRINCIPALS_MAX = 4_096
-"""Parsed entities of principals kept for the next question; about 2 KB each."""
+"""The most principals whose parsed Cedar entities are cached, about 2 KB each."""
 
 _POLICY_OF_ERROR = re.compile(r"error while evaluating policy `([^`]+)`: (.*)", re.DOTALL)
 
@@ -80,11 +80,11 @@ class Compiled:
 
 _PLAIN = frozenset(ACTIONS.values())
 _File = dict[tuple[str, str], Compiled]
-"""By action and resource type, for policies whose scope names one principal and one resource."""
+"""Compiled policies by (action, resource type), for one principal and resource constraint."""
 
 
 def _compile_file(policies: Mapping[str, Json]) -> _File:
-    """Cedar looks at every policy it is given, so each question gets those of its action and type only."""
+    """Compile policies per action and resource type, because Cedar evaluates every policy it is given."""
     named = {name: actions_of(policy["action"]) for name, policy in policies.items()}
     targets = {name: constraint_of(policy["resource"]) for name, policy in policies.items()}
     compiled: dict[tuple[str, ...], Compiled] = {}
@@ -108,7 +108,7 @@ def _names(actions: tuple[Uid, ...] | None, action: str) -> bool:
 
 
 def _reads_action(policy: Json) -> bool:
-    """Whether the answer can differ between two actions the policy is filed under."""
+    """Whether the policy's result can differ between the actions that it is indexed under."""
     named = actions_of(policy["action"]) or ()
     return mentions_of(policy).action or any(name not in _PLAIN for _type, name in named)
 
@@ -128,7 +128,7 @@ class Evaluator:
             filed.setdefault(key, {})[name] = policy
         self._files = {key: _compile_file(found) for key, found in filed.items()}
         self.reads_action = any(map(_reads_action, policies.values()))
-        """Whether the same policies may answer otherwise about another action."""
+        """Whether any policy's result can depend on which of its actions is requested."""
         self._principal = lru_cache(PRINCIPALS_MAX)(self._parse_principal)
 
     def evaluate(

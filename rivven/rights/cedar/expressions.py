@@ -22,16 +22,16 @@ class Constraint(Struct, frozen=True):
     """The scope's constraint on the principal or the resource. If both fields are None, anything matches."""
 
     kind: str | None = None
-    """The entity type it must have."""
+    """The entity type that the principal or resource must have."""
     uid: Uid | None = None
-    """The entity it must be or be in."""
+    """The entity that the principal or resource must equal or be a member of."""
 
     def covers_type(self, kind: str) -> bool:
-        """Whether every entity of the type satisfies it."""
+        """Whether every entity of the type satisfies the constraint."""
         return self.uid is None and self.kind in (None, kind)
 
     def reaches_type(self, kind: str) -> bool:
-        """Whether an entity of the type can satisfy it. A resource is in nothing but its tenant."""
+        """Whether some entity of the type can match. A resource's only parent entity is its tenant."""
         if self.kind not in (None, kind):
             return False
         return self.uid is None or self.uid[0] in (kind, TENANT)
@@ -41,11 +41,11 @@ class Mentions(Struct, frozen=True):
     """What the conditions of a policy refer to."""
 
     context: frozenset[str]
-    """Attributes of the context, ``*`` for the context as a whole."""
+    """The context attributes that the policy reads, or ``*`` for the whole context."""
     probed: frozenset[str]
-    """Attributes of the context asked for with `has`, which is false, not an error, where one is missing."""
+    """The context attributes tested with `has`, which gives false instead of an error if missing."""
     principal: frozenset[str]
-    """Attributes of the principal."""
+    """The principal's attributes that the policy reads."""
     resource: bool
     action: bool
     entities: frozenset[Uid]
@@ -138,9 +138,9 @@ def _looks_at_resource(body: Any) -> bool:
 
 
 def _nodes(body: Any) -> Iterator[tuple[str, Any]]:
-    """Every (operator, operand) of an expression; keys of record literals look like operators.
+    """Yield every (operator, operand) of an expression. Keys of record literals appear as operators too.
 
-    The ``context`` of ``context.x`` is not repeated alone.
+    The variable ``context`` within ``context.x`` is not yielded separately.
     """
     waiting = [body]
     while waiting:

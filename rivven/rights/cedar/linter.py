@@ -40,9 +40,9 @@ class PolicyFinding(Struct, frozen=True):
 def lint(
     policies: Iterable[Policy], known: Mapping[str, Container[str]] | None = None
 ) -> list[PolicyFinding]:
-    """Everything found, policy by policy.
+    """Returns all errors and warnings, in the order of the policies.
 
-    `known` maps entity types (User, Group, Role) to the ids there are; types it leaves out are not checked.
+    `known` maps entity types (User, Group, Role) to their existing ids. Other types are not checked.
     """
     ids: dict[str, Container[str]] = {**(known or {}), _CLUSTER: (CLUSTER_NAME,)}
     findings: list[PolicyFinding] = []
@@ -62,7 +62,7 @@ def lint(
 
 
 def _covers_everything(policy: Policy) -> bool:
-    """Whether it applies to every action of everybody on every resource, or on every one of a type."""
+    """Whether the policy covers all users, all actions, and all resources of at least one type."""
     named = policy.actions
     return (
         policy.unconditional

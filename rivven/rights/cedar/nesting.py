@@ -13,17 +13,18 @@ from dataclasses import dataclass, field
 from typing import Any
 
 NESTING_MAX = 50
-"""Brackets, ``if`` and operators around one value. The engine's parser takes some 10 KB of stack for each
-bracket; its reader of JSON takes 128 levels, two for an operator."""
+"""The most brackets, ``if`` and operators nested around one value. Cedar's parser takes about 10 KB of stack
+per bracket, and its JSON reader accepts 128 levels, two per operator.
+"""
 
 JSON_LEVELS_MAX = 110
-"""Levels of a policy's JSON form: what is left of 128 is for joining its clauses."""
+"""The depth limit of a policy's JSON form. The rest of Cedar's 128 levels is for joining its clauses."""
 
 DECLARATIONS_MAX = 1_000
 """Most declarations in a schema. Each may refer to the next, and the engine follows them all."""
 
 CHAIN_MAX = 16
-"""Members of a chain, and clauses of a policy, that stay as they are written."""
+"""The longest operator chain, or list of policy clauses, that is not rebalanced."""
 
 _TOKEN = re.compile(
     r'(?P<plain>(?:\s|//[^\r\n]*|::|"(?:[^"\\]|\\.)*"?)+)|(?P<word>\w+)|(?P<sign>\|\||&&|.)', re.DOTALL
@@ -34,7 +35,7 @@ _JSON_BRACKET = re.compile(r'"(?:[^"\\]|\\.)*"|([\[{])|[\]}]', re.DOTALL)
 
 
 class NestedTooDeep(ValueError):
-    """Text the engine must not see; `at` is where it goes too deep."""
+    """A policy or schema is nested too deeply for Cedar. `at` is the offset in its text."""
 
     def __init__(self, at: int = 0, reason: str = f"nested deeper than {NESTING_MAX} levels") -> None:
         super().__init__(reason)
@@ -107,7 +108,7 @@ def shallow(policy: str) -> str:
                 open_ones.append(_Bracket())
         if depth + open_ones[-1].depth > NESTING_MAX:
             raise NestedTooDeep(token.start())
-    while True:  # brackets that nobody closed are for the parser to refuse
+    while True:  # leave unclosed brackets for Cedar's parser to refuse
         last = open_ones.pop()
         last.end_expression()
         if not open_ones:
@@ -129,7 +130,7 @@ def check_schema(schema: str) -> None:
 
 
 def check_json(policy: str) -> None:
-    """Raises NestedTooDeep for a policy's JSON form that the engine would not read again."""
+    """Raises NestedTooDeep if a policy's JSON form is too deep for Cedar to read back."""
     if policy.count("{") + policy.count("[") <= JSON_LEVELS_MAX:
         return
     depth = 0

@@ -24,10 +24,10 @@ from rivven.rights.cedar.vocabulary import schema_text
 SUFFIX = ".cedar"
 
 FILES_MAX = 1_000
-"""Files of one directory; each may be looked at four times a second."""
+"""The most policy files in a directory. Each may be polled four times a second."""
 
 FILE_BYTES_MAX = 1 << 20
-"""One file; a policy takes about 200 bytes."""
+"""The size limit of a policy file. A policy takes about 200 bytes."""
 
 
 def policy_files(directory: Path) -> list[Path]:

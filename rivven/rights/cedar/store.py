@@ -23,7 +23,7 @@ from rivven.rights.cedar.validated_policies import PoliciesRefused, PolicyProble
 _log = logging.getLogger("rivven.policies")
 
 Known = Callable[[], Mapping[str, Container[str]]]
-"""The ids there are per entity type, for warnings about unknown ones."""
+"""Returns the existing ids by entity type, so that the linter can warn about unknown ones."""
 
 
 class ReloadObserver(Protocol):
@@ -34,7 +34,7 @@ class ReloadObserver(Protocol):
 
 
 class PolicyStore:
-    """Reads `directory` when made; raises PoliciesRefused, or CedarMissing, if that fails."""
+    """Holds the valid policies of `directory`. The constructor raises PoliciesRefused or CedarMissing."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class PolicyStore:
         self._clock = clock
         self._known = known
         self.version = 1
-        """Rises when other policies come into force."""
+        """Incremented at every successful reload of the policies."""
         self._files = WatchedFiles("policies", self._paths, self._changed)
         self._files.mark()
         self._rules = read_rules(directory, schema, known(), forbids_only)
@@ -96,7 +96,7 @@ class PolicyStore:
                 _log.error("policies are refused, those from before stay in force: %s", problem)
             return
         except Exception:
-            self._observer.policy_reload_failed()  # whatever it was, these are not in force
+            self._observer.policy_reload_failed()  # an unexpected error is a failed reload too
             raise
         self._rules = rules
         self.version += 1

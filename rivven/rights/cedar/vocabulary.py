@@ -54,7 +54,7 @@ IMPLYING: Mapping[Operation, tuple[Operation, ...]] = {
     Operation.DESCRIBE: (Operation.WRITE, Operation.READ, Operation.DELETE, Operation.ALTER),
     Operation.DESCRIBE_CONFIGS: (Operation.ALTER_CONFIGS,),
 }
-"""Operations whose permission carries the key with it, as in Kafka; forbidding one does not."""
+"""By operation: the operations whose permit implies it, as in Kafka. A forbid implies nothing."""
 
 _TYPES = """\
 // The types Rivven's policies are validated against. Actions are Kafka's operations, and Unmask.
