@@ -97,7 +97,7 @@ SERIES = [
     ("cluster/test_faults.py", CLUSTER, 1, 10),
     ("cluster/test_kill_transactions.py", f"{CLUSTER} transactions", 2, 50),
     ("interop/test_client_model.py", "rivven_client/ client/", 4, 100),
-    ("fuzz/test_fuzz_admin_api.py", "http", 1, 15),
+    ("fuzz/test_fuzz_admin_api.py", "http app/routes", 1, 15),
     ("fuzz/test_fuzz_protocol.py", "protocol", 1, 15),
     ("fuzz/test_fuzz_rules.py", "rules", 1, 15),
     ("properties/rules/test_json_walker.py", "rules", 500, 5_000),
@@ -123,7 +123,7 @@ LONG = [
 FOLDERS = {
     "cluster": (CLUSTER, 5, 8),
     "conformance": (f"api app audit http rights {CONNECTIONS} {KEYS} {GROUPS} transactions", 12, 6),
-    "console": ("http", 1, 1),
+    "console": ("http app/routes", 1, 1),
     "deployment": ("deploy/ k8s/ Containerfile app", 1, 2),
     "dev": ("docs/ README.md tools/ config/ config app", 3, 2),
     "durability": (LOG, 2, 1),
@@ -150,13 +150,13 @@ NAMESPACE_PARTS = 2
 NIGHTLY_PARTS = {
     "tests/cluster/test_bad_disks.py": 3,
     "tests/cluster/test_cluster_manual.py": 4,
-    "tests/cluster/test_cut_links.py": 7,
+    "tests/cluster/test_cut_links.py": 8,
     "tests/cluster/test_node_clients.py": 2,
     "tests/cluster/test_unlike_nodes.py": 2,
     "tests/deployment/test_chart_pods.py": 2,
     "tests/ecosystem/test_flink.py": 3,
     "tests/ecosystem/test_streams.py": 2,
-    "tests/features/tenants/test_isolation.py": 6,
+    "tests/features/tenants/test_isolation.py": 7,
 }
 """The nightly tests of a file are one job, or this many."""
 

@@ -150,6 +150,7 @@ def test_librdkafka_loses_and_doubles_nothing_when_a_leader_is_killed(cluster):
     assert [message.value() for message in messages] == values
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["kill", "stop"])
 async def test_aiokafka_follows_a_leader_that_moves(cluster, end):

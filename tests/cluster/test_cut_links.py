@@ -207,8 +207,8 @@ def test_a_leader_that_is_cut_off_lets_its_clients_go(network, defaults, java, r
     ("links", "port", "alone"),
     [
         ("MA AM MB BM", None, "M"),
-        ("AM AB", None, "A"),
-        ("AB BA", None, ""),
+        nightly("AM AB", None, "A"),
+        nightly("AB BA", None, ""),
         nightly("AM MA AB BA", None, "A"),
         nightly("MA BA", None, "A"),
         nightly("MA MB", None, "M"),

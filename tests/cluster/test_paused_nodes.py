@@ -35,6 +35,7 @@ def questions(group, topic):
     ]
 
 
+@pytest.mark.nightly
 def test_a_replaced_node_gives_no_old_offset(cluster):
     group = fresh()
     old = coordinator(cluster, group)

@@ -20,6 +20,7 @@ def protect(client, name, value):
     )
 
 
+@pytest.mark.slow
 def test_a_protected_topic_stays_by_name_and_by_id_until_the_setting_changes(admin):
     name, other = admin.create_topic(deletion_protection="always"), admin.create_topic()
     state = m.DeleteTopicsRequest.DeleteTopicState

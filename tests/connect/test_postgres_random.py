@@ -124,7 +124,7 @@ class Table:
         return [f"truncate {part}"]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_topics_give_the_tables(broker, tmp_path, seed):

@@ -139,6 +139,7 @@ def test_reports_need_the_rights_of_the_source_and_are_bounded(broker):
             own.forget_source("other")
 
 
+@pytest.mark.nightly
 def test_a_tenants_source_is_checked_and_shown_in_its_namespace_only(shop, broker, tmp_path):
     acme = make_tenant(broker, "acme", ("prod", "test"))
     runner = runner_of(shop, tmp_path, "orders", account=acme.account())

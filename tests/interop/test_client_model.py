@@ -27,7 +27,7 @@ from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
-SEEDS = seeds(2)
+SEEDS = seeds(1)
 
 PARTITIONS, WORKERS = 3, 2
 TROUBLES = ("pause", "kill", "join", "pause a commit", "kill a commit", "join")

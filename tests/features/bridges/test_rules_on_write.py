@@ -127,6 +127,7 @@ def test_a_batch_passes_once_its_schema_is_registered(source, target, topic):
     target.caught_up(topic)
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize("older", [False, True])
 def test_a_mask_that_both_sides_have_keeps_out_only_what_the_source_stored_before_it(
     source, target, topic, older

@@ -58,6 +58,7 @@ def proto(name, field, more=""):
     return f'syntax = "proto3"; package shop; {more} message {name} {{ {field} = 1; }}'
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize("subject", ["{topic}-value", "shop.{name}", "{topic}-shop.{name}"])
 def test_a_renamed_field_stays_masked_under_every_strategy(broker, kafka, registry, subject):
     topic, name = kafka.create_topic(), fresh("M").replace("-", "")

@@ -420,7 +420,13 @@ def world(tmp_path_factory, request):
             assert CARD.decode() not in place.broker.logged() + json.dumps(trail.events(place.broker))
 
 
-@pytest.mark.parametrize("way", WAYS)
+NIGHTLY = ("transform output", "transform input", "source", "bridge in, with the same rule at the source")
+"""Runners are ordinary clients, whose ways CI takes. The tests of bridges cover the last one."""
+
+
+@pytest.mark.parametrize(
+    "way", [pytest.param(way, marks=[pytest.mark.nightly] * (way in NIGHTLY)) for way in WAYS]
+)
 def test_each_rule_holds_or_the_operator_is_told(world, way):
     for place in world.places.values():
         place.told.clear()

@@ -27,7 +27,7 @@ PAIRS = {
     "tenants while partitions move": Pair("acme/prod", "tenant", "zeta/prod", moving=True),
     "root beside tenant while partitions move": Pair("", "operator", "acme/prod", moving=True),
 }
-IN_CI = ("tenants", "root beside tenant")
+IN_CI = ("tenants",)
 
 
 @pytest.fixture

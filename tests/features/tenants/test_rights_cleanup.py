@@ -47,6 +47,7 @@ def first_value(broker, account):
         return broker.until(reader.values)[0]
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize("by_kafka", [True, False])
 def test_a_deleted_user_loses_its_roles_in_the_tenant_and_in_every_namespace(broker, acme, by_kafka):
     name, api = fresh("sam"), acme.api()

@@ -41,6 +41,7 @@ def with_email(items):
     return json.dumps(order(items) | {"email": "ada@example.com"}).encode()
 
 
+@pytest.mark.nightly
 def test_the_go_example_runs_on_the_defaults(redact):
     """The lone records allocate enough for several garbage collections."""
     with Guest(redact, Budgets(), "in", ["out"]) as guest:

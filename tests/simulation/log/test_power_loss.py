@@ -51,8 +51,8 @@ def simulate(seed: int) -> World:
     return world
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-@pytest.mark.slow_variants
 def test_nothing_acknowledged_is_lost(first: int) -> None:
     crashes = 0
     for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS.stop)):

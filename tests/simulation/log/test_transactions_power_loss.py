@@ -249,8 +249,8 @@ RULES = {
 }
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize("rule", RULES)
-@pytest.mark.slow_variants
 def test_without_the_rule_the_check_fails(simulate: Any, rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"rivven.log.{RULES[rule][0]}", RULES[rule][1])
     with pytest.raises(AssertionError, match=r"committed|stable offset|is lost"):

@@ -221,6 +221,7 @@ BROKEN = {
 """What the checks must say when a rule is broken, with a seed that showed it. Later seeds are tried too."""
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("said", BROKEN)

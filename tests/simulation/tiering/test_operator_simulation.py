@@ -27,6 +27,7 @@ def _no_real_threads(monkeypatch):
     monkeypatch.setattr("rivven.features.tiered_storage.service.RETRY_SECONDS_MAX", 1)
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_mistake_costs_a_record_that_was_vouched_for(seed):

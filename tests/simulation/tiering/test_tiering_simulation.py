@@ -43,12 +43,14 @@ def live(seed, kind=TieredWorld):
     world.run(History(world, seed).run)
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_both_logs_agree_and_nothing_is_lost(seed):
     live(seed)
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_same_on_a_single_node(seed):
