@@ -1,8 +1,8 @@
-"""Turns decisions into events: each denial (up to a rate), each permission's first use, counts per minute.
+"""Turns authorization decisions into events: rate-limited denials, first uses, and counts per minute.
 
-Pure apart from its own counters; the trail calls it on the loop and says what time it is. Counts are kept by
-every attribute that a decision can depend on, so that a count says as much as the single events would.
-The hot path, an allowed decision that was counted before, is two look-ups and an increment.
+Pure apart from its own counters; the trail calls it on the event loop and ends each period. Counts are keyed
+by every attribute that a decision can depend on, so a count is as informative as single events. The hot path,
+an allowed decision that was counted before, is two lookups and an increment.
 
 A client could invent endless names, so the lines about one principal are limited. Beyond the limit, decisions
 of one kind are counted together, whatever their names.
@@ -34,26 +34,27 @@ from rivven.audit.events import (
 from rivven.types import ANONYMOUS, WILDCARD, Operation, ResourceType
 
 DENIALS_PER_PERIOD: Final = 60
-"""Single events of one kind of denial per minute; more are counted: a client in a retry loop must not fill
-the disk, and its sixty-first refusal says nothing new."""
+"""The most individual events per minute for one kind of denial. Further denials are only counted, so that a
+client in a retry loop cannot fill the disk.
+"""
 
 SUBJECTS_MAX: Final = 10_000
-"""Subjects counted at a time (about one per connection); when there are more, the period ends early."""
+"""The most subjects counted in a period, about one per connection. Reaching it ends the period early."""
 
 KEYS_MAX: Final = 50_000
-"""Different uses counted in one period; when there are more, the period ends early."""
+"""The most distinct kinds of decisions counted in a period. Reaching it ends the period early."""
 
 SEEN_MAX: Final = 100_000
-"""Permissions remembered as used before; forgetting one only repeats its first-use event."""
+"""The most permissions tracked as already used. Evicting one only repeats its first-use event."""
 
 DENIED_BYTES_MAX: Final = 256 << 10
-"""Bytes of lines about one principal's denials per minute, which is about 400 different denials."""
+"""The audit bytes allowed per minute for one principal's denials, about 400 distinct denials."""
 
 ALLOWED_BYTES_MAX: Final = 16 << 20
-"""The same limit for allowed decisions, which auditors look up. It covers more topics than a broker has."""
+"""The audit bytes per minute for a principal's allowed decisions, enough for all of a broker's topics."""
 
 LINE_BYTES: Final = 600
-"""A line without the names that clients choose."""
+"""The estimated size of an audit line, excluding the names that clients choose."""
 
 ESCAPED_BYTES: Final = 6
 """The size of a character that JSON must escape."""
@@ -62,7 +63,7 @@ Key = tuple[object, ...]
 
 
 class _Shortened(NamedTuple):
-    """An action whose name is longer than a line shows."""
+    """An action whose resource name is truncated or replaced by the wildcard."""
 
     operation: Operation
     resource_type: ResourceType
@@ -70,7 +71,7 @@ class _Shortened(NamedTuple):
 
 
 class _Together(NamedTuple):
-    """What several decisions have in common."""
+    """A stand-in for the decisions that are counted together, whatever their resource names."""
 
     allowed: bool
     reason: str
@@ -79,7 +80,7 @@ class _Together(NamedTuple):
 
 
 class _Kind(Struct, frozen=True, gc=False):
-    """What makes decisions equal. There are many kinds and counts, so the garbage collector ignores them."""
+    """The key that decisions are counted by. There are many, so they are exempt from garbage collection."""
 
     principal: object
     host: str
@@ -106,7 +107,7 @@ class _Count(Struct, gc=False):
     decision: Decided
     count: int = 0
     reported: int = 0
-    """How many of them had an event of their own."""
+    """How many of the counted decisions were recorded as individual events."""
 
 
 class Decisions:
@@ -119,10 +120,10 @@ class Decisions:
         self._counts: dict[_Kind, _Count] = {}
         self._seen: dict[_Kind, None] = {}
         self._seen_earlier: dict[_Kind, None] = {}
-        """The older half of what was used before. It is forgotten when the newer half is full."""
+        """The older generation of used permissions, which is dropped when `_seen` is full."""
         self._together: dict[Key, _Count] = {}
         self._spent: dict[Key, int] = {}
-        """Bytes of lines by whom and what they are about, since the last `renew`."""
+        """The audit bytes spent since the last `renew`, by principal and outcome."""
 
     def renew(self) -> None:
         """Reset every principal's allowance of individual lines. This is called once a minute."""
@@ -140,7 +141,7 @@ class Decisions:
         decision: Decided,
         request_id: Callable[[], str] = str,
     ) -> AuditEvent | None:
-        """Count a decision; returns the event it needs at once, if it does."""
+        """Count a decision. Returns an event if it must be recorded at once, else None."""
         mine = self._by_subject.get(id(subject))
         if mine is not None:
             found = mine[1].get(action)

@@ -16,10 +16,10 @@ from typing import Final, NamedTuple
 from rivven.audit.events import AUDIT, AuditEvent, encode
 
 GENESIS: Final = "0" * 64
-"""What the first line of a chain names as the line before it."""
+"""The `previous` hash of the first line of a chain."""
 
 SIGNED_PREFIX: Final = b"rivven-audit-line-1\n"
-"""Comes before the bytes that are signed, so that no signature of ours means anything elsewhere."""
+"""A domain separation prefix for signed bytes, so that audit signatures are invalid elsewhere."""
 
 Sign = Callable[[bytes], bytes]
 """An Ed25519 signature (64 bytes) of some bytes."""
@@ -34,7 +34,7 @@ class Line(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """Where a chain stands: the number the next line gets, and the hash of the last one in hex."""
+    """The head of a hash chain: the next sequence number, and the last line's hash in hex."""
 
     next_sequence: int = 0
     hash: str = GENESIS
@@ -79,6 +79,6 @@ class Chain:
         return Line(head.next_sequence, data)
 
     def checkpoint(self, at_ms: int, sign: Sign, key_id: str) -> Line:
-        """A signed line; through the hash in it the signature covers everything before."""
+        """Append a signed checkpoint line. Through its hash, the signature covers all earlier lines."""
         event = AuditEvent(AUDIT, "checkpoint", details={"key": key_id}, signed=True)
         return self.append(event, at_ms, sign)

@@ -21,29 +21,30 @@ Fact = str | int | bool | None | Sequence[str]
 """The types that a detail of an event may have."""
 
 TEXT_CHARS_MAX: Final = 1024
-"""Per text. Kafka's names end at 249 bytes; principals of certificates are longer."""
+"""The length limit of a text field. Kafka's names have at most 249 bytes, but certificate names more."""
 DETAILS_MAX: Final = 32
-"""Details per event; no event of ours has more than a dozen."""
+"""The most details in an event. No built-in event has more than a dozen."""
 LIST_ITEMS_MAX: Final = 100
-"""Texts per list in a detail; the rest is counted."""
+"""The most items shown of a list in an event's details. The rest are only counted."""
 LINE_BYTES_MAX: Final = 65_536
-"""Per line. All fields and a full list of short names fit; details that do not are left out, and the line
-says so."""
+"""The size limit of an audit line, enough for all fields and a full list of short names. If the details do
+not fit, they are replaced by a `truncated` mark.
+"""
 
 AUTHENTICATION = "authentication"
 AUTHORIZATION = "authorization"
 SESSION = "session"
 LIFECYCLE = "lifecycle"
 DATA_RULE = "data_rule"
-"""What rules on data did: records withheld, refused or warned of, and findings."""
+"""The event type for data rules: records withheld, refused or warned about, and findings."""
 RESIDENCY = "residency"
-"""Nodes, buckets and bridges that were refused, and what a bridge has read."""
+"""The event type for data residency: refused nodes, buckets and bridges, and what bridges read."""
 CHANGES: Final = AUDITED_CHANGES
 EVENT_TYPES: Final = (AUTHENTICATION, AUTHORIZATION, SESSION, LIFECYCLE, DATA_RULE, RESIDENCY, *CHANGES)
 """What `audit.events` can name. The trail's own events (`audit`) cannot be turned off."""
 AUDIT = "audit"
 USAGE = "usage"
-"""What a namespace has used. Bills rest on it, so it cannot be turned off either."""
+"""The event type for a namespace's usage. Billing depends on it, so it cannot be turned off."""
 
 ALLOWED, DENIED = "allowed", "denied"
 SUCCESS, FAILURE = "success", "failure"
@@ -59,11 +60,11 @@ _WORDS: Mapping[tuple[ResourceType, Operation], str] = {
 
 @dataclass(frozen=True, slots=True)
 class AuditEvent:
-    """One thing that happened.
+    """One event of the audit trail.
 
     `principal` is ``user:name`` and `resource` is ``type:name``. `at_ms` is wall-clock time; if it is None,
-    the trail sets it. `details` depend on the event's type. `signed` asks for a signature on this line.
-    An event with a `tenant` also goes to that tenant's own trail.
+    the trail sets it. `details` depend on the event's type. `signed` asks for a signature on this line. An
+    event with a `tenant` also goes to that tenant's own trail.
     """
 
     event_type: str
@@ -81,7 +82,7 @@ class AuditEvent:
     details: Mapping[str, Fact] = field(default_factory=dict)
     signed: bool = False
     namespace: str = ""
-    """The name within the tenant, such as ``prod``."""
+    """The namespace's name within its tenant, such as ``prod``."""
 
 
 class Decided(Protocol):
@@ -147,7 +148,7 @@ def action_word(operation: Operation, kind: ResourceType) -> str:
 
 
 def in_realm(event: AuditEvent, realm: str) -> AuditEvent:
-    """The event as one of a tenant or namespace, with the names that are known there."""
+    """Returns the event attributed to a tenant or namespace, with resource names local to that realm."""
     if not realm:
         return event
     tenant, _, namespace = realm.partition("/")
@@ -168,7 +169,7 @@ def _known_in(realm: str, name: str) -> str:
 
 
 def by_operator(event: AuditEvent, realm: str) -> AuditEvent:
-    """An act of the root on a tenant or namespace. The mark tells its principal from the tenant's users."""
+    """Attribute an operator's event to a realm, marked so that it is not taken for a tenant user's."""
     return in_realm(replace(event, details={"operator": True, **event.details}), realm)
 
 
@@ -193,7 +194,7 @@ def operation_of(action: str, resource: str) -> tuple[Operation, ResourceType, s
 
 
 def subject_details(subject: Asking) -> dict[str, Fact]:
-    """Every attribute of a subject a rule can use and the fixed fields do not hold."""
+    """Returns the subject's attributes that policies can use and an event has no fixed field for."""
     return {
         "groups": subject.groups,
         "tls": subject.tls,

@@ -28,7 +28,7 @@ DIGITS: Final = 20
 """The digits in a rotated file's name. They cover 64 bits, so that names sort in chain order."""
 
 REMOVED_AT_ONCE_MAX: Final = 1000
-"""Files one rotation removes; a larger backlog goes at the next ones."""
+"""The most files that one rotation removes. Later rotations remove the rest."""
 
 RETENTION = "retention"
 _RETENTION_MARK: Final = b'"event_type":"audit","principal":null,"action":"retention"'
@@ -132,7 +132,7 @@ class FileSink:
         self._files.sync_directory(self._directory)
 
     def _rotated_head(self) -> Head | None:
-        """The end of the newest rotated file: a crash came between renaming it and beginning the next."""
+        """Returns the head of the newest rotated file, for recovery from a crash during rotation."""
         rotated = self._rotated()
         if not rotated:
             return None
@@ -220,7 +220,7 @@ class FileSink:
         if not self._synced:
             self._sync()
         assert self._file is not None
-        self._file.truncate(self._size)  # gives back the blocks behind the end
+        self._file.truncate(self._size)  # releases the preallocated blocks
         target = f"{self._directory}/{self._name}.{self._first_sequence or 0:0{DIGITS}d}"
         self._files.rename(self._path, target)
         self._use(self._create(), 0)

@@ -21,7 +21,7 @@ VERIFY_BYTES_MAX = 512 << 20
 def search_trail(path: str, conditions: bytes, text: str, limit: int, cursor: str) -> dict[str, Any]:
     """The newest matching events before `cursor`. `next` is the cursor for older ones."""
     wanted, needle = msgpack.decode(conditions, type=EventFilter), text.encode().lower()
-    # Parsing is what takes the time, and most lines lack the very word.
+    # Parsing is the main cost, so skip lines that do not contain the wanted result word.
     word = wanted.result.encode() if wanted.result.isascii() and wanted.result.isalpha() else b""
     items, searched = [], 0
     for first, position, line in _lines_before(OsFiles(), path, cursor):
@@ -34,7 +34,7 @@ def search_trail(path: str, conditions: bytes, text: str, limit: int, cursor: st
 
 
 def _lines_before(files: Files, path: str, cursor: str) -> Iterator[tuple[int, int, bytes]]:
-    """A cursor is a file's first sequence number, which a rotation does not change, and a position in it."""
+    """Yield lines backwards from `cursor`: a file's first sequence number, and a position in that file."""
     newest, end = map(int, cursor.split("-")) if cursor else (1 << 63, 0)
     for name in reversed(chain_files(files, path)):
         with suppress(FileNotFoundError):

@@ -28,7 +28,7 @@ from rivven.log.files import Files
 
 PUBLIC_NAME: Final = "signing.pub"
 KEYS_MAX: Final = 1_000
-"""Public keys in one file: a rotation a week for twenty years, 113 bytes each."""
+"""The most public keys in a file, 113 bytes each: enough for weekly rotation over about twenty years."""
 _PUBLIC_BYTES_MAX: Final = KEYS_MAX * 256
 _PEM: Final = re.compile(rb"-----BEGIN PUBLIC KEY-----[^-]{1,400}-----END PUBLIC KEY-----\n?")
 
@@ -43,14 +43,15 @@ class Signer:
 
 
 def new_secret() -> bytes:
-    """A new signing key, as it is kept."""
+    """Generate an Ed25519 signing key, as PKCS 8 PEM for the secret store."""
     made = Ed25519PrivateKey.generate()
     return made.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
 def signer_of(secret: bytes) -> Signer:
-    """The signer of a key that was kept. Raises SinkFailed: a key that cannot be read is never replaced, or
-    history could be forged."""
+    """Returns the signer of a stored key. An unreadable key raises SinkFailed and is never replaced, because
+    a replacement would allow history to be forged.
+    """
     try:
         key = load_pem_private_key(secret, None)
     except (ValueError, TypeError):

@@ -26,16 +26,16 @@ _log = logging.getLogger("rivven.audit")
 
 BATCH_LINES_MAX: Final = 500
 BATCH_BYTES_MAX: Final = 1 << 20
-"""One delivery: large enough to share an fsync, small enough to be done in milliseconds."""
+"""The limits of one batch: large enough to share an fsync, small enough to take milliseconds."""
 
 RETRY_SECONDS: Final = 1.0
 """Pause between attempts at a failed sink. After a repair, lines flow again within this time."""
 
 
 class AuditUnavailable(RivvenError):
-    """A required sink did not take a record, so what it should have recorded must not happen.
+    """A required sink did not store an event, so the change that it describes must not happen.
 
-    POLICY_VIOLATION: clients do not retry it, and the policy is that nothing is changed unrecorded.
+    The code is POLICY_VIOLATION, which clients do not retry: no change may go unrecorded.
     """
 
     code = ErrorCode.POLICY_VIOLATION
@@ -58,10 +58,10 @@ class Opened:
 
 
 class AuditSink(Protocol):
-    """A place for lines. Called on a thread of its own, one call at a time; may block."""
+    """A destination for audit lines. Calls come one at a time on its own thread, and may block."""
 
     def open(self) -> Opened:
-        """Get ready; raises SinkFailed or OSError and is then called again."""
+        """Open the sink. If it raises SinkFailed or OSError, it may be called again."""
         ...
 
     def write(self, lines: Sequence[Line], durable: bool) -> Sequence[AuditEvent]:
@@ -81,7 +81,7 @@ WriteDone = Callable[[Sequence[AuditEvent] | Exception], None]
 
 
 class Delivery(Protocol):
-    """How a queue reaches its sink; called on the loop, calls back on the loop."""
+    """The link from a `SinkQueue` to its sink. Calls and callbacks both run on the event loop."""
 
     def open(self, done: OpenDone) -> None: ...
     def write(self, lines: Sequence[Line], durable: bool, done: WriteDone) -> None: ...
@@ -143,7 +143,7 @@ class SinkQueue:
         self.name = name
         self.required = required
         self.failure = ""
-        """Why the last attempt that ended failed; empty while all is well."""
+        """The reason of the last failed attempt, or empty once an attempt has succeeded."""
         self.failures = 0
         self.missed = 0
         """Lines this sink never got, since start."""

@@ -24,13 +24,13 @@ from rivven.config.audit import FACILITIES
 
 CONNECT_SECONDS_MAX: Final = 5.0
 SEND_SECONDS_MAX: Final = 10.0
-"""A server that takes nothing for so long is gone."""
+"""The send timeout, after which the syslog server is considered unreachable."""
 
 MESSAGE_BYTES_MAX: Final = 8_192
 """The message size that a server should accept (RFC 5425 section 4.3.1), and rsyslog's default limit."""
 
 FIELD_BYTES_MAX: Final = 256
-"""Fields of a line that every part repeats; longer ones stand in the texts only."""
+"""The size limit for fields repeated in every part of a split line. Longer ones are only in `text`."""
 
 _NOTICE, _WARNING = 5, 4
 _APP_NAME: Final = "rivven"
@@ -150,7 +150,7 @@ class SyslogSink:
 
 
 def _parts(fields: Mapping[str, object], data: bytes, room: int) -> list[bytes]:
-    """A line as objects of at most `room` bytes."""
+    """Split a line into JSON objects of at most `room` bytes each."""
     short = {
         name: value
         for name, value in fields.items()

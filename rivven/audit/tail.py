@@ -16,7 +16,7 @@ from rivven.audit.events import LINE_BYTES_MAX
 from rivven.log.files import File
 
 TAIL_BYTES: Final = 1 << 20
-"""How far back a whole line is looked for: one write of the sink is no larger, so a crash damages no more."""
+"""The bytes searched back for a whole line. A crash damages at most one write, which is no larger."""
 
 
 class Numbered(Struct, frozen=True):
@@ -44,7 +44,7 @@ class Tail(Struct, frozen=True):
 
 
 def numbered(data: bytes) -> Numbered | None:
-    """The numbers of a line; None when it is not a line of ours."""
+    """Parse a line's sequence number, previous hash and time. Returns None if it is no audit line."""
     if len(data) > LINE_BYTES_MAX * 2:
         return None
     try:
@@ -60,7 +60,7 @@ def numbered(data: bytes) -> Numbered | None:
 
 
 def read_tail(file: File) -> Tail:
-    """The end of a file of lines; raises OSError."""
+    """Find the last whole audit line at the end of a file. Raises OSError."""
     size = file.size()
     start = max(0, size - TAIL_BYTES)
     content = file.read(size - start, start)
@@ -78,7 +78,7 @@ def read_tail(file: File) -> Tail:
 
 
 def read_first(file: File) -> Numbered | None:
-    """The numbers of a file's first line; None when it has none. Raises OSError."""
+    """Parse the chain fields of a file's first line, or return None. Raises OSError."""
     content = file.read(LINE_BYTES_MAX * 2, 0)
     data, newline, _ = content.partition(b"\n")
     return numbered(data) if newline else None

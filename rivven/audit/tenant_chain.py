@@ -18,13 +18,13 @@ from rivven.audit.tail import numbered
 
 BATCH_LINES_MAX: Final = 100
 BATCH_BYTES_MAX: Final = 256 << 10
-"""The lines fit one record batch, which is stored whole or not at all."""
+"""The limits of a batch of lines, so that it fits one record batch, which is stored atomically."""
 
 UNSIGNED_MS_MAX: Final = 60_000
-"""A batch that has waited out a failure is signed in between, as `verify` demands."""
+"""Lines this much later than their batch's start, as after an outage, are signed, as `verify` demands."""
 
 STOP: Final = AuditEvent(LIFECYCLE, "stop", "broker")
-"""Ends a chain's run. Without it, the next start marks a possible loss."""
+"""The event for a clean shutdown. Without it, the next start records a possible loss."""
 
 
 class TenantChain:
@@ -35,9 +35,9 @@ class TenantChain:
         self._key_id = ""
         self._notes: list[AuditEvent] = []
         self.waiting: deque[tuple[AuditEvent, int]] = deque()
-        """Events with their times."""
+        """The events that wait to be chained, each with its time in milliseconds."""
         self.lost = 0
-        """Events that found no room, and that no line mentions yet."""
+        """The number of events dropped for lack of room that no gap line reports yet."""
 
     @property
     def resumed(self) -> bool:

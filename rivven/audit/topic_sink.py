@@ -20,10 +20,10 @@ from rivven.records.batch import build_batch
 from rivven.records.record import Record
 
 BATCH_BYTES_MAX: Final = 512 << 10
-"""Kafka's consumers read with limits of about 1 MiB; a line alone is far smaller."""
+"""The size limit of a record batch, safely below the 1 MiB fetch limit of Kafka's consumers."""
 
 Sent = Callable[[int | SinkFailed | None], None]
-"""Gets the failure; or, with the first lines, the number of the line that the topic had before them."""
+"""The callback of a send. It gets any failure or, at first, the sequence of the topic's last line."""
 Send = Callable[[Sequence[bytes], Sent], None]
 
 

@@ -40,7 +40,7 @@ from rivven.protocol.namespaces import tenant_of
 _log = logging.getLogger("rivven.audit")
 
 PERIOD_SECONDS: Final = 60.0
-"""Counts are per minute."""
+"""The period over which authorization decisions are counted."""
 
 CHECKPOINT_LINES: Final = 1000
 """Lines after which a signature is due even within a minute."""
@@ -53,11 +53,12 @@ SCARCE_EVENTS_MAX: Final = 500
 Later events are only counted, unless the policy is to block requests."""
 
 GROWING: Final = frozenset({"topic_create", "topic_alter"})
-"""Changes that are refused while the disk is full."""
+"""The event types of changes that are refused while the disk is full."""
 
 BEYOND_LIMIT: Final = 2
-"""Where requests are held back while the backlog is full, those already running still add to it; beyond this
-many times the limit their events are counted instead."""
+"""With the `block` policy, running requests still add to a full backlog. Beyond this multiple of the limit,
+their events are only counted.
+"""
 
 TRAIL_SECONDS_TO_CLOSE: Final = 5.0
 """How long a shutdown waits for queued lines. A sink that does not answer must not hold up the broker."""
@@ -67,9 +68,10 @@ LINES_AT_ONCE: Final = 50
 
 
 class TrailSettings(Struct, frozen=True):
-    """`types` selects the events to record. `each` records every allowed decision instead of counts. `block`
-    makes requests wait when `backlog_max` events are queued for a required sink; otherwise events are
-    counted. One principal meets either when it has its share of the backlog (`core.shares`)."""
+    """`types` selects the events to record. `each` records every allowed decision instead of counts. When
+    `backlog_max` events wait for a required sink, `block` makes requests wait; otherwise events are only
+    counted. The same applies to one principal that has used its share of the backlog (`core.shares`).
+    """
 
     types: frozenset[str] = frozenset(EVENT_TYPES)
     each: bool = False
@@ -83,12 +85,12 @@ class OwnTrails(Protocol):
     def event(self, event: AuditEvent) -> None: ...
     def decided(self, subject: Asking, action: Asked, decision: Decided) -> None: ...
     async def changed(self, events: Sequence[AuditEvent]) -> None:
-        """Take the events of a change, and wait a moment at most for them to be stored. Never raises."""
+        """Record a change's events, and wait briefly for them to be stored. Never raises."""
         ...
 
 
 class AuditTrail:
-    """See the module. Started once, closed once."""
+    """Chains audit events into lines and delivers them to all sinks. It is started and closed once."""
 
     def __init__(
         self, queues: Sequence[SinkQueue], clock: Clock, threads: Threads, settings: TrailSettings
@@ -100,7 +102,7 @@ class AuditTrail:
         self.scarce: Callable[[], bool] = lambda: False
         """Whether the disk is full."""
         self.tenants: OwnTrails | None = None
-        """None until there is a tenant."""
+        """The tenants' own audit trails, or None until a tenant exists."""
         self._in_scarcity = 0
         self._required = [queue for queue in queues if queue.required]
         self._clock = clock
@@ -120,10 +122,10 @@ class AuditTrail:
         self._to_sign: list[AuditEvent] = []
         self._pending: deque[tuple[AuditEvent, int]] = deque()
         self._causers: deque[str] = deque()
-        """Who caused each event of the backlog, the oldest first. It is empty for the broker's own."""
+        """The originator of each backlog event, oldest first. It is "" for the broker's own events."""
         self._shares = Ledger()
         self._passed = 0
-        """Events that were pending and are chained, since start."""
+        """The number of pending events that have been chained since the start."""
         self._counted: deque[Iterator[AuditEvent]] = deque()
         """The counts of periods that ended, made into events when there is room for them."""
         self._scheduled = False
@@ -150,7 +152,7 @@ class AuditTrail:
         self._drain()
 
     def sign_with(self, sign: Sign, key_id: str) -> None:
-        """From now on checkpoints are signed; comes after start, because loading the key takes a while."""
+        """Start signing checkpoints. This follows `start`, because loading the key takes a while."""
         self._sign, self._key_id = sign, key_id
         waiting, self._to_sign = self._to_sign, []
         for event in waiting:
@@ -176,7 +178,7 @@ class AuditTrail:
 
     @property
     def head(self) -> Head:
-        """Where the chain stands."""
+        """The chain's next sequence number and last hash."""
         return self._chain.head if self._chain is not None else Head()
 
     # -- data plane ------------------------------------------------------------------------------------------
@@ -306,7 +308,7 @@ class AuditTrail:
         return head
 
     async def stored_head(self) -> Head:
-        """A head that no crash takes back: the newest, or an earlier one while a required sink fails."""
+        """Returns a durable head: the newest, or an earlier one while a required sink is failing."""
         try:
             return await self.settled()
         except AuditUnavailable:
@@ -370,7 +372,7 @@ class AuditTrail:
         return events
 
     def _drain(self, *, durable: bool = False) -> None:
-        """Chain a piece of what is pending and hand it to the sinks; the rest follows by itself."""
+        """Chain up to `LINES_AT_ONCE` pending events, queue them at the sinks, and schedule the rest."""
         chain = self._chain
         if chain is None:
             return
@@ -434,7 +436,7 @@ class AuditTrail:
 
 
 def _causer(event: AuditEvent) -> str:
-    """A failed login has no principal, so its address counts as one. So does a whole tenant."""
+    """Returns whose backlog share an event uses: its tenant's, its principal's, or else its address's."""
     if event.tenant and "operator" not in event.details:
         return f"tenant:{event.tenant}"
     return event.principal or event.client_ip

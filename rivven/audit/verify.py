@@ -27,18 +27,18 @@ from rivven.log.files import File, Files
 
 READ_BYTES: Final = 1 << 20
 LONGEST_LINE: Final = LINE_BYTES_MAX * 2
-"""A line of ours with its signature is shorter; more without a newline is damage."""
+"""No signed audit line is this long, so more bytes without a newline mean damage."""
 FINDINGS_MAX: Final = 100
 """Most findings in a report. One change in the middle is one finding, not one for each later line."""
 
 UNSIGNED_MAX: Final = 3 * CHECKPOINT_LINES
-"""The trail signs every CHECKPOINT_LINES lines; one batch of a sink may come in between, and a crash."""
+"""The most unsigned lines in a row: CHECKPOINT_LINES, plus slack for one batch and a crash."""
 UNSIGNED_SECONDS_MAX: Final = 5 * PERIOD_SECONDS
-"""The trail signs each minute's lines before it continues, even if the clock has jumped."""
+"""The longest time without a signature. The trail signs every minute, even if the clock jumps."""
 NOTHING_SIGNED: Final = (
     "no line is signed: the chain was written anew, or its first start crashed before it could sign"
 )
-"""A start signs at once, so a crash leaves such a chain in its first moments only, until the next start."""
+"""The finding for a wholly unsigned chain. Every start signs at once, so only an early crash causes it."""
 UNFINISHED: Final = "the line is not finished: a crash, or the end was cut off"
 _OF_THE_TRAIL: Final = b'"event_type":"audit"'
 _LIFECYCLE: Final = b'"event_type":"lifecycle"'
@@ -47,7 +47,7 @@ _LIFECYCLE: Final = b'"event_type":"lifecycle"'
 
 @dataclass(frozen=True, slots=True)
 class AuditFinding:
-    """One thing that is wrong: file, number of the line in it (from 1), and what."""
+    """A verification problem: the file, the line number in it (from 1), and the reason."""
 
     file: str
     line: int
@@ -56,7 +56,7 @@ class AuditFinding:
 
 @dataclass(slots=True)
 class AuditReport:
-    """What was read. `head` is the last line's; no signature covers lines from `signed_below` on."""
+    """A verification's result. `head` is the last line's, and lines from `signed_below` on are unsigned."""
 
     files: int = 0
     lines: int = 0
@@ -88,7 +88,7 @@ class Verifier:
         self._files = files
         self._keys = [] if public_key is None else [_load_key(pem) for pem in public_keys(public_key)]
         self._signer = 0
-        """The key, of those given, that signed last."""
+        """The index in `_keys` of the key that made the latest signature."""
         self._heads = list(heads)
         self._report = AuditReport()
         self._expected: Head | None = None
@@ -188,8 +188,9 @@ class Verifier:
             self._report.dropped_events += _number(details, "count")
 
     def _check_unsigned(self, path: str, number: int, line: Numbered, data: bytes) -> None:
-        """Lines wait for a signature for a minute and CHECKPOINT_LINES lines at most; a crash and the start
-        after it may come in between."""
+        """Report too many unsigned lines in a row, or too long a time without a signature. The limits allow
+        for a crash and a restart in between.
+        """
         if line.sequence - max(self._report.signed_below, self._report.first_sequence or 0) == UNSIGNED_MAX:
             self._find(path, number, f"{UNSIGNED_MAX} lines in a row without a signature")
         at = line.moment
@@ -223,7 +224,7 @@ class Verifier:
         return "this key" if len(self._keys) == 1 else "any of these keys"
 
     def _check_beginning(self, first: int) -> None:
-        """A chain that does not begin at 0 must say who removed its beginning."""
+        """Check that a retention record explains why the chain does not begin at sequence 0."""
         known = [(below, digest) for below, digest in self._removed if below == first]
         if not known:
             if not any(below > first for below, _ in self._removed):  # recorded, not yet carried out
