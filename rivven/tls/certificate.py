@@ -26,10 +26,10 @@ NODE_DOMAIN = ".peers.rivven.internal"
 """A certificate with a DNS name that ends like this belongs to a node, and never to a client."""
 
 CHAIN_MAX = 20
-"""Certificates of one chain; real ones have two to four."""
+"""The most certificates in a chain. Real chains have two to four."""
 
 BUNDLE_MAX = 4096
-"""Authorities of one bundle: more than a file of 1 MiB can hold, so that none is left out."""
+"""The most certificates in a CA bundle: more than a 1 MiB file can hold, so that none is left out."""
 
 
 class MalformedCertificate(ValueError):

@@ -37,7 +37,7 @@ def chain_problem(chain: Sequence[bytes], now_ms: int) -> str | None:
 
 
 def _order_problem(chain: Sequence[bytes]) -> str | None:
-    """Every further certificate must have issued one before it (RFC 8446 4.4.2 allows any order of those)."""
+    """Returns a problem if a certificate after the first issued none of the others (RFC 8446 4.4.2)."""
     try:
         parsed = [x509.load_der_x509_certificate(der) for der in chain]
         for number, issuer in enumerate(parsed[1:], 2):

@@ -30,7 +30,7 @@ _CLIENT_AUTH = {"none": ssl.CERT_NONE, "optional": ssl.CERT_OPTIONAL, "required"
 
 
 def context_of(tls: TlsConfig, files: TlsFiles) -> ssl.SSLContext:
-    """A new context of this material. Raises TlsConfigError."""
+    """Build a server context from a TLS section's settings and files. Raises TlsConfigError."""
     context = _server_context(tls, files, files.pairs)
     if files.sni:
         by_name = {name: _server_context(tls, files, (pair,)) for name, pair in files.sni.items()}
@@ -68,7 +68,7 @@ def system_suites() -> set[str]:
 
 
 def note_server_name(tls: object, name: str | None, _context: object) -> None:
-    """An `sni_callback`. It is the only way in which a server learns the name."""
+    """An `sni_callback` that records the requested host name, which a server can learn only here."""
     vars(tls)["asked_for"] = name or ""
 
 
@@ -176,9 +176,9 @@ def _choose_by_name(context: ssl.SSLContext, by_name: Mapping[str, ssl.SSLContex
 
 
 def _explain(error: ssl.SSLError, pair: KeyPair) -> str:
-    """The certificate was found sound before, so what is left concerns the key or what the library allows."""
+    """Explain a failed load. The certificate was checked, so the key or OpenSSL's policy is the cause."""
     where = pair.where
-    # The key is another one of the same size, or of another type.
+    # The key does not match the certificate, or is of another type.
     if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
         if any(_is_of(certificate, pair) for certificate in pair.chain[1:]):
             return f"{where}.cert_path: {pair.cert_path}: the server's certificate must come first"

@@ -16,10 +16,10 @@ from cryptography import x509
 from rivven.tls.x509_signatures import Name, comparable, list_issued_by
 
 LISTS_MAX = 64
-"""Lists of one file: an authority has one, and a bundle a few authorities."""
+"""The most CRLs in a file. Each CA has one, and a bundle has only a few CAs."""
 
 ENTRIES_MAX = 500_000
-"""Revoked certificates of one file; each costs some 100 bytes of memory."""
+"""The most revoked certificates in a CRL file. Each takes about 100 bytes of memory."""
 
 CLOCK_SKEW_MS = 300_000
 """How far ahead of ours an authority's clock may be."""
@@ -35,7 +35,7 @@ class UnusableCrl(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Crl:
-    """One authority's list. Times are wall-clock milliseconds; `revoked` are serial numbers."""
+    """One CA's revocation list. Times are wall-clock milliseconds, and `revoked` has serial numbers."""
 
     issuer: str
     name: Name = field(repr=False)
@@ -47,11 +47,11 @@ class Crl:
     """The list's distribution point and scope; empty if it names none."""
     users: bool
     authorities: bool
-    """Whether it is about certificates of users (clients and servers), and about those of authorities."""
+    """Whether the CRL covers end-entity certificates (`users`) and CA certificates (`authorities`)."""
     _list: x509.CertificateRevocationList = field(repr=False)
 
     def is_of(self, authority: x509.Certificate) -> bool:
-        """Whether this authority signed it, allowed to or not."""
+        """Whether this CA signed the CRL, even if its key usage does not permit that."""
         return self.may_be_of(authority) and list_issued_by(self._list, authority)
 
     def covers(self, certificate: x509.Certificate) -> bool:
@@ -71,7 +71,7 @@ class Crl:
 
 
 def parse_crls(pem: bytes, now_ms: int) -> list[Crl]:
-    """The lists of a PEM file. Raises UnusableCrl."""
+    """Parse the CRLs of a PEM file. Raises UnusableCrl."""
     found: list[Crl] = []
     entries = 0
     position = pem.find(_BEGIN)

@@ -79,7 +79,7 @@ def _usable(cert_path: Path, key_path: Path, now: datetime, at_least: timedelta)
 
 
 def _make_ca(now: datetime) -> tuple[bytes, bytes]:
-    """(certificate, key), PEM."""
+    """Create the development CA, and return its (certificate, key) as PEM."""
     key = pki.make_key()
     # The key's own hash in the name keeps two CAs apart in one trust store.
     subject = pki.subject_name(f"Rivven development CA {pki.key_id(key)[:8]}", "Rivven development")
@@ -90,7 +90,7 @@ def _make_ca(now: datetime) -> tuple[bytes, bytes]:
 
 
 def _make_server(ca_path: Path, ca_key_path: Path, now: datetime) -> tuple[bytes, bytes]:
-    """(certificate, key), PEM."""
+    """Issue the development server certificate, and return (certificate, key) as PEM."""
     try:
         authority = pki.load_authority(read_bounded(ca_path) or b"", read_private(ca_key_path) or b"", None)
     except pki.PkiError as error:

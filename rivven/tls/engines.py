@@ -1,8 +1,8 @@
-"""Chooses between the two engines of TLS, rustls in the compiled wheel and Python's `ssl`.
+"""Chooses between the two TLS engines: rustls in the compiled wheel, and Python's `ssl`.
 
-Every section has a context of `ssl`, which has judged its files. rustls gets the same material afterwards,
-and only where it cannot change who gets in. A listener with rustls still hands to `ssl` each client whose
-hello rustls cannot answer, those of TLS 1.2 among them, so versions, suites and resumption have one judge.
+Every TLS section has an `ssl` context, which validates its files. rustls gets the same material afterwards,
+and only where it cannot change which clients are accepted. Clients whose ClientHello rustls cannot answer,
+such as those of TLS 1.2, fall back to `ssl`, so `ssl` alone decides on versions, suites and resumption.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _KINDS = tuple(map(bytes.fromhex, ("2a8648ce3d0201", "2b6570", "2a864886f70d0101
 """The object identifiers of ECDSA, Ed25519 and RSA, in the order in which OpenSSL prefers them."""
 
 _SUITES = frozenset(("TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256", "TLS_AES_128_GCM_SHA256"))
-"""rustls always offers these."""
+"""The TLS 1.3 cipher suites that rustls always offers."""
 
 
 def wheel_problem() -> str | None:

@@ -22,10 +22,10 @@ from rivven.tls.files import TlsConfigError, read_authorities
 from rivven.tls.live import TlsSection
 
 WARNING_DAYS = (30, 7, 1)
-"""A warning at each, once per chain: time for a ticket, for a call, for a fire."""
+"""The days before a chain's expiry at which a warning is logged, once for each threshold."""
 
 LOOK_S = 3600.0
-"""Least often; a revocation list that runs out is met at its moment."""
+"""The longest interval between expiry checks. A CRL's expiry triggers a check on time."""
 
 DAY_MS = 86_400_000
 
@@ -33,8 +33,9 @@ _log = logging.getLogger("rivven.tls")
 
 
 class ExpiryWatch:
-    """Belongs to the event loop. `chains` gives what is in force by configuration key; `lists_expired` is
-    called, with a line for the operator, when revocation lists have expired."""
+    """Monitors certificate and CRL expiry on the event loop. `chains` returns the current chains by
+    configuration key. `lists_expired` is called with a message for the operator when a CRL expires.
+    """
 
     def __init__(
         self,

@@ -22,10 +22,10 @@ from rivven.tls.certificate import (
 )
 
 PEM_BYTES_MAX = 1 << 20
-"""No chain or key is larger; anything above is the wrong file."""
+"""The size limit of a certificate or key file. Anything larger must be the wrong file."""
 
 CRL_BYTES_MAX = 16 << 20
-"""Some 400,000 revoked certificates; an authority with more needs shorter lifetimes."""
+"""The size limit of a CRL file, about 400,000 entries. A CA with more needs shorter lifetimes."""
 
 
 class TlsConfigError(Exception):

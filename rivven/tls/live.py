@@ -46,7 +46,7 @@ class InForce:
     rustls: Callable[[str], TlsSettings] | None = None
     """The same certificates for rustls, by the host name that a client asks for."""
     why_ssl: str = ""
-    """Why there is no `rustls`."""
+    """The reason why `ssl` serves this section when `rustls` is None."""
 
     @property
     def engine(self) -> str:
@@ -64,7 +64,7 @@ class Reload:
 
 
 class TlsSection:
-    """The material of one section of the configuration, `where`. Reading blocks; `take` does not."""
+    """The live material of the TLS section at configuration key `where`. Only reading files blocks."""
 
     def __init__(self, settings: TlsConfig, where: str, *, with_rustls: bool = False) -> None:
         self.settings = settings
@@ -141,7 +141,7 @@ class TlsSection:
     def _trust_of(
         self, files: TlsFiles, now_ms: int, before: ClientTrust | None = None
     ) -> ClientTrust | None:
-        """Raises TlsConfigError for lists that cannot be used."""
+        """Build the verifier of client certificates, if there are CAs. Raises TlsConfigError."""
         if not files.authorities:
             return None
         path = self.settings.crl_path

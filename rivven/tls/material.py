@@ -27,26 +27,28 @@ from rivven.tls.files import TlsConfigError, paths_of
 from rivven.tls.live import Reload, TlsSection, chains_of
 
 REREAD_S = 5.0
-"""Content is compared so often even where size and times of a file look the same: what a network file system
-says of a file may be old. Together with the look itself a change is seen well within ten seconds."""
+"""The interval for comparing file contents even if size and times are unchanged, because a network file
+system may report stale attributes. Including the poll, a change is seen well within ten seconds.
+"""
 
 ATTEMPTS = 5
 PAUSE_S = 0.25
-"""A certificate and its key are two files: for a second a pair that does not match is half a change."""
+"""A mismatched certificate and key are retried for a second, as only one may be updated yet."""
 
 TRY_AGAIN_S = 60.0
-"""How often files that are refused are judged anew though nobody changes them: a certificate or a list may
-begin a little later than the broker's clock says."""
+"""The interval for retrying refused files that have not changed, because a certificate or CRL may become
+valid slightly later by the broker's clock.
+"""
 
 _log = logging.getLogger("rivven.tls")
 
 
 class TlsMaterial:
-    """Belongs to the event loop; files are read on a thread, except at the start."""
+    """A broker's live TLS sections, on the event loop. After the start, files are read on a thread."""
 
     def __init__(self, config: Config, clock: Clock, metrics: Metrics, trail: AuditTrail) -> None:
         self.trust_changed: list[Callable[[str], object]] = []
-        """Called with the reason, for the log, when clients that were trusted may no longer be."""
+        """Callbacks that get the reason, for the log, when client certificates must be checked again."""
         self._config = config
         self._clock = clock
         self._metrics = metrics

@@ -25,8 +25,9 @@ from rivven.text import is_address
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 KEY_KINDS: Final = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
-"""The first is the default: small, fast, and known to every client. RSA is for clients that know nothing
-else; 3072 bits are as strong as P-256 (NIST SP 800-57)."""
+"""The supported key types. The first is the default: small, fast, and known to every client. RSA is for
+clients that support nothing else; 3072 bits are as strong as P-256 (NIST SP 800-57).
+"""
 
 PROFILES: Final = {
     "server": (ExtendedKeyUsageOID.SERVER_AUTH,),
@@ -36,19 +37,19 @@ PROFILES: Final = {
 """What a certificate is for (RFC 5280 4.2.1.12): a broker, a client of one, or a broker that is both."""
 
 LIFETIME_MIN = timedelta(hours=24)
-"""Shorter ones would end before somebody could look after a failed renewal."""
+"""The shortest lifetime, which leaves an operator time to fix a failed renewal."""
 
 LIFETIME_MAX = timedelta(days=397)
 """The longest that strict verifiers (browsers, Apple) accept for a server certificate."""
 
 AUTHORITY_LIFETIME_MAX = timedelta(days=7300)
-"""Twenty years: beyond that nobody knows which algorithms hold."""
+"""The longest lifetime of a CA, twenty years. Algorithms may not stay secure for longer."""
 
 CLOCK_SKEW = timedelta(hours=1)
 """Certificates and lists start this much earlier, for verifiers whose clock is behind."""
 
 NAMES_MAX = 100
-"""Alternative names of one certificate; a handshake carries all of them."""
+"""The most subject alternative names in a certificate. Every handshake carries all of them."""
 
 _HOST = re.compile(
     r"(\*\.)?([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)*[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", re.I
@@ -198,7 +199,7 @@ def revocation_list(
     now: datetime,
     lifetime: timedelta,
 ) -> x509.CertificateRevocationList:
-    """The whole list (RFC 5280 5), not a change to one. `number` grows with every list of an authority.
+    """Build a complete CRL (RFC 5280 5), not a delta. `number` must rise with each CRL of the CA.
 
     Raises PkiError.
     """
@@ -262,7 +263,7 @@ def certificate_pem(*certificates: x509.Certificate) -> bytes:
 
 
 def key_pem(key: PrivateKey, passphrase: str | None = None) -> bytes:
-    """PKCS #8, encrypted where there is a passphrase."""
+    """Returns the key as PKCS #8 PEM, encrypted if a passphrase is given."""
     protection: serialization.KeySerializationEncryption = serialization.NoEncryption()
     if passphrase is not None:
         protection = serialization.BestAvailableEncryption(passphrase.encode())
@@ -341,6 +342,6 @@ def _authority_key_identifier(authority: Authority) -> x509.AuthorityKeyIdentifi
 
 
 def _digest(key: PrivateKey) -> hashes.SHA256 | hashes.SHA384:
-    """As strong as the key: CNSA and NIST pair P-384 with SHA-384."""
+    """Returns a hash as strong as the key: CNSA and NIST pair P-384 with SHA-384."""
     is_p384 = isinstance(key, ec.EllipticCurvePrivateKey) and key.curve.key_size > 256
     return hashes.SHA384() if is_p384 else hashes.SHA256()

@@ -23,14 +23,14 @@ from rivven.tls.x509_signatures import Name, comparable, issued_by
 Kind = TypeVar("Kind", bound=x509.ExtensionType)
 
 CHAIN_MAX = 10
-"""Certificates of one client that are looked at, and steps of one path; real chains have two to four."""
+"""The most client certificates examined, and the longest path. Real chains have two to four."""
 
 SIGNATURES_MAX = 32
-"""Checked for one chain, some 3 ms: a client may add certificates that only cost time."""
+"""The most signatures checked per chain, about 3 ms, because a client may pad its chain."""
 
 
 INTERMEDIATES_MAX = 1_000
-"""Authorities that clients sent whose list is remembered: to find it costs a signature."""
+"""The most intermediate CAs whose CRLs are cached. Finding a CA's CRL costs a signature check."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ class ClientTrust:
 
     @property
     def authorities(self) -> list[x509.Certificate]:
-        """The anchors, parsed."""
+        """The trusted CA certificates, parsed."""
         return [anchor.parsed for anchor in self._anchors.values()]
 
     def judge(
@@ -134,7 +134,7 @@ class ClientTrust:
     def _paths(
         self, path: tuple[_Certificate, ...], sent: Sequence[_Certificate], signatures: _Signatures
     ) -> Iterator[tuple[_Certificate, ...]]:
-        """Every way from the last certificate of `path` to an anchor, shortest first."""
+        """Yield every certification path that extends `path` to a trust anchor, trying anchors first."""
         last = path[-1]
         if last.fingerprint in self._anchors:
             yield path
@@ -204,7 +204,7 @@ class ClientTrust:
         return None
 
     def _above(self, anchor: _Certificate) -> list[_Certificate]:
-        """The authority at the end of a path may itself be below one with a list."""
+        """Returns the other trust anchors that issued this one, because their CRLs may revoke it."""
         if anchor.subject == anchor.issuer:
             return []
         return [*_Signatures().issuers(anchor, list(self._anchors.values()))]
@@ -260,7 +260,7 @@ class PeerChain:
 def _certificate(der: bytes) -> _Certificate:
     try:
         parsed = x509.load_der_x509_certificate(der)
-    except x509.InvalidVersion as error:  # is no ValueError
+    except x509.InvalidVersion as error:  # not a subclass of ValueError
         raise ValueError(str(error)) from None
     return _Certificate(
         parsed,

@@ -40,10 +40,10 @@ from rivven.tls.inspection import (
 )
 
 LIST_SOON = timedelta(hours=24)
-"""Lists of revoked certificates are signed anew every few days: only the last day is worth a warning."""
+"""The warning period before a CRL expires. It is short, because CRLs are reissued every few days."""
 
 _ROUNDS_MAX = 8
-"""Turns of a handshake in memory; TLS 1.3 takes two."""
+"""The most rounds of an in-memory handshake. TLS 1.3 takes two."""
 
 OK, WARNING, PROBLEM = "ok", "warning", "problem"
 
@@ -252,13 +252,13 @@ def _judge_lists(tls: TlsConfig, where: str, now: datetime) -> Iterator[TlsFindi
         ]
         check_signatures(lists, authorities)
     except TlsConfigError as error:
-        if str(error).startswith(key):  # this was already reported for the bundle
+        if str(error).startswith(key):  # a ca_path error was already reported for the CA bundle
             yield TlsFinding(
                 key, path, PROBLEM, str(error).removeprefix(f"{key}: ").removeprefix(f"{path}: ")
             )
         return
     except (ValueError, x509.InvalidVersion) as error:
-        if isinstance(error, UnusableCrl):  # else it is about the bundle, too
+        if isinstance(error, UnusableCrl):  # other errors concern the CA bundle
             yield TlsFinding(key, path, PROBLEM, str(error))
         return
     for authority in authorities:

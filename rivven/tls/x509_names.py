@@ -20,7 +20,7 @@ _KEYWORDS = {
     NameOID.USER_ID: "UID",
 }
 _ESCAPED = frozenset(',=+<>#;"\\')
-"""Java escapes = and # too, and so must we: Kafka's rules and ACLs were written for its spelling."""
+"""The characters that Java escapes, including = and #. Kafka's rules and ACLs expect that spelling."""
 
 
 def distinguished_name(name: x509.Name) -> str:
@@ -47,7 +47,7 @@ def _escaped(value: str) -> str:
 
 
 def _value_bytes(attribute: x509.NameAttribute[Any]) -> bytes:
-    """The DER of an attribute's value, which ends the name that holds nothing else::
+    """Returns the DER of an attribute's value, cut from the end of a name with only that attribute::
 
     Name ::= SEQUENCE { SET { SEQUENCE { type OBJECT IDENTIFIER, value ANY } } }
     """
