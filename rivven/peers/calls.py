@@ -13,7 +13,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.peers.wire import ANSWER, FAILED, REQUEST, RETIRE, TICK_S, UNSERVED, BadFrame, Wire
 
 CALLS_MAX: Final = 10_000
-"""Calls of one connection that are being served."""
+"""The most calls that one connection may have in progress."""
 
 UNSENT_BYTES_MAX: Final = 64 << 20
 """A connection with more than this to send takes no new calls."""
@@ -31,7 +31,7 @@ _log = logging.getLogger("rivven.peers")
 
 
 class PeerCaller:
-    """Makes calls, any number at a time."""
+    """The calling end of a peer connection, which allows any number of concurrent calls."""
 
     def __init__(self, wire: Wire, peer: Peer) -> None:
         self.wire = wire
@@ -55,7 +55,7 @@ class PeerCaller:
 
         def expired() -> None:
             nonlocal timer
-            # If this process stood still, the answer may be unread, or the other one stood still too.
+            # A late timer means a stall: the answer may be unread, or the peer may have stalled too.
             late = self._loop.time() - deadline
             grace = min(late, seconds) if late > TICK_S else 0
             timer = self._loop.call_later(grace, self._give_up, answer, "it did not answer in time")
@@ -110,7 +110,7 @@ class PeerCaller:
 
 
 class Answerer:
-    """Hands requests to their handlers. With `greeting`, it serves one GREET and nothing else."""
+    """Dispatches a peer's requests to handlers. With `greeting`, it serves only a single GREET."""
 
     def __init__(
         self, wire: Wire, peer: Peer, handlers: Mapping[int, Handler], tasks: Tasks, *, greeting: bool

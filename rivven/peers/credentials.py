@@ -1,4 +1,4 @@
-"""What a node logs in with, kept up to date while its secrets and certificates change.
+"""Holds a node's credentials for peer logins, and reloads them when its secrets or certificates change.
 
 Secrets and certificates keep their last valid content separately, so a broken file delays only its own part.
 """
@@ -85,7 +85,7 @@ class LiveCredentials:
         self._config_path = config_path if config_path is not None and config_path.is_file() else None
         self._clock = clock
         self._problems: dict[str, str] = {}
-        # It is not marked, so its first check also finds a change that was made during the start.
+        # The files are not marked as read, so the first poll also finds a change made during the start.
         self._watched = WatchedFiles("cluster secrets", self._paths, self._reload, reread_s=REREAD_S)
         try:
             self.secrets = read_secrets(cluster)
@@ -105,7 +105,7 @@ class LiveCredentials:
         *,
         with_rustls: bool,
     ) -> None:
-        """Make `current`. `changed` is called whenever it has been replaced."""
+        """Build the `current` credentials. `changed` is called whenever they are replaced."""
         self._make = partial(PeerCredentials, self._node_id, key, with_rustls=with_rustls)
         self.current = self._make(self.secrets, self._given)
         self._trail = trail

@@ -13,7 +13,7 @@ from rivven.core.tasks import Tasks
 from rivven.peers.calls import PeerCaller
 
 CONNECT_SECONDS: Final = 1.5
-"""TCP's own retries soon become rare, so a new attempt finds a repaired link sooner."""
+"""The connect timeout. TCP's retries back off, so a new attempt finds a repaired link sooner."""
 
 PAUSE_MIN_S: Final = 0.02
 PAUSE_MAX_S: Final = 0.25

@@ -19,13 +19,13 @@ LOGIN_SECONDS_MAX: Final = 5
 GREET_SECONDS: Final = 60
 
 ACCEPTS_PER_TURN: Final = 8
-"""A handshake takes about a millisecond of the loop."""
+"""The most connections accepted per loop iteration. Each TLS handshake takes about 1 ms."""
 
 _log = logging.getLogger("rivven.peers")
 
 
 class Stranger:
-    """A connection that holds one of the places for non-members. It is a `PendingConnection`."""
+    """A peer connection that counts against the limit for non-members. It is a `PendingConnection`."""
 
     def __init__(self, wire: Wire, admission: Admission) -> None:
         self.wire = wire
@@ -41,7 +41,7 @@ class Stranger:
         self.wire.close(reason)
 
     def logged_in(self, *, greeting: bool) -> None:
-        """A member gives up its place. A node that only greets keeps it, and gets more time."""
+        """Release a member's slot. A GREET-only connection keeps its slot, with a longer deadline."""
         self.authenticated = True
         if greeting:
             self._deadline.cancel()
@@ -57,7 +57,7 @@ class Stranger:
 
 
 class PeerListener:
-    """Accepts from its creation on. `wrap` takes over a socket, and `arrived` starts its login."""
+    """Accepts peer connections once created. `wrap` takes over a socket, and `arrived` starts its login."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class PeerListener:
         self._listen()
 
     def stop(self) -> None:
-        """Accept no more. The sockets stay open."""
+        """Stop accepting connections. The listening sockets stay open."""
         for sock in self._sockets:
             self._loop.remove_reader(sock.fileno())
         self._sockets = []

@@ -34,7 +34,7 @@ NONCE_BYTES = MAC_BYTES = 32
 
 
 class LoginHello(Struct, array_like=True):
-    """What a node says about itself. Only a server fills in the last two, with its verdict on the client."""
+    """A node's login message. Only a server sets `incompatible` and `refusal`, to reject the client."""
 
     versions: tuple[int, int]
     node_id: int
@@ -49,13 +49,13 @@ class LoginHello(Struct, array_like=True):
 
 
 class Transcript:
-    """Everything that the next proof covers."""
+    """The digests of both TLS certificates and all login messages so far, which the next proof covers."""
 
     def __init__(self, client_certificate: bytes, server_certificate: bytes, challenge: bytes) -> None:
         self._said = b"".join(map(_digest, (client_certificate, server_certificate, challenge)))
 
     def prove(self, role: bytes, hello: LoginHello, own: PeerCredentials) -> bytes:
-        """The message that proves `hello`."""
+        """Returns `hello`, signed with the node's key and authenticated with the cluster secret."""
         text = msgpack.encode(hello)
         signed = msgpack.encode((text, own.key.sign(self._covering(role, text), ECDSA(SHA256()))))
         message = self._mac(own.secret, role, signed) + signed
@@ -63,7 +63,7 @@ class Transcript:
         return message
 
     def check(self, role: bytes, message: bytes, own: PeerCredentials) -> tuple[LoginHello, Secret]:
-        """The hello of a proof, and its secret. Nothing is parsed without a secret. Raises Incompatible."""
+        """Verify a proof, HMAC before parsing, and return its hello and secret. Raises Incompatible."""
         mac, signed = message[:MAC_BYTES], message[MAC_BYTES:]
         for secret in own.secrets.values():
             if hmac.compare_digest(mac, self._mac(secret, role, signed)):
@@ -98,14 +98,14 @@ class PeerLogin:
         self.greeting = False
         """Whether the connection is only for GREET, which needs no membership."""
         self.relies_on: set[str | bytes] = {own.secret.id, *own.given_authorities}
-        """The connection must end when one of these leaves `PeerCredentials.trusted`."""
+        """The secret ids and CAs used. The connection ends if one leaves `PeerCredentials.trusted`."""
         self._wire = wire
         self._own = own
         self._roster = roster
         self._clock = clock
 
     async def as_client(self, node_id: int | None) -> Peer:
-        """Log in at a member, or with None at any node to greet it."""
+        """Log in to member `node_id`, or with None to any node for a GREET call."""
         self.greeting = node_id is None
         certificate = await self._handshake()
         if node_id is not None and node_name(node_id) not in node_names(certificate):
@@ -202,7 +202,7 @@ class PeerLogin:
 
 
 def fingerprint_of(public_key: bytes) -> str:
-    """The name of a node's public key (DER)."""
+    """Returns the SHA-256 fingerprint of a node's public key (DER), in hex."""
     return _digest(public_key).hex()
 
 

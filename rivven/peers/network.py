@@ -35,13 +35,13 @@ from rivven.peers.wire import (
 from rivven.server.listener import bind_sockets
 
 _LANES: Final = {Call.STEP: 1, Call.HEARTBEAT: 1, Call.FETCH: 2, Call.SNAPSHOT: 3}
-"""Votes and heartbeats must not wait behind large frames. All other calls share lane 0."""
+"""Raft steps and heartbeats get their own connection, to avoid large frames. Unlisted calls use lane 0."""
 
 _log = logging.getLogger("rivven.peers")
 
 
 class PeerNetwork:
-    """See `Links`. Raises StartFailed for a secret or certificate that cannot be used."""
+    """Implements `Links` over TLS. Raises StartFailed for an unusable secret or certificate."""
 
     def __init__(self, config: Config, config_path: Path | None, clock: Clock) -> None:
         assert config.cluster is not None
@@ -59,7 +59,7 @@ class PeerNetwork:
         self._refusing: dict[int, str] = {}
 
     def bind(self) -> None:
-        """Take the port. Raises StartFailed."""
+        """Bind the cluster listener's port. Raises StartFailed."""
         try:
             self._sockets = bind_sockets(self._settings.bind)
         except OSError as error:

@@ -12,13 +12,13 @@ from rivven.cluster.links import Peer
 
 PERIOD_S: Final = 60.0
 REPORTS_MAX: Final = 20
-"""Different refusals in a period. Nodes are counted apart from strangers, who could otherwise hide them."""
+"""The most distinct refusals reported per period. Unauthenticated peers count apart, to hide no node."""
 
 _log = logging.getLogger("rivven.peers")
 
 
 class Refusals:
-    """Each report says how many were left out since the one before."""
+    """Reports refused peer logins at a limited rate, each with the number suppressed before it."""
 
     def __init__(self, trail: AuditTrail, clock: Clock) -> None:
         self._trail = trail

@@ -12,10 +12,10 @@ from rivven.config.cluster import ClusterConfig
 from rivven.config.secrets import SecretReference
 
 SECRET_BYTES = 32
-"""Anybody who reaches the port gets a certificate, and can test guesses against it offline."""
+"""The minimum secret size. Anyone who reaches the port gets a certificate, and can guess offline."""
 
 DISTINCT_BYTES_MIN = 16
-"""Catches placeholders such as a repeated word. Random bytes fail this less than once in 10^12 times."""
+"""The fewest distinct bytes in a secret, to catch placeholders. Random bytes fail with p < 10^-12."""
 
 
 def new_secret() -> str:

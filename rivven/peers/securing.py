@@ -17,7 +17,7 @@ from rivven.tls.contexts import peer_context
 from rivven.tls.engines import rustls_pair, wheel_problem
 
 SSL_CHUNK_BYTES = 256 << 10
-"""Nodes have few connections and large frames, which cost a quarter less than in the chunks of clients."""
+"""The TLS chunk size between nodes. Their large frames cost a quarter less than at the clients' size."""
 
 
 def why_ssl(config: Config) -> str | None:
@@ -30,7 +30,7 @@ def why_ssl(config: Config) -> str | None:
 
 
 class Securing:
-    """One end of connections. It never changes."""
+    """The immutable TLS settings for the client or the server end of peer connections."""
 
     def __init__(self, own: Certificates, *, server_side: bool, with_rustls: bool) -> None:
         self.context = peer_context(own.pair, own.authorities, server_side=server_side)
@@ -45,7 +45,7 @@ class Securing:
             self._rustls = TlsSettings([rustls_pair(own.pair)], server_side=server_side, verify=verify)
 
     def transport(self, sock: socket.socket, scratch: bytearray) -> TlsTransport:
-        """`scratch` is shared by the transports of one loop."""
+        """Wrap a socket in a TLS transport. `scratch` is shared by all transports of one event loop."""
         if (settings := self._rustls) is None:
             return TlsTransport(sock, self.context, scratch, SSL_CHUNK_BYTES)
         from rivven.server.rustls import RustlsTransport  # It needs the compiled wheel.

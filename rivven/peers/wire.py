@@ -47,7 +47,7 @@ class BadFrame(OSError):
 
 
 class Wire:
-    """Owns a connected socket. Its owner calls `tick` every TICK_S seconds."""
+    """A framed TLS connection to a peer. Its owner must call `tick` every TICK_S seconds."""
 
     def __init__(self, transport: TlsTransport, host: str, pool: BufferPool) -> None:
         self.host = host
@@ -115,7 +115,7 @@ class Wire:
         self._read_for(receiver)
 
     def send(self, kind: int, code: int = 0, call_id: int = 0, body: Buffers = ()) -> bool:
-        """Queue a frame, whose buffers must not change any more. False if it is too large or too late."""
+        """Queue a frame, whose buffers must stay unchanged. False if it is too large or after a close."""
         size = sum(map(len, body))
         if size > self.frame_bytes_max or self.ended is not None:
             return False
@@ -131,7 +131,7 @@ class Wire:
         return True
 
     def tick(self) -> None:
-        """Notice a silent connection, and keep this end from looking like one."""
+        """Close the connection if the peer is silent too long, and send a keepalive if this end is idle."""
         self._silent_ticks += 1
         self._idle_ticks += 1
         if self._silent_ticks > self.silent_ticks_max:
@@ -155,7 +155,7 @@ class Wire:
             self.on_close.pop()()
 
     def _unwatch(self) -> None:
-        if self.ended is None:  # Afterwards the number may belong to another socket.
+        if self.ended is None:  # After a close, another socket may reuse the descriptor.
             self._loop.remove_reader(self._descriptor)
             self._loop.remove_writer(self._descriptor)
 
@@ -166,7 +166,7 @@ class Wire:
             self._read_on()
 
     def _read_on(self) -> None:
-        """Read in the next turn, because no event announces what TLS holds already."""
+        """Schedule a read, because no socket event announces data that TLS has already buffered."""
         if self._reading_on is None:
             self._reading_on = self._loop.call_soon(self._read)
 
@@ -257,7 +257,7 @@ class Wires:
         return wire
 
     def close(self) -> None:
-        """Close all, and make no more."""
+        """Close all connections, and refuse new ones."""
         self._timer.cancel()
         for wire in list(self._open):
             wire.close("this node is stopping")
