@@ -1,4 +1,4 @@
-"""Machines: pure decisions, journaled events, and the one runner that connects them to time and disk.
+"""State machines: pure decisions, journaled events, and the runners that connect them to time and disk.
 
-Nothing here knows what any particular machine decides.
+Nothing here knows what any particular state machine decides.
 """

@@ -1,4 +1,4 @@
-"""The journal: where the events of a machine are kept, and who decides their order.
+"""The journal interface: a durable, ordered store for the events of a state machine.
 
 A journal stores records and does not know what they mean. `LocalJournal` keeps the metadata of a single node
 in a file, and the coordinator's journal keeps groups in an internal partition.
@@ -37,8 +37,9 @@ class Journal(ABC):
 
     def __init__(self) -> None:
         self.committed_index = 0
-        """The index of the newest committed entry. The journal of a single node has nobody to compare
-        indexes with, so it does not store them: what it loads has index 0."""
+        """The index of the newest committed entry. A single node's journal does not store indexes, because no
+        other node compares them, so the index is 0 after loading.
+        """
         self.on_entry: Callable[[Entry], None] = lambda entry: None
         """Receives each committed entry on the event loop. It must not raise or call the journal."""
 
@@ -79,7 +80,7 @@ class Journal(ABC):
 
 
 class EntryRefused(RivvenError):
-    """`append` raises this for a fault of that one entry. Nothing was written, and the journal goes on."""
+    """`append` refused one entry as invalid. Nothing was written, and the journal stays usable."""
 
 
 class JournalFailed(RivvenError):

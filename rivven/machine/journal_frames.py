@@ -44,7 +44,7 @@ NO_RECORDS = _COUNT.pack(0)
 
 
 class Form(Protocol):
-    """How one file stores its payloads. Used by one thread at a time."""
+    """The encoding of a journal file's payloads, plain or sealed. One thread uses it at a time."""
 
     header: bytes
     """The first bytes of the file."""
@@ -54,17 +54,17 @@ class Form(Protocol):
         ...
 
     def read(self, stored: bytes, position: int, durable_end: int) -> bytes:
-        """The payload of a frame whose CRC is right. Raises FrameRefused when it was not written there."""
+        """Decode the stored payload of a frame. Raises FrameRefused if it was not sealed for this place."""
         ...
 
     @property
     def worn(self) -> bool:
-        """Whether the file has to be rewritten soon, whatever its size."""
+        """Whether the file's key has sealed so many frames that the file must be rewritten soon."""
         ...
 
     @property
     def exhausted(self) -> bool:
-        """Whether nothing more may be stored until it is rewritten."""
+        """Whether the file's key is used up, so that appends must wait for a rewrite."""
         ...
 
 
@@ -99,7 +99,7 @@ def frame_at(data: bytes, position: int) -> tuple[bytes, int] | None:
 
 
 def proof_of_damage(data: bytes, position: int) -> int | None:
-    """Where a later frame says that the bytes at `position` were durable; None if no frame does."""
+    """Returns the position of a later frame that proves `position` was durable, or None."""
     for later in range(position + 1, len(data) - FRAME.size + 1):
         _, _, durable = FRAME.unpack_from(data, later)
         if position < durable <= later and frame_at(data, later) is not None:

@@ -37,7 +37,7 @@ from rivven.machine.journal_frames import MAGIC
 SEALED_VERSION = 2
 SEALED_HEADER_BYTES = 88
 SEALS_KEPT = 1 << 24
-"""Seals reserved for appends already accepted: twice PENDING_BYTES_MAX of the smallest payloads."""
+"""The encryptions of a key reserved for accepted appends: twice PENDING_BYTES_MAX of minimal payloads."""
 
 _header = Struct(">4sBBH16s60s")
 _crc = Struct(">I")

@@ -49,7 +49,7 @@ from rivven.machine.state_machine import JournalRecord
 _log = logging.getLogger("rivven.machine")
 
 PENDING_BYTES_MAX = 64 * 1024 * 1024
-"""Payloads waiting for a commit round; beyond it the disk does not keep up and appends are refused."""
+"""The most payload bytes that may wait for a commit round. Beyond that, appends are refused."""
 
 COMPACTION_BYTES_MIN = 4 * 1024 * 1024
 """The file is not rewritten below this size: reading it back takes a few tens of ms."""
@@ -85,7 +85,7 @@ class LocalJournal(Journal):
         """How the present file stores payloads. Owned by the commit thread after `load`, as is `_end`."""
         self._file: File | None = None
         self._end = 0
-        """Where the next frame goes. Owned by the commit thread after `load`."""
+        """The file position of the next frame. Owned by the commit thread after `load`."""
         self._ahead = Ahead()
         self._durable = 0
         self._base = 0
@@ -93,7 +93,7 @@ class LocalJournal(Journal):
         self._pending_bytes = 0
         self._round: list[_Append] = []
         self._round_error: OSError | None = None
-        """Set on the commit thread when a round's frames were cut back; read on the loop at the round's end.
+        """The disk-full error of a truncated round. The commit thread sets it, and the loop reads it later.
         """
         self._failure: JournalFailed | None = None
         self._since: list[bytes] | None = None
@@ -180,7 +180,7 @@ class LocalJournal(Journal):
             raise JournalCorrupt(f"{self._path}: position {self._end}: {error}") from error
 
     def _refuse_damage(self, data: bytes, position: int) -> None:
-        """Raise if any later frame knows that the bytes at `position` were durable."""
+        """Raises JournalCorrupt if a later frame proves that the bytes at `position` were durable."""
         later = proof_of_damage(data, position)
         if later is not None:
             raise JournalCorrupt(
@@ -237,7 +237,7 @@ class LocalJournal(Journal):
         return self._failure is not None
 
     def begin_sync(self) -> SyncPlan:
-        """A commit round takes over what is pending."""
+        """Returns the plan for a commit round that writes all pending appends."""
         if self._switching or not self._pending:
             return NOTHING
         payloads = [payload for payload, _ in self._pending]
@@ -247,7 +247,7 @@ class LocalJournal(Journal):
         return SyncPlan(jobs=(partial(self._write_round, payloads),))
 
     def synced(self) -> None:
-        """The round ended: its appends are durable, or were cut back because the disk is full."""
+        """Complete the round's appends: commit them, or fail them if the disk was full."""
         error, self._round_error = self._round_error, None
         appends, self._round = self._round, []
         if error is None:
@@ -277,7 +277,7 @@ class LocalJournal(Journal):
                 future.set_exception(error)
 
     def _write_round(self, payloads: Sequence[bytes]) -> None:
-        """On the commit thread: write, sync, mark. A full disk is cut back and reported; all else raises."""
+        """Write and fsync frames on the commit thread. Errors truncate, and all but a full disk raise."""
         assert self._file is not None
         frames = _framed(self._form, payloads, self._end, self._durable)
         try:
@@ -399,7 +399,7 @@ class LocalJournal(Journal):
         return self._path.rpartition("/")[0] or "."
 
     async def close(self) -> None:
-        """Wait for what is pending and for a running compaction, then let go of the file."""
+        """Wait for pending appends and a running compaction, then release the file."""
         while self._round or self._pending or self._switching:
             self._idle = asyncio.get_running_loop().create_future()
             await self._idle
@@ -420,7 +420,7 @@ class LocalJournal(Journal):
 
 
 def _framed(form: Form, payloads: Iterable[bytes], position: int, durable_end: int) -> bytes:
-    """The frames of payloads that are to follow each other from a position on."""
+    """Returns the payloads as consecutive frames, for writing at `position`."""
     parts: list[bytes] = []
     for payload in payloads:
         part = frame(form.store(payload, position, durable_end), durable_end)

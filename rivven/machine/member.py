@@ -37,22 +37,22 @@ ELECTION_TICKS = 10
 """A voter campaigns after one to two times this many ticks without a leader."""
 
 QUIET_TICKS = 4
-"""A leader sends heartbeats at every second tick, so a longer silence is not the usual one."""
+"""The ticks of silence that are normal, because a Raft leader sends heartbeats every second tick."""
 
 STALL_TICKS = 100
-"""A write that takes longer stalls the member."""
+"""The member counts as stalled once a journal write has taken this many ticks."""
 
 OUTCOME_TICKS = 100
-"""How long a deposed leader waits to learn what became of its entries. If it was removed, nobody tells it."""
+"""The ticks that a deposed leader waits for its entries' outcome. A removed member is never told."""
 
 REWRITE_TICKS = 20
-"""The least time between two rewrites, because one that found no room may be due again at once."""
+"""The fewest ticks between journal rewrites. After a full disk, a rewrite may be due again at once."""
 
 _Messages = list[tuple[int, bytes, bool]]
 
 
 class Status(NamedTuple):
-    """What one member knows. During a joint step, `voters` and `learners` are the new ones."""
+    """A Raft member's state. During joint consensus, `voters` and `learners` are the new sets."""
 
     term: int
     leader: int
@@ -67,14 +67,14 @@ class Status(NamedTuple):
 
 
 class Recovered(NamedTuple):
-    """The entries after `commit` were not known to be committed. They count now."""
+    """The result of a forced recovery. The entries after `commit` now count as committed too."""
 
     commit: int
     last_index: int
 
 
 class _Write:
-    """What the next write stores, and what waits for it."""
+    """The records of the next journal write, and the messages that must wait until it is durable."""
 
     def __init__(self) -> None:
         self.number = self.term = 0
@@ -90,9 +90,9 @@ class _Write:
 
 
 class RaftMember:
-    """Owns its journal; belongs to the event loop.
+    """A member of the Raft quorum. It owns its journal and runs on the event loop.
 
-    `send(to, message, is_snapshot)` returns False if it did not send. After it took a snapshot,
+    `send(to, message, is_snapshot)` returns False if it did not send. After it accepts a snapshot,
     `snapshot_sent` must follow. `failed(reason)` is called once if the member has to stop for good.
     """
 
@@ -172,8 +172,9 @@ class RaftMember:
         )
 
     def tick(self, patience: int = 0) -> None:
-        """Call this every 50 ms. When the leader falls silent, or a leader's majority does, the engine's time
-        stands still for `patience` ticks, before it campaigns or steps down."""
+        """Advance Raft's clock; call this every 50 ms. If the leader or its majority falls silent, the clock
+        pauses for `patience` ticks, which delays an election or a step-down.
+        """
         self._drive(self._tick, patience)
 
     def receive(self, from_member_id: int, message: bytes) -> None:
@@ -182,19 +183,19 @@ class RaftMember:
             self._heard_at[from_member_id] = self._now
 
     def snapshot_sent(self, to_member_id: int, ok: bool) -> None:
-        """Say how the sending of a snapshot ended. That member gets no entries until then."""
+        """Report the outcome of sending a snapshot. Its receiver gets no entries until then."""
         self._drive(self._node.snapshot_sent, to_member_id, ok)
 
     def transfer_to(self, member_id: int) -> None:
-        """Hand the lead to another voter. If that does not take it in time, this member leads on."""
+        """Transfer leadership to another voter. If the transfer times out, this member stays leader."""
         self._drive(self._runner.propose, self._node.propose)
         self._drive(self._node.transfer_to, member_id)
 
     def change_members(self, voters: set[int], learners: set[int]) -> bool:
-        """Propose that these be all members, or return False if that cannot be done now.
+        """Propose a new membership, or return False if that cannot be done now.
 
-        A joint step needs a majority of the new voters for every commit, its own end included. So it begins
-        only when such a majority and every new voter have caught up.
+        Joint consensus needs a majority of the new voters for every commit, including the one that ends it.
+        So it begins only when such a majority and every added voter have caught up.
         """
         if not voters or voters & learners or 0 in voters | learners:
             raise ValueError("a quorum needs a voter, and each member has one role and an id above 0")
@@ -215,7 +216,7 @@ class RaftMember:
         return bool(self._drive(self._node.change_members, *map(sorted, changes)))
 
     def _caught_up(self) -> set[int]:
-        """The members that answer and have what was committed a moment ago. Under load nobody has all."""
+        """Returns the responsive members that have a recent commit. Under load, none has the latest."""
         since, needed = self._now - ELECTION_TICKS, max(1, self._recent_commits[0])
         return {
             member
@@ -226,7 +227,7 @@ class RaftMember:
     # -- the engine ------------------------------------------------------------------------------------------
 
     def _drive(self, step: Callable[..., Any], *arguments: Any) -> Any:
-        """Do something with the engine. Its state is unknown after an error, so any stops the member."""
+        """Run one step of the Raft engine. Any error stops the member, as the state is then unknown."""
         if not self._running:
             return None
         try:
@@ -376,7 +377,7 @@ class RaftMember:
             self._start_writer()
 
     async def _rewrite(self) -> None:
-        """The new file may already hold what the next write repeats. That is harmless, as it is atomic."""
+        """Compact the journal. The next write may repeat its records, which is harmless as it is atomic."""
         journal = self._journal
         if self._running:
             await journal.compact(quorum_journal.pieces(self._node.records()), journal.committed_index)

@@ -1,8 +1,8 @@
 """Keeps the records of Raft's log in a `LocalJournal`, in atomic writes of any size.
 
-A write is one payload of the engine's records. A snapshot may be larger than a frame, so the payload is cut
-into pieces. Each piece is a record of the journal, whose key is one byte of flags: FIRST and LAST. A write
-without its last piece was interrupted and never acknowledged, so it is skipped.
+A write is one payload of the engine's records. A snapshot may be larger than a frame, so the payload is split
+into chunks. Each chunk is a record of the journal, whose key is one byte of flags: FIRST and LAST. A write
+without its last chunk was interrupted and never acknowledged, so it is skipped.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Records = list[tuple[bytes, bytes]]
 
 
 def pieces(records: Records) -> Iterator[JournalRecord]:
-    """The pieces of one write. Each needs an append of its own."""
+    """Split one write into chunks, each of which needs its own journal append."""
     payload = payload_of(cast("list[JournalRecord]", records))
     for start in range(0, len(payload), PIECE_BYTES):
         end = start + PIECE_BYTES

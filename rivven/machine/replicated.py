@@ -30,11 +30,11 @@ _log = logging.getLogger("rivven.machine")
 M = TypeVar("M", bound=StateMachine)
 
 ENTRY_BYTES_MAX = 15 * 1024 * 1024
-"""The events of one command. A message with such an entry stays below 16 MiB."""
+"""The size limit for the events of one command, which keeps a Raft message below 16 MiB."""
 
 
 class NotLeading(RivvenError):
-    """Another node decides, or none. The command has certainly not happened."""
+    """This node is not the Raft leader. The command has certainly not taken effect."""
 
     code = ErrorCode.NOT_CONTROLLER
 
@@ -72,12 +72,12 @@ class ReplicatedRunner(Generic[M]):
         self._factory = machine_factory
         self._clock = clock
         self.committed: M = machine_factory()
-        """What a majority has stored. Never change or keep it: a snapshot replaces it."""
+        """The committed state. Never change it or keep a reference, because a snapshot replaces it."""
         self.applied_index = 0
         self.on_commit: list[Callable[[tuple[Any, ...]], None]] = []
         """Called with the events of a command once they are in `committed`, before its reply leaves."""
         self.on_restore: list[Callable[[M], None]] = []
-        """Called with the old machine after a snapshot has replaced it. No listener hears of the start."""
+        """Called with the old state machine after a snapshot has replaced it, except during the start."""
         self._speculative: M | None = None
         self._copying: tuple[M, Iterator[Any]] | None = None
         self._applied_term = 0
@@ -89,11 +89,11 @@ class ReplicatedRunner(Generic[M]):
 
     @property
     def leads(self) -> bool:
-        """Whether this node is ready to decide."""
+        """Whether this node is the Raft leader and ready to decide commands."""
         return self._speculative is not None
 
     def submit(self, command: Any) -> asyncio.Future[Any]:
-        """Decide a command now. The future gets its reply or refusal, NotLeading or OutcomeUnknown.
+        """Decide a command now. The future gets its reply or refusal, NotLeading or CommitUnknown.
 
         A reply without events waits for an entry too, because this node may have been deposed unawares.
         """
@@ -131,7 +131,7 @@ class ReplicatedRunner(Generic[M]):
         return reply
 
     async def reached(self, index: int) -> None:
-        """Return once `committed` includes that entry. Raises OutcomeUnknown if the member stops first."""
+        """Wait until entry `index` is applied. Raises CommitUnknown if the member stops first."""
         if self.applied_index < index and not self._stopped:
             event = asyncio.Event()
             self._watchers[event] = index
@@ -145,7 +145,7 @@ class ReplicatedRunner(Generic[M]):
     # -- what the member calls -------------------------------------------------------------------------------
 
     def open(self, wake_member: Callable[[], None]) -> None:
-        """The journal is loaded. From now on listeners are told, and the member is woken for `propose`."""
+        """Start notifying listeners after the journal's load. `wake_member` must lead to `propose`."""
         self._wake_member = wake_member
 
     def lead(self, term: int | None) -> None:
@@ -222,7 +222,7 @@ class ReplicatedRunner(Generic[M]):
             self._proposed.popleft().answer(CommitUnknown(f"{reason}; the change may have happened"))
 
     def stop(self) -> None:
-        """No more entries will come."""
+        """Stop the runner, and fail all waiting commands and `reached` calls."""
         self._stopped = True
         self.give_up("this node is stopping")
         for event in self._watchers:

@@ -32,8 +32,9 @@ _log = logging.getLogger("rivven.machine")
 M = TypeVar("M", bound=StateMachine)
 
 WAITING_MAX = 100_000
-"""Tickets open at once in one machine. A ticket is a request in flight, which connections bound far below
-this; beyond it something is stuck, and refusing is better than growing."""
+"""The most commands awaiting a reply in one state machine. Connection limits keep the number far lower, so
+reaching it means that something is stuck, and refusing is better than growing.
+"""
 
 RETRY_WAKE_MS = 1_000
 """Pause before a machine is woken after its journal failed, so that a deadline which wants to journal an
@@ -65,7 +66,7 @@ class Runner(Generic[M]):
         self._clock = clock
         self._tasks = tasks
         self.committed: M = machine_factory()
-        """What is durable. Read it without waiting; never change it."""
+        """The state machine with all durable events applied. Read it freely, but never change it."""
         self.applied_index = 0
         """The index of the newest entry in `committed`."""
         self.on_commit: list[Callable[[tuple[Any, ...]], None]] = []
@@ -76,7 +77,7 @@ class Runner(Generic[M]):
         self._entries: deque[Entry] = deque()
         """Entries that the journal has handed out and that are not applied yet."""
         self._refusal: RivvenError | None = None
-        """Why the journal refused an append, until the appends before it have ended."""
+        """The error of a refused append, kept until all earlier appends have ended."""
         self._waiting: dict[int, tuple[Hashable, asyncio.Future[Any]]] = {}
         self._shares = Ledger()
         self._next_ticket = 0
@@ -223,11 +224,11 @@ class Runner(Generic[M]):
             asyncio.get_running_loop().call_soon(self._catch_up)
 
     def _progressed(self, durable: asyncio.Future[int]) -> None:
-        _failure(durable)  # asyncio reports an error that nobody has read, even for a discarded decision
+        _failure(durable)  # Retrieve the error, or asyncio reports it even for a discarded decision.
         self._settle()
 
     def _catch_up(self) -> None:
-        """Take in what the journal has reported, so that nothing is decided on an outdated state."""
+        """Apply the journal's new results, so that no command is decided on an outdated state."""
         oldest = self._decisions[0].durable if self._decisions else None
         if self._running and (self._entries or (oldest is not None and oldest.done())):
             self._settle()

@@ -26,7 +26,7 @@ class JournalRecord(NamedTuple):
 
 
 class Outcome(Struct, frozen=True):
-    """What a command leads to.
+    """The result of deciding a command: its events, its replies and the next wake-up time.
 
     `events` are applied before `volatile`. `replies` are (ticket, value) pairs: one command may answer any
     number of waiting tickets, each exactly once; a value that is an exception fails its ticket. `wake_at`
@@ -48,7 +48,7 @@ class Wake(Struct, frozen=True):
 
 
 class StateMachine(Protocol):
-    """Decides commands and applies events; see the module text for what it must not do."""
+    """A deterministic state machine. It must not await, log, read clocks or touch files."""
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
         """Judge a command against the present state without changing it.

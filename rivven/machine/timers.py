@@ -15,7 +15,7 @@ STALE_MIN = 64
 
 
 class Timers(Generic[K]):
-    """One moment (ms) per key."""
+    """Holds one deadline in milliseconds per key."""
 
     __slots__ = ("_at", "_heap")
 
@@ -31,7 +31,7 @@ class Timers(Generic[K]):
         return self._at.get(key)
 
     def set(self, key: K, at: int | None) -> None:
-        """Replace the moment of a key; None forgets it."""
+        """Set the deadline of a key, or remove it with None."""
         if self._at.get(key) == at:
             return
         if at is None:
