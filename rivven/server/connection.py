@@ -45,10 +45,10 @@ READ_AHEAD_BYTES = 128 * 1024
 lease, so a parked request would otherwise let each connection keep megabytes of them."""
 
 BURST_FRAMES = 8
-"""A tenant's connection starts so many requests at once. One read may bring a thousand, which take turns."""
+"""The most requests that a tenant's connection starts at once. Larger bursts run in time slices."""
 
 PACED_READ_BYTES = 4 * 1024
-"""While it takes turns it is read in such pieces, because cutting a thousand frames holds the loop too."""
+"""The read size of a time-sliced connection, since splitting a thousand frames blocks the loop too."""
 
 ENDED_SECONDS_MAX = 0.5
 """The time for answers in flight after a session was ended, so that it closes within a second."""
@@ -58,7 +58,7 @@ _PARKED = frozenset({ApiKey.FETCH, ApiKey.SHARE_FETCH, ApiKey.JOIN_GROUP, ApiKey
 
 
 class ConnectionState(Enum):
-    """Where a connection is in its life."""
+    """The lifecycle state of a client connection."""
 
     HANDSHAKE = "handshake"
     OPEN = "open"
@@ -72,7 +72,7 @@ _PRODUCE, _FETCH = int(ApiKey.PRODUCE), int(ApiKey.FETCH)
 
 
 class ClientConnection:
-    """Belongs to the event loop. `closed(self)` is called exactly once."""
+    """One client's connection, on the event loop. `closed(self)` is called exactly once."""
 
     __slots__ = (
         "__weakref__",
@@ -155,9 +155,9 @@ class ClientConnection:
         self._descriptor = transport.socket.fileno()
         self._queue: deque[Frame] = deque()
         self._in_line = False
-        """Whether its requests wait for a turn. Reading the end of its stream meanwhile would lose them."""
+        """Whether requests wait for a time slice. Reading the end of the stream then would lose them."""
         self._turn_ends = 0.0
-        """It is 0 while the connection need not take turns."""
+        """The end of the connection's time slice, or 0 while it is not time-sliced."""
         self._short_reads = 0
         self._produces = 0
         self._exclusive: asyncio.Task[None] | PreparedFetch | None = None
@@ -347,7 +347,7 @@ class ClientConnection:
             self.abort(f"connection lost: {error.strerror or error}", level=logging.DEBUG)
 
     def _missing_bytes(self) -> int:
-        """The bytes to wait for. A stranger, or a frame that waits for memory, gets no room in the kernel."""
+        """Returns the bytes to wait for. It is 0 before login or while reading is paused, to save memory."""
         if not self._reader_on or self.session.subject is None:
             return 0
         return self._core.missing_bytes - self.transport.held()
@@ -402,7 +402,7 @@ class ClientConnection:
             filled = size == len(buffer)
             del buffer
             if self._turn_ends:
-                # One short read does not end the turns, because a flood has one in each TCP window.
+                # One short read does not end time slicing, because a flood has one in each TCP window.
                 self._short_reads = 0 if filled or self._queue else self._short_reads + 1
                 if self._short_reads > 1:
                     self._turn_ends, self._short_reads = 0.0, 0
@@ -422,7 +422,7 @@ class ClientConnection:
                 who = self.session.host if subject is None else subject.principal
                 self._memory.expect(core.expected_bytes, known=subject is not None, who=who)
             if not filled and (frames or not transport.tls) and not self._memory.waiting:
-                break  # If it must not be read on, that is found out when the peer sends more.
+                break  # Whether reading must pause is checked when the peer sends more.
             budget -= max(size, transport.read_least_bytes)
         else:
             self._update_reading()
@@ -605,7 +605,7 @@ class ClientConnection:
         self._go_on()
 
     def _go_on(self) -> None:
-        """Do what unsent answers may have held up."""
+        """Resume the requests, reading or closing that unsent responses may have held up."""
         if self.state is _CLOSED:
             return
         if self._queue:

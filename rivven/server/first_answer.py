@@ -1,7 +1,7 @@
-"""Lets the first answer of a turn of the loop leave at once. The later ones leave together at its end.
+"""Sends the first response of an event loop iteration at once, and batches the later ones at its end.
 
-A send may have to wake its receiver, and drives the code that serves requests out of the processor's caches.
-So sends cost less when they follow each other. A client that is alone in its turn does not wait for that.
+A send may have to wake its receiver, and evicts the request-handling code from the CPU caches, so consecutive
+sends cost less. A client that is alone in its iteration does not wait for a batch.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from contextvars import Context
 
 
 class FirstAnswer:
-    """The connections of a listener share one."""
+    """Batches a listener's response sends per event loop iteration. All its connections share it."""
 
     __slots__ = ("_context", "_sends", "taken")
 
     def __init__(self) -> None:
         self.taken = False
-        """Whether this turn has had its first answer."""
+        """Whether this loop iteration has already sent its first response."""
         self._sends: deque[Callable[[], None]] = deque()
         self._context = Context()  # The sends belong to no request.
 
     def take(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Make the further answers of this turn wait for its end."""
+        """Make the further responses of this loop iteration wait for its end."""
         if not self.taken:
             self.taken = True
             loop.call_soon(self._end_turn, loop, context=self._context)
 
     def later(self, loop: asyncio.AbstractEventLoop, send: Callable[[], None]) -> None:
-        """Call `send` at the end of this turn. One callback of the loop serves all connections."""
+        """Call `send` at the end of this loop iteration. One callback serves all connections."""
         self._sends.append(send)
         if not self.taken:
             self.take(loop)
@@ -41,5 +41,5 @@ class FirstAnswer:
             while sends:
                 sends.popleft()()
         finally:
-            if sends:  # One connection's error must not keep the answers of the others.
+            if sends:  # One connection's error must not hold back the other responses.
                 self.take(loop)

@@ -20,7 +20,7 @@ authenticated clients."""
 
 
 class FrameMemory:
-    """`granted` is called when a frame that had to wait may be received."""
+    """Leases memory for one connection's large frames. `granted` is called when a lease arrives."""
 
     def __init__(self, requests: MemoryBudget, strangers: MemoryBudget, granted: Callable[[], None]) -> None:
         self._requests = requests
@@ -57,19 +57,19 @@ class FrameMemory:
         self._awaited_from.take_whole(size, granted, who)
 
     def arrived(self, sequence: int) -> None:
-        """The frame is whole. A leased frame has a buffer of its own and comes alone."""
+        """Keep a complete frame's lease until it is answered. A leased frame always arrives alone."""
         if self._arriving is not None:
             self.held[sequence] = self._arriving
             self._arriving = None
 
     def answered(self, sequence: int) -> None:
-        """The frame's request is over."""
+        """Release the lease of a frame whose request has been answered."""
         lease = self.held.pop(sequence, None)
         if lease is not None:
             lease.release()
 
     def release_all(self) -> None:
-        """The connection has closed."""
+        """Release all leases and cancel any wait, because the connection has closed."""
         self._closed = True
         if self._awaited is not None:
             self._awaited_from.forget(self._awaited, self._who)

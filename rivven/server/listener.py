@@ -58,7 +58,7 @@ _OUT_OF_DESCRIPTORS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errn
 
 
 class ConnectionLimits:
-    """Plain numbers of one listener's connections."""
+    """The frame size, in-flight and idle limits of one listener's connections."""
 
     __slots__ = (
         "frame_bytes_max",
@@ -155,7 +155,7 @@ class Listener:
             await self._emptied.wait()
 
     async def stop(self) -> None:
-        """Close what is left."""
+        """Abort all remaining connections and cancel the listener's tasks."""
         for connection in list(self.connections):
             connection.abort("the server is stopping")
         await self._tasks.cancel_all()
@@ -242,7 +242,7 @@ class Listener:
         self._admission.entered(connection, host)
         self._metrics.connection_opened(self.info.name)
         connection.begin()
-        if session.ended:  # The listener's namespace takes nobody from this address now.
+        if session.ended:  # The listener's namespace currently refuses this address.
             connection.abort(session.closing)
 
     def _transport(self, sock: socket.socket) -> Transport:

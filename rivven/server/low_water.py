@@ -13,13 +13,13 @@ import socket
 import sys
 
 MARK_BYTES_MIN = 8 * 1024
-"""A lower mark saves less than it costs to set and to lower."""
+"""The smallest SO_RCVLOWAT that is set. A lower one saves less than setting and resetting it costs."""
 
 MARK_BYTES_MAX = 1 << 20
-"""The usual largest batch. Linux grows the receive buffer to fit the mark."""
+"""The largest SO_RCVLOWAT, the usual maximum batch size. Linux grows the receive buffer to fit it."""
 
 MARK_SECONDS_MAX = 0.01
-"""A mark that has not changed for so long is lowered."""
+"""The low-water mark is reset after it has not changed for this long."""
 
 
 def is_honoured(platform: str, release: str) -> bool:
@@ -52,11 +52,12 @@ class LowWater:
         self._deadline = 0.0
         self._mark_max = MARK_BYTES_MAX if _HONOURED else 1
         self.mark = 1
-        """While it is 1 and no message is incomplete, the reader need not call `expect`."""
+        """The current SO_RCVLOWAT. While it is 1 and no message is partial, `expect` is not needed."""
 
     def expect(self, missing: int) -> None:
-        """Call it with M - H whenever reading stops. Pass 0 for a peer that has not logged in, because a mark
-        lets the peer fill more of the kernel's memory."""
+        """Set the mark to the bytes that must still reach the socket, whenever reading stops. Pass 0 for a
+        peer that has not logged in, because a mark lets the peer fill more of the kernel's memory.
+        """
         mark = min(missing, self._mark_max) if missing >= MARK_BYTES_MIN else 1
         if mark == self.mark:
             return
@@ -72,7 +73,7 @@ class LowWater:
             self._timer = self._timer or self._loop.call_at(self._deadline, self._lower, self._deadline)
 
     def cancel(self) -> None:
-        """The connection is gone."""
+        """Stop the timer and disable the mark, because the connection has closed."""
         self._mark_max = self.mark = 1
         if self._timer is not None:
             self._timer.cancel()

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 
 class MuteTimer:
-    """Belongs to the event loop; `ended` is called when the connection may be read again."""
+    """Mutes a throttled connection, on the event loop. `ended` is called when it may be read again."""
 
     __slots__ = ("_ended", "_loop", "_timer", "_until", "active")
 
@@ -29,7 +29,7 @@ class MuteTimer:
             self._timer = self._loop.call_at(self._until, self._check)
 
     def cancel(self) -> None:
-        """The connection is gone."""
+        """Cancel the mute without calling `ended`, because the connection has closed."""
         self.active = False
         if self._timer is not None:
             self._timer.cancel()

@@ -35,12 +35,12 @@ _HEADER_BYTES = 5
 _HELLO_RECORDS = (b"\x16\x03\x01", b"\x16\x03\x03")
 _SERVER_NAME = 0
 _LEFT_TO_SSL = frozenset((1, 41, 42))
-"""The extensions max_fragment_length, which rustls ignores, pre_shared_key and early_data."""
+"""The extensions that force `ssl`: max_fragment_length (rustls ignores it), pre_shared_key, early_data."""
 _HOST = re.compile(rb"[\w.-]{1,253}")
 
 
 class RustlsTransport(TlsTransport):
-    """It has the fields of `TlsTransport` only once the connection has gone to `ssl`."""
+    """A TLS transport on rustls. The fields of `TlsTransport` are set only after a fallback to `ssl`."""
 
     __slots__ = ("_choices", "_hello", "_name", "_session")
 
@@ -164,7 +164,7 @@ def _room_in(sock: socket.socket) -> int:
 
 
 def _first_record_bytes(start: bytearray) -> int:
-    """How much to read before the choice: a header, and its record if that may be a hello."""
+    """Returns the bytes needed to choose an engine: the header, plus the record if it may be a hello."""
     size = int.from_bytes(start[3:_HEADER_BYTES])
     if len(start) >= _HEADER_BYTES and start.startswith(_HELLO_RECORDS) and size <= RECORD_BYTES:
         return _HEADER_BYTES + size
@@ -172,7 +172,7 @@ def _first_record_bytes(start: bytearray) -> int:
 
 
 def _name_in_usual_hello(record: bytes) -> str | None:
-    """The host that a hello asks for, or "". None if the record is for `ssl`. rustls checks the rest."""
+    """Returns a ClientHello's SNI name or "", or None if `ssl` must serve it. rustls checks the rest."""
     name = b""
     try:
         for kind, content in _extensions(record):
@@ -189,7 +189,7 @@ def _name_in_usual_hello(record: bytes) -> str | None:
 
 
 def _extensions(record: bytes) -> Iterator[tuple[int, bytes]]:
-    """Raises ValueError unless the record holds exactly one ClientHello (RFC 8446 4.1.2)."""
+    """Yield the extensions of a record's single ClientHello (RFC 8446 4.1.2). Raises ValueError."""
     _, end = _field(record, 6, 3)
     if end != len(record) or record[5:6] != b"\x01" or record[9:11] != b"\x03\x03":
         raise ValueError("this is no whole hello")

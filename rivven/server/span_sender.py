@@ -1,6 +1,6 @@
-"""Sends answers that have spans of files among their buffers (ADR 0026).
+"""Sends responses whose buffers include file spans (ADR 0026).
 
-Without TLS a span leaves by `sendfile`. With TLS it is read piece by piece, each just before it is encrypted.
+Without TLS a span leaves by `sendfile`. With TLS it is read in chunks, each just before it is encrypted.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from rivven.log.file_spans import FileSpan
 from rivven.server.transport import SEND_BUFFERS_MAX, TLS_JOIN_BYTES, Transport, WouldBlock, drop_sent
 
 HELD_SECONDS_MAX = 1.0
-"""What is unsent after this time is read into memory, so that a stalled consumer keeps no file open."""
+"""File spans still unsent after this time are read into memory, so a stalled consumer holds no file."""
 
 ANSWER_BYTES_MIN = 2 << 20
-"""A smaller answer is read at once, which costs less because the processor's cache holds all of it."""
+"""The smallest response sent from file spans. Reading a smaller one is cheaper, as it fits the CPU cache."""
 
 PIECE_BYTES = 256 << 10
 
@@ -58,7 +58,7 @@ class SpanSender:
         self._loading: asyncio.Task[None] | None = None
 
     def watch(self) -> None:
-        """Must be called for each answer with spans."""
+        """Start the timer that loads unsent spans. It must be called for each response with spans."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(HELD_SECONDS_MAX, self._begin_loading)
 

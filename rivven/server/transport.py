@@ -35,19 +35,21 @@ DATALESS_BYTES_MAX = 64 * 1024
 clients change their keys once in millions of records, if at all."""
 
 CIPHERTEXT_PER_DATA = 32
-"""Bytes of ciphertext that one byte of data accounts for: the shortest requests, in the records that add
-most, take ten, and a message of TLS beside each byte of data thirty more than it."""
+"""The ciphertext bytes allowed per byte of data. The shortest requests in the costliest records need ten, and
+a TLS control message beside each byte of data would add thirty.
+"""
 
 UNTAKEN_BYTES_MAX = 2 * TLS_CHUNK_BYTES
 """The limit on unsent output, such as alerts and key updates, for a peer that does not read. It may include
 one chunk of data."""
 
 BYTES_PER_KEY = 1 << 38
-"""What a connection on `ssl` may send: 2^24 full records, below the limit of one AES-GCM key (RFC 8446 5.5).
-OpenSSL does not update the key and Python cannot ask it to, so the connection ends there."""
+"""The most bytes that a connection on `ssl` may send: 2^24 full records, below one AES-GCM key's limit (RFC
+8446 5.5). OpenSSL does not update the key and Python cannot ask it to, so the connection ends there.
+"""
 
 WRITE_OVERHEAD_BYTES = 32
-"""Each write counts this much more, for the padded last block of AES and the block of the tag."""
+"""The overhead that each write adds towards `BYTES_PER_KEY`: AES's padded last block and the tag."""
 
 RECORD_BYTES = 16 * 1024
 """The most data in one TLS record."""
@@ -60,7 +62,7 @@ _NOTHING = memoryview(b"")
 
 DISCARDED_BYTES = 256 * 1024
 DISCARDED_READS_MAX = 16
-"""At most 4 MiB, some milliseconds: what a client sends in one round trip while it is being closed."""
+"""Limits the input discarded at close to 4 MiB, a few milliseconds: one round trip of a client's data."""
 
 
 class WouldBlock(Exception):
@@ -156,7 +158,7 @@ class TlsTransport:
     read_turn_bytes = 256 * 1024
     """The bytes read in one turn. In TLS records of 2 KiB this takes about 0.3 ms."""
     read_least_bytes = 64 * 1024
-    """This allows four reads per turn, even if their records carry no data."""
+    """The least that a read is charged, which allows four reads per loop iteration even without data."""
 
     def __init__(
         self,
@@ -165,7 +167,7 @@ class TlsTransport:
         scratch: bytearray | None = None,
         chunk_bytes_max: int = TLS_CHUNK_BYTES,
     ) -> None:
-        """`scratch` may be shared with others of the same loop: nothing stays in it."""
+        """Wrap a socket. `scratch` keeps nothing between calls, so one loop's transports may share it."""
         self.socket = sock
         self._scratch = memoryview(bytearray(CIPHERTEXT_BYTES) if scratch is None else scratch)
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -173,14 +175,14 @@ class TlsTransport:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side)
         self._ended = False
         self._failure: ssl.SSLError | None = None
-        """An error behind data. The next call raises it, since OpenSSL would report only an end."""
+        """An error that followed data. The next read raises it, since OpenSSL would report only EOF."""
         self._unsent = _NOTHING
         self._chunk_bytes_max = chunk_bytes_max
         self._chunk_bytes = 0
         """Plain bytes of the chunk that is encrypted and not wholly sent."""
         self._sent_bytes = 0
         self._dataless_bytes = 0
-        """Ciphertext that no data accounts for."""
+        """The received ciphertext bytes beyond what the decrypted data accounts for."""
         self._earned_bytes = 0
         """The read size that the peer's data has earned. It doubles while only data arrives."""
 
@@ -313,7 +315,7 @@ class TlsTransport:
         return peer_chain(self._tls)
 
     def pending(self) -> int:
-        """Bytes that no socket event will announce; maybe less than a record. The end counts as one."""
+        """Returns the buffered bytes that no socket event will announce. EOF counts as one byte."""
         return self._tls.pending() + self._incoming.pending + self._ended
 
     def held(self) -> int:
