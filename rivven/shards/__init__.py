@@ -1,1 +1,1 @@
-"""What the coordinators of groups and transactions share: one machine per partition of an internal topic."""
+"""Code shared by the group and transaction coordinators: a state machine per internal partition."""

@@ -36,7 +36,7 @@ BATCH_BYTES_MAX = 512 << 10
 a single append that is larger by itself (a group of thousands) goes beyond."""
 
 RECORD_OVERHEAD_BYTES = 74
-"""The most that lengths, deltas, a topic id and the like add to key, value and principal of a record."""
+"""The most bytes that a record adds to its key, value and principal: lengths, deltas and a topic id."""
 
 PRINCIPAL_HEADER = "principal"
 TOPIC_ID_HEADER = "topic_id"
@@ -162,7 +162,7 @@ class PartitionJournal(Journal):
     # -- writing ---------------------------------------------------------------------------------------------
 
     def _write(self) -> None:
-        """Everything appended in this turn of the loop, in as few batches as the limit allows."""
+        """Write the appends of this loop iteration, in as few batches as the size limit allows."""
         appends, self._unwritten = self._unwritten, []
         batch: list[_Append] = []
         size = 0

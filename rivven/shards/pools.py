@@ -1,7 +1,7 @@
-"""The memory that the machines of one internal topic share on a node, and who pays for it. Pure.
+"""Accounts per principal for the memory that one internal topic's state machines share on a node. Pure.
 
 Each machine counts its own state, so a shard that moves or is rebuilt takes its count along. A principal is
-written as text. State that was stored without one belongs to the empty text.
+written as text. State that was stored without a principal is charged to "".
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from rivven.machine.state_machine import JournalRecord
 
 
 class ChargedRecord(JournalRecord):
-    """A record that names who pays for it, and the id of the topic that it is about.
+    """A journal record with the principal that its memory is charged to, and the id of its topic.
 
     Both are headers, which other readers of the topic and older versions ignore.
     """
@@ -40,7 +40,7 @@ def topic_id_of(record: JournalRecord) -> bytes:
 
 
 class ShardLedger(Ledger):
-    """One machine's part of a pool."""
+    """The bytes that each principal holds in one shard's state machine."""
 
     __slots__ = ()
 
@@ -50,9 +50,9 @@ class ShardLedger(Ledger):
 
 
 def room_on_node(ledgers: Iterable[ShardLedger], principal: str, bound: int) -> int:
-    """How many more bytes a principal may take of a pool that these machines share.
+    """Returns how many more bytes a principal may take of a pool that these shards share.
 
-    Growth, a fail-over or an upgrade can leave somebody with more than a share. That stops nobody else.
+    Growth, a failover or an upgrade can leave a principal above its share. The excess does not block others.
     """
     parts = list(ledgers)
     held, used = sum(each.held(principal) for each in parts), sum(each.used for each in parts)

@@ -63,7 +63,7 @@ class Shard(Generic[M]):
         self.loaded = False
         self.failed = False
         self.failure: Exception | None = None
-        """Why it could not be loaded."""
+        """The error of the last failed attempt to load the shard."""
         self.writes_from = 0.0
         """Commands that write are refused until this moment (monotonic seconds)."""
 
@@ -86,7 +86,7 @@ class Shard(Generic[M]):
 
 
 class Coordinator(ABC, Generic[M]):
-    """Belongs to the event loop.
+    """Runs the state machines for the partitions of one internal topic, on the event loop.
 
     `open_store(index)` gives the partition of a shard on a single node. In a cluster it is None, and shards
     come and go with `follow_role`.
@@ -98,7 +98,7 @@ class Coordinator(ABC, Generic[M]):
     writers: ClassVar[tuple[type, ...]]
     """The commands that are refused early while the partition cannot be written."""
     refusals: ClassVar[tuple[type[RivvenError], ...]] = (EntryRefused,)
-    """The errors that reach the caller as they are."""
+    """The errors that reach the caller unchanged, instead of as COORDINATOR_NOT_AVAILABLE."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class Coordinator(ABC, Generic[M]):
         self._loaded: asyncio.Task[None] | None = None
         self._closed = False
         self.admit: Callable[[str], None] | None = None
-        """Is asked before a group or id is made, once there are tenants. It refuses with a RivvenError."""
+        """A check before a group or id is created, set once tenants exist. It raises a RivvenError."""
         self._shards: dict[int, Shard[M]] = {}
         if open_store is not None:
             for index, store in enumerate(map(open_store, range(count))):
@@ -126,11 +126,11 @@ class Coordinator(ABC, Generic[M]):
 
     @abstractmethod
     async def _resume(self, shard: Shard[M]) -> None:
-        """Take up the work that a shard's former coordinator may have left. It has just been loaded."""
+        """Resume the work that the previous coordinator of a newly loaded shard left unfinished."""
 
     @abstractmethod
     def _made_by(self, command: Any, machine: M) -> str | None:
-        """The group or id that a command may make, if the machine does not have it yet."""
+        """Returns the group or transactional id that the command would create, or None."""
 
     def start(self) -> None:
         """Begin to load all shards in the background."""
@@ -198,7 +198,7 @@ class Coordinator(ABC, Generic[M]):
             _log.warning("%s of %s-%d are here again", self.contents, self.topic, index)
 
     def deciding(self) -> Iterator[M]:
-        """The machines that share this node's pools, with all that they have decided."""
+        """Returns the speculative state machines of all shards, including uncommitted decisions."""
         return (shard.runner.deciding for shard in self._shards.values())
 
     def committed(self) -> list[M]:
@@ -216,7 +216,7 @@ class Coordinator(ABC, Generic[M]):
         return self._clock.monotonic()
 
     async def confirm(self, index: int, since: float | None = None) -> None:
-        """Call this before a shard's state is read without a command. Raises 14, 15 or 16."""
+        """Confirm leadership before a shard is read without a command. Raises error 14, 15 or 16."""
         shard = self._shard(index)
         shard.check()
         try:
@@ -231,7 +231,7 @@ class Coordinator(ABC, Generic[M]):
         return self._shard(index).check().deciding
 
     async def submit_to(self, index: int, command: Any) -> Any:
-        """The reply of one shard. The command is decided before anything is awaited."""
+        """Submit a command to one shard and return its reply. It is decided before anything is awaited."""
         if self.admit is not None and (key := self._made_by(command, self._shard(index).check().deciding)):
             self.admit(key)
         try:

@@ -19,11 +19,11 @@ COMMIT_SECONDS = 5.0
 """How long an append waits for the followers: Kafka's default of offsets.commit.timeout.ms."""
 
 OVERDUE_SECONDS = 5.0
-"""How long clients are asked to wait for a shard that waits for its followers before it loads."""
+"""How long a shard that waits for its followers reports as loading, before it is unavailable."""
 
 
 class Term:
-    """A `journal.PartitionStore`. `in_doubt` is called when an append has failed or has taken too long."""
+    """A `PartitionStore` for one leader epoch. `in_doubt` is called if an append fails or times out."""
 
     def __init__(self, partition: Partition, in_doubt: Callable[[], None]) -> None:
         self.partition = partition

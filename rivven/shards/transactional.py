@@ -16,12 +16,12 @@ class ProducerEpoch(NamedTuple):
 
 
 class TransactionEnded(Struct, frozen=True):
-    """A marker for a partition. To a machine it is both a command and the durable event that results."""
+    """A transaction marker for a partition. It is both a command and the resulting durable event."""
 
     producer: ProducerEpoch
     marker: Marker
     version: int = 1
-    """2 if the producer's epoch was raised for this marker. It is not stored."""
+    """The transaction version: 2 if the producer's epoch was bumped for this marker. It is not stored."""
 
 
 class TransactionalRecord(ChargedRecord):
