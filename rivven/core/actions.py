@@ -26,7 +26,7 @@ RESOURCE_TYPES: Mapping[str, ResourceType] = {
     "delegation-token": ResourceType.DELEGATION_TOKEN,
     RULE: ResourceType.RULE,
 }
-"""How resource types are written."""
+"""Maps the written name of each resource type to its `ResourceType`."""
 
 TYPE_WORDS: Mapping[ResourceType, str] = {kind: word for word, kind in RESOURCE_TYPES.items()}
 
@@ -80,7 +80,7 @@ RBAC_ACTIONS: Mapping[str, Operation] = {
     "rbac.policy.manage": Operation.RBAC_POLICY_MANAGE,
     "rbac.assignment.manage": Operation.RBAC_ASSIGNMENT_MANAGE,
 }
-"""Rights over the rules about a resource. ``*`` does not include them."""
+"""The actions for viewing and managing a resource's permissions. ``*`` does not include them."""
 
 TENANT_ACTIONS: Mapping[str, Mapping[str, tuple[Operation, ...]]] = {
     "manage": {
@@ -98,18 +98,18 @@ MEMBER_TYPES: Mapping[str, str] = {"user": "User", "group": "Group"}
 """Maps each kind of role member, as it is written, to its principal type."""
 
 NAME_LENGTH_MAX = 1_024
-"""Characters of a resource's or member's name; longer ones name nothing that exists."""
+"""The most characters in a resource's or member's name. No existing one is longer."""
 
 ACTIONS_MAX = 100
-"""Actions of one permission; there are eleven."""
+"""The most actions in one permission. `ACTIONS` defines eleven."""
 
 
 class WordError(ValueError):
-    """Text that is not a permission, resource, action or member; one sentence."""
+    """A permission, resource, action or member is invalid. The message is one sentence."""
 
 
 class Pattern(NamedTuple):
-    """Which resources: `name` is literal (``*`` is every one) or a prefix."""
+    """A resource pattern: `name` is a literal (``*`` matches all) or a prefix."""
 
     resource_type: ResourceType
     name: str
@@ -220,19 +220,19 @@ def grants_of(permit: Permit) -> list[Grant]:
 
 
 def _is_for(action: str, word: str) -> bool:
-    """Kafka's operations are for each of Kafka's types."""
+    """Whether an action applies to a resource type. Kafka's operations apply to all of Kafka's types."""
     if word == RULE:
         return action.lower() == "all" or RULE in _ALL_ACTIONS.get(action.lower(), ())
     return word in _ALL_ACTIONS.get(action, {word: ()})
 
 
 def names_data_rules(permit: Permit) -> bool:
-    """Whether a permission has a word of the rules on data, which older nodes do not know."""
+    """Whether a permission names a data rule or the unmask action, which older nodes do not know."""
     return permit.resource.lower().startswith(f"{RULE}:") or UNMASK in map(str.lower, permit.actions)
 
 
 def only_in_tenants(permit: Permit) -> bool:
-    """Whether a permission has a word that means nothing in the root."""
+    """Whether a permission uses a resource or action that is valid only in a tenant."""
     return permit.resource == EVERY_NAMESPACE or any(
         each.lower() in TENANT_ACTIONS for each in permit.actions
     )
@@ -284,7 +284,7 @@ def _name_pattern(name: str, pattern: str | None) -> tuple[str, PatternType]:
 # -- the policies of tenants ---------------------------------------------------------------------------------
 
 CACHE_PREFIX = "cache."
-"""How the topic of a cache begins."""
+"""The name prefix of a cache's topic."""
 
 _OBJECTS: Mapping[str, str] = {
     "stream": "topic:",
@@ -293,7 +293,7 @@ _OBJECTS: Mapping[str, str] = {
     "transactional-id": "transactional-id:",
     RULE: f"{RULE}:",
 }
-"""The kinds of object inside a namespace, and how the resource of each begins."""
+"""The resource prefix of each kind of object inside a namespace."""
 
 _KINDS = ("tenant", "namespace", *_OBJECTS)
 
@@ -376,7 +376,7 @@ def permits_within(action: str, text: str) -> list[PlacedPermit]:
 
 
 def policies_of(realm: str, permit: Permit) -> list[tuple[str, str]]:
-    """A permission as (action, object), a pair for each action. What no policy can say keeps its words."""
+    """Returns a permission as (action, object) pairs. An action without a policy name is unchanged."""
     namespace = realm if "/" in realm else f"{realm}/*"
     if permit.resource == WILDCARD and namespace != realm:
         kind, path = "tenant", realm

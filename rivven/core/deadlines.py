@@ -8,10 +8,10 @@ from contextvars import ContextVar
 from typing import Any
 
 SECONDS_MIN = 1.0
-"""A shorter timeout would fail changes for which a sound cluster needs a few writes."""
+"""The shortest timeout applied, because even a healthy cluster needs a few writes for some changes."""
 
 _DEADLINE: ContextVar[list[float]] = ContextVar("rivven_deadline")
-"""The list is emptied when the request ends, because tasks that it has started inherit it."""
+"""The request's deadline, in a list that is emptied at its end because spawned tasks inherit it."""
 
 
 async def within(timeout_ms: int, handle: Callable[[], Awaitable[Any]]) -> Any:

@@ -34,7 +34,7 @@ FINAL_CODES = (
     ExitCode.NO_CREDENTIALS,
     ExitCode.CLUSTER,
 )
-"""Another start would end alike until an operator acts. An address, a disk or a key provider may return."""
+"""The exit codes that a restart would repeat. An address, disk or key provider may recover by itself."""
 
 
 class StartFailed(Exception):

@@ -18,7 +18,7 @@ class FairQueue(Generic[T]):
     def __init__(self, at_once: int) -> None:
         self._at_once = at_once
         self._lines: dict[Hashable, deque[T]] = {}
-        """The principal who has gone longest without a turn comes first."""
+        """The waiting jobs by principal. The principal that was served least recently comes first."""
         self._running = Ledger()
         self.waiting = Ledger()
         self.demand = 0
@@ -48,7 +48,7 @@ class FairQueue(Generic[T]):
     def done(self, who: Hashable) -> None:
         self._running.add(who, -1)
         self.demand -= self._outstanding(who) < self._at_once
-        if who in self._lines:  # Whoever came during that job goes first.
+        if who in self._lines:  # Principals that queued during this job go first.
             self._lines[who] = self._lines.pop(who)
         step_back(self._lines, who)
 

@@ -210,4 +210,4 @@ class EventListener:
 
 
 EVENTS = FileEvents()
-"""Shared by the whole process, because Linux gives a user only 128 inotify instances."""
+"""The process's single `FileEvents`, because Linux gives a user only 128 inotify instances."""

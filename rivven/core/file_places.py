@@ -16,10 +16,10 @@ from typing import NamedTuple
 from msgspec import Struct
 
 MOUNTS = Path("/proc/self/mountinfo")
-"""proc(5). Reading it touches none of the mounts that it lists."""
+"""The mount table, see proc(5). Reading it touches none of the mounts that it lists."""
 
 MOUNTS_BYTES_MAX = 4 << 20
-"""Enough for about 25,000 mounts. With more, all mounts count as unknown."""
+"""The size limit of the mount table, about 25,000 mounts. With more, all mounts count as unknown."""
 
 LINKS_MAX = 40
 """Links followed for one name, as many as Linux follows."""
@@ -65,7 +65,7 @@ class _Finder:
         self.telling = True
 
     def add(self, path: str) -> None:
-        """Raises OSError where a directory on the way is missing or cannot be read."""
+        """Record the directories to watch for `path`. Raises OSError if one is missing or unreadable."""
         parent, name = os.path.split(path)
         if parent not in self._real:
             self._real[parent] = self._follow("/", parent)

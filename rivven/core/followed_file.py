@@ -13,7 +13,7 @@ from rivven.telemetry import Metrics
 
 
 class FollowedFile:
-    """`key` is the setting that names the file. `none` is the content that means no entries."""
+    """A reloadable file. `key` is the setting that names it, and `none` the content for no entries."""
 
     def __init__(self, key: str, path: Path, bytes_max: int, none: str, metrics: Metrics) -> None:
         self.path = path
@@ -43,5 +43,5 @@ class FollowedFile:
 
 
 def why(error: OSError | ValueError) -> str:
-    """The reason in an error of `read`."""
+    """Returns the reason to show for an error of `FollowedFile.read`."""
     return error.strerror or str(error) if isinstance(error, OSError) else str(error)

@@ -13,7 +13,7 @@ from pathlib import Path
 from rivven_keys.modes import open_to_others
 
 _READ_BYTES_MAX = 1 << 20
-"""No key, certificate or client file is larger; anything above is the wrong file."""
+"""The read limit for keys, certificates and client files. Anything larger is the wrong file."""
 
 
 class PrivateFileError(Exception):

@@ -42,7 +42,7 @@ def tenant_of_holder(who: Hashable) -> str:
 
 
 def step_back(lines: dict[Hashable, Any], who: Hashable) -> None:
-    """`who` has had a turn, which counts for its whole tenant. Put that tenant's lines behind all others."""
+    """Move the queues of `who`'s tenant behind all others, because being served counts per tenant."""
     if len(lines) > 1 and (tenant := tenant_of_holder(who)):
         for each in [each for each in lines if tenant_of_holder(each) == tenant]:
             lines[each] = lines.pop(each)

@@ -26,7 +26,7 @@ class Tasks:
 
     def __init__(self) -> None:
         self._tasks: dict[asyncio.Task[Any], None] = {}
-        """In the order of their start. A set would cancel them in the order of their addresses in memory."""
+        """The running tasks in start order. A set would cancel them in an arbitrary order."""
 
     def __len__(self) -> int:
         return len(self._tasks)
@@ -47,7 +47,7 @@ class Tasks:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def wait_all(self) -> None:
-        """Wait until each has ended by itself, also those started meanwhile."""
+        """Wait until all tasks have ended by themselves, including those spawned meanwhile."""
         while self._tasks:
             await asyncio.wait(self._tasks)
 

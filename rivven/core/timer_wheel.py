@@ -7,13 +7,13 @@ from collections.abc import Callable
 from contextvars import Context
 
 Slot = dict[Callable[[], None], None]
-"""The callbacks of one moment. Removing one cancels it."""
+"""The callbacks that are due at the same time. Removing a callback cancels it."""
 
 CALLBACKS_PER_TURN = 64
 
 
 class TimerWheel:
-    """A wait is up to a thirty-second longer than asked. That also bounds the slots, whatever clients ask."""
+    """Coalesces timers by rounding delays up by about 1/32, which also bounds the number of slots."""
 
     def __init__(self) -> None:
         self._slots: dict[int, Slot] = {}

@@ -66,7 +66,7 @@ class Scheduler:
         await self.line_up(whose)
 
     def line_up(self, whose: Hashable) -> asyncio.Future[None]:
-        """The future is done when it is the turn of `whose`."""
+        """Returns a future that completes when `whose` gets its next time slice."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         self._waiting.setdefault(whose, deque()).append(future)

@@ -37,7 +37,7 @@ SETTLE_LOOKS_MAX = 5
 """After this many checks, a file that keeps changing is accepted as it is."""
 
 FILES_MAX = 10_000
-"""Files of one watcher; a directory of policies larger than this is not what the setting was meant for."""
+"""The most files that one watcher checks. Further files are ignored."""
 
 FILE_BYTES_MAX = 64 << 20
 """Larger files are compared by size and times alone: hashing them would hold a thread for a second."""
@@ -152,7 +152,7 @@ class WatchedFiles:
         return True
 
     async def _settled(self, signatures: dict[Path, _Signature | None]) -> dict[Path, _Signature | None]:
-        """What the files look like once nobody writes to them any more."""
+        """Wait until the files stop changing, for a bounded time, and return their signatures."""
         for _ in range(SETTLE_LOOKS_MAX):
             before = signatures
             await asyncio.sleep(SETTLE_S)
