@@ -1,4 +1,4 @@
-"""`rivven acl`: add, list, remove - access rules in the words of actions.py."""
+"""`rivven acl`: add, list and remove ACLs. `actions.py` parses their principals, resources and actions."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ def remove(
     if not yes:
         show_rows("table", rows, _COLUMNS)
     confirm(f"Remove {len(found)} ACLs?", yes)
-    # Exactly what was shown: a rule added meanwhile was not agreed to.
+    # Delete only the ACLs that were shown: the user has not confirmed any added since.
     with revoking(session):
         removed = delete_rules(session.connection, [asdict(rule) for rule in found])
     if output != "table" or yes:
@@ -177,7 +177,7 @@ def rules_of_words(
     for action in actions:
         for kind, name, how in resources:
             if len(resources) > 1 and kind not in types_for(action):
-                continue  # "everything" means everything the action is for
+                continue  # The resource `*` covers only the types that the action applies to.
             blank = Rule(principal, host, kind, name, how, "", permission)
             rules.update(
                 (replace(blank, operation=operation), None) for operation in operations_for(action, kind)

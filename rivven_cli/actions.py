@@ -1,6 +1,6 @@
-"""The words of access rules on the command line, as `core.actions` defines them; refusals are usage errors.
+"""Parses the principals, resources and actions of ACLs, as `core.actions` defines them.
 
-Nothing is asked of a broker here.
+Invalid input raises UsageError. This module contacts no broker.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from rivven.core.actions import parse_resource as parse_words
 ALL = "*"
 
 RESOURCE_TYPES = ("topic", "group", CLUSTER, "transactional-id")
-"""Resource types of access rules that the Kafka library underneath knows."""
+"""The ACL resource types that librdkafka supports."""
 
 ACTION_WORDS = tuple(word for word in ACTIONS if word != UNMASK)
 
@@ -22,8 +22,7 @@ PRINCIPAL_TYPES = {"user": "User", "group": "Group", "role": "Role"}
 
 
 def operations_for(action: str, resource_type: str) -> tuple[str, ...]:
-    """Kafka's operations for an action on a kind of resource, as the library underneath spells them; raises
-    UsageError."""
+    """Returns the Kafka operations of an action on a resource type, in librdkafka's names. Raises UsageError."""
     try:
         found = operations_of_words(action, resource_type)
     except WordError as error:

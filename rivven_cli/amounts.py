@@ -61,7 +61,7 @@ DURATION_DAYS = Time("d", 0, 99_999, bare=False)
 
 
 def plain_settings(settings: Mapping[str, str]) -> dict[str, str]:
-    """Kafka's protocol and librdkafka take only plain numbers, in the unit that a setting's name has."""
+    """Converts times and sizes in settings to plain numbers, since Kafka and librdkafka take no units."""
     from rivven.config.amounts import plain_amount
 
     return {name: plain_amount(name, value) for name, value in settings.items()}

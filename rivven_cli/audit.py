@@ -44,7 +44,7 @@ _files = click.argument("files", nargs=-1, type=click.Path(path_type=Path, exist
 
 
 def _filters(command: Command) -> Command:
-    """The options that choose events; texts may use * and ?."""
+    """Adds the options that filter audit events. Their values may use the wildcards * and ?."""
     for option in (
         click.option("--until", metavar="TIME", help="Before this time or this long ago."),
         click.option("--since", metavar="TIME", help="From this time on, or since 15m, 7d ...; UTC."),
@@ -139,7 +139,7 @@ def verify(
 def _verified(
     trails: dict[str, list[str]], keys: tuple[Path, ...], heads: list[str], whole: bool
 ) -> dict[str, dict[str, Any]]:
-    """The facts of each trail. A head must be in one of them; if it is in none, any may have been cut."""
+    """Verifies each audit trail and returns its report. A head found in no trail counts against all."""
     from rivven.audit.verify import Verifier
     from rivven.log.files import OsFiles
 
@@ -296,7 +296,7 @@ def download_(session: CliSession, directory: Path, output: str) -> None:
 
 
 def _of_tenant(session: CliSession, files: tuple[Path, ...], remote: bool = False) -> bool:
-    """Whether a tenant asks for its own trail. Without --remote, only a profile that looks like one does."""
+    """Whether the command is about a tenant's own trail. Without --remote, only tenant-like profiles ask."""
     if files or not (remote or session.may_be_a_tenant):
         return False
     try:
@@ -304,7 +304,8 @@ def _of_tenant(session: CliSession, files: tuple[Path, ...], remote: bool = Fals
     except ClientFailed as failure:
         if remote or not DEFAULT_LOG.exists():
             raise
-        # A user of the root may have such a profile, and reads the files of a stopped broker.
+        # A root user's profile may look like a tenant's, and that user may be reading a stopped broker's
+        # files.
         warn(f"reading {DEFAULT_LOG}, because the broker gives no tenant's trail: {failure.reason}")
         return False
 
@@ -319,14 +320,14 @@ def _asked(
     *,
     follow: bool = False,
 ) -> Iterator[dict[str, Any]] | None:
-    """The newest events that the brokers have, or None if files are meant."""
+    """Returns the newest audit events from the brokers, or None if the command should read files."""
     if _of_tenant(session, files, _is_remote(remote, files, only)):
         return tenant_events(session.admin, only, _conditions(filters), count, follow=follow)
     return remote_events(session, only, _conditions(filters), count, follow=follow) if remote else None
 
 
 def _fetched(session: CliSession, only: tuple[int, ...] = ()) -> tuple[tuple[Path, ...], bool]:
-    """The tenant's trail in a directory that goes away with the command."""
+    """Downloads the tenant's audit trail to a temporary directory that is deleted when the command ends."""
     from tempfile import TemporaryDirectory
 
     directory = click.get_current_context().with_resource(TemporaryDirectory(prefix="rivven-audit-"))
@@ -356,12 +357,12 @@ def _merged(files: tuple[Path, ...], filters: dict[str, str | None]) -> Iterator
 
 
 def _label(trails: dict[str, list[str]]) -> str | None:
-    """Events say which trail they are from only if there are several."""
+    """Returns the key under which events name their trail, or None if there is only one trail."""
     return "trail" if len(trails) > 1 else None
 
 
 def _trails(given: tuple[Path, ...]) -> dict[str, list[str]]:
-    """The files of each trail. It warns of those that the further processes of a machine have."""
+    """Returns the files of each audit trail. Warns if another broker process's trail was not named."""
     from rivven.audit.trails import trails_of
     from rivven.log.files import OsFiles
 
@@ -378,7 +379,7 @@ def _trails(given: tuple[Path, ...]) -> dict[str, list[str]]:
 
 
 def log_paths(given: tuple[Path, ...]) -> list[str]:
-    """Log files, oldest first; a directory stands for the audit.log in it, a log for its full files too."""
+    """Returns audit log files, oldest first. A directory means its audit.log; rotated files are included."""
     from rivven.audit.verify import chain_files
     from rivven.log.files import OsFiles
 
@@ -395,7 +396,7 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
 
 
 def _heads(text: str) -> list[str]:
-    """Hashes: one, or those in a file."""
+    """Returns the chain hashes of one --head value, which is a hash or the path of a file with hashes."""
     if re.fullmatch(r"[0-9a-f]{64}", text):
         return [text]
     try:
@@ -433,7 +434,7 @@ def _is_remote(remote: bool, files: tuple[Path, ...], only: tuple[int, ...]) -> 
 
 
 def moment_of(text: str, option: str) -> str:
-    """A timestamp as the lines spell it, from one or from a length of time ago."""
+    """Converts an ISO time, or a duration ago such as `15m`, to the timestamp format of audit events."""
     from rivven.config.amounts import time_in
 
     ago = time_in("s", text)
@@ -452,7 +453,7 @@ def moment_of(text: str, option: str) -> str:
 
 
 def _show(output: str, event: dict[str, Any]) -> None:
-    """One event at a time: a log holds millions."""
+    """Prints one audit event. Events are streamed, because a log holds millions."""
     if output != "table":
         show_next(output, event)
     else:

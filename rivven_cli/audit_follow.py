@@ -1,7 +1,7 @@
-"""Follows an audit log that is being written: new events in order, each once, over rotations.
+"""Follows an audit log that is being written, and yields each new event once, in order, across rotations.
 
-It believes what it reads. Which file comes next is told by the numbers of lines, so that nothing is missed
-when the log is rotated, several times even, between two looks.
+The hash chain is not verified. Sequence numbers determine the next file, so no event is missed even if the
+log rotates several times between two polls.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ STEP_BACK_BYTES = 1 << 18
 
 
 def following(path: Path, last: int) -> Iterator[Event]:
-    """Events after the number `last`, for ever. `path` is the current file of a log. Raises OSError."""
+    """Yields the events after sequence `last`, for ever. `path` is the log's current file. Raises OSError."""
     return following_all({"": (path, last)}, None)
 
 
 def following_all(logs: Mapping[str, tuple[Path, int]], label: str | None) -> Iterator[Event]:
-    """The same for several logs. What one look finds in them is merged as `by_time` does it."""
+    """Like `following`, for several audit logs. The events of each poll are merged with `by_time`."""
     from rivven_client.nodes import by_time
 
     readers = {name: _looks(*log) for name, log in logs.items()}
@@ -45,7 +45,7 @@ def _looks(path: Path, last: int) -> Iterator[Event | None]:
     file: BinaryIO = _begin(path, last)
     try:
         while True:
-            replaced = _replaced(path, file)  # asked first: then what is read now is all of this file
+            replaced = _replaced(path, file)  # Check before reading, so that the read reaches the final line.
             for event in _read(file):
                 if event["sequence"] > last:
                     last = event["sequence"]
@@ -60,7 +60,7 @@ def _looks(path: Path, last: int) -> Iterator[Event | None]:
 
 
 def _replaced(path: Path, file: BinaryIO) -> bool:
-    """Whether the log goes on in another file."""
+    """Whether the log was rotated, so that `path` no longer names the open `file`."""
     try:
         return path.stat().st_ino != os.fstat(file.fileno()).st_ino
     except FileNotFoundError:
@@ -92,11 +92,11 @@ def _next_file(path: Path, last: int) -> BinaryIO:
             continue
         if _after(path, last) == found:
             return file
-        file.close()  # the log was rotated in between: a file came before this one
+        file.close()  # The log rotated meanwhile, so another file comes first.
 
 
 def _begin(path: Path, last: int) -> BinaryIO:
-    """Where to look first: the log may have been rotated since `last` was read, and while this looks."""
+    """Opens the file that holds sequence `last`, near its end. The log may rotate before or during this."""
     while True:
         before = [found for found in _rotated(path) if _first_of(found) <= last]
         file = (before[-1] if before else path).open("rb")
@@ -111,7 +111,7 @@ def _after(path: Path, last: int) -> Path:
 
 
 def _rotated(path: Path) -> list[Path]:
-    """The full files of the log, oldest first."""
+    """Returns the rotated files of the audit log, oldest first."""
     from rivven.audit.verify import chain_files
     from rivven.log.files import OsFiles
 
@@ -119,5 +119,5 @@ def _rotated(path: Path) -> list[Path]:
 
 
 def _first_of(rotated: Path) -> int:
-    """The number of a full file's first line."""
+    """Returns the sequence number of a rotated file's first event."""
     return int(rotated.suffix[1:])

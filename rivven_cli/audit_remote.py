@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from rivven_client.nodes import NodeFinder
 
 PAGE_EVENTS = 1_000
-"""Events the Admin API gives at once at most."""
+"""The maximum number of events in one Admin API response."""
 LOOK_AROUND_SECONDS = 15.0
-"""How often a follower looks for nodes that have joined or returned."""
+"""How often --follow checks for nodes that have joined or returned."""
 VERIFY_SECONDS = 120.0
 
 
@@ -35,7 +35,7 @@ def remote_events(
     *,
     follow: bool = False,
 ) -> Iterator[dict[str, Any]]:
-    """The newest events of all nodes that fit, oldest first; with `follow` what comes then, for ever."""
+    """Yields all nodes' newest matching audit events, oldest first; with `follow`, also all later ones."""
     query = {"type" if name == "event_type" else name: value for name, value in conditions.items()}
     last: dict[int, int] = {}
     count = min(count, PAGE_EVENTS)
@@ -48,7 +48,7 @@ def remote_events(
         return found
 
     def forget_if_replaced(node: int, admin: AdminApi) -> None:
-        """A replaced node begins a new trail, with low numbers."""
+        """Resets the position in a replaced node's trail, whose sequence numbers start again."""
         if admin.get("/v1/audit/head")["next_sequence"] <= last.get(node, -1):
             del last[node]
 
@@ -60,7 +60,7 @@ def remote_events(
         sys.stdout.flush()
         time.sleep(FOLLOW_SECONDS)
         if nodes.clustered and time.monotonic() - looked > LOOK_AROUND_SECONDS:
-            with suppress(ClientFailed):  # The node of the profile may be the one that is away.
+            with suppress(ClientFailed):  # The profile's own node may be the one that is down.
                 nodes = _nodes(session.admin, only)
                 nodes.ask(forget_if_replaced)
             looked = time.monotonic()

@@ -62,7 +62,7 @@ def download(admin: AdminApi, directory: Path, only: tuple[int, ...] = ()) -> tu
 def tenant_events(
     admin: AdminApi, only: tuple[int, ...], conditions: dict[str, str], count: int, *, follow: bool = False
 ) -> Iterator[dict[str, Any]]:
-    """The newest events that fit, oldest first; with `follow` what comes then, for ever."""
+    """Yields the tenant's newest matching audit events, oldest first; with `follow`, also all later ones."""
     query = {"type" if name == "event_type" else name: value for name, value in conditions.items()}
     after = -1
     while True:

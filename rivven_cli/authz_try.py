@@ -1,4 +1,4 @@
-"""`rivven authz test` and `rivven authz replay`: rules tried offline, before they bite."""
+"""`rivven authz test` and `rivven authz replay`: try ACLs, roles and policies offline before deployment."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _REPLAY_COLUMNS = (
 
 
 def _candidate_options(command: Command) -> Command:
-    """The options that say which rules are tried."""
+    """Adds the options that name the candidate ACLs, roles and policies."""
     for name, kind, text in (
         ("--schema", "FILE", "A schema of your own for the policies."),
         ("--rbac", "FILE", "A roles file: its roles decide, and policies may name them."),
@@ -172,7 +172,7 @@ def replay(
 
 
 def recorded(event: Mapping[str, Any]) -> Recorded:
-    """The decision an audit event tells of. Raises ValueError for another event."""
+    """Returns the authorization decision that an audit event records. Raises ValueError for other events."""
     from rivven.audit.events import operation_of
     from rivven.rights.authorizer import Action
     from rivven.rights.cedar.engine import HOUR_MS, time_of
@@ -202,7 +202,7 @@ def recorded(event: Mapping[str, Any]) -> Recorded:
         Action(operation, resource_type, resource),
         groups=_texts(details.get("groups")),
         scope=scope,
-        # Without a scope the event says null; one that was cut off is not known.
+        # An event without a scope has null. A truncated scope is unknown.
         scope_known=scope is not None or ("scope" in details and details["scope"] is None),
         context=context,
     )
@@ -212,7 +212,7 @@ def recorded(event: Mapping[str, Any]) -> Recorded:
 
 
 def _texts(value: Any) -> tuple[str, ...] | None:
-    """A list of texts that is whole, else None."""
+    """Returns an audit event's list as a tuple, or None if the value is no list or was truncated."""
     if not isinstance(value, list) or (value and _MORE.fullmatch(value[-1])):
         return None
     return tuple(value)
@@ -226,7 +226,7 @@ def _candidate(
     schema: Path | None,
     no_roles: FileRoles | None = None,
 ) -> Candidate:
-    """What the options name; `no_roles` stands where no roles file is given (None: roles are not known)."""
+    """Loads the ACLs, roles and policies to try. `no_roles` replaces a missing roles file; None: unknown."""
     from rivven.rights.trial import Candidate
 
     if policies is None and rbac is None and acls is None:

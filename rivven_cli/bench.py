@@ -1,4 +1,4 @@
-"""`rivven bench`: figures of any Kafka cluster, with how they were measured."""
+"""`rivven bench`: measures the throughput and latency of any Kafka cluster, and states the method used."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from rivven_cli.bench_clients import Throughput
 
 BUSY_CORES = 0.9
-"""One thread of a client that is this busy may be what limits a result."""
+"""If the client uses more cores than this, the client itself may be the bottleneck."""
 THOUSANDTHS = (500, 900, 990, 999)
 """The percentiles shown."""
 
@@ -256,7 +256,7 @@ def connections(
 
 @contextmanager
 def _place(session: CliSession, topic: str | None, partitions: int) -> Iterator[str]:
-    """The topic to use."""
+    """Yields the benchmark's topic: the given one, or a temporary one that is deleted afterwards."""
     from rivven_client.topics import create_topic, delete_topic, partition_numbers
 
     if topic is not None:
@@ -294,7 +294,7 @@ def _cores(output: str, cores: float) -> float | str:
 
 
 def _percentiles(values: Sequence[float]) -> dict[str, float]:
-    """The percentiles that this many values can support, and the largest value."""
+    """Returns the maximum, and each percentile for which there are enough samples."""
     ordered = sorted(values)
     found = {
         f"p{place / 10:g}": round(ordered[math.ceil(len(ordered) * place / 1000) - 1], 3)

@@ -62,7 +62,7 @@ _SIGNATURES: dict[str, tuple[Any, list[Any]]] = {
 
 
 def library(signatures: Mapping[str, tuple[Any, list[Any]]]) -> ctypes.CDLL:
-    """The librdkafka that confluent-kafka is linked to, with the result and arguments of some functions."""
+    """Loads confluent-kafka's librdkafka, and declares the return and argument types in `signatures`."""
     loaded = ctypes.CDLL(cimpl.__file__)
     for name, (result, arguments) in signatures.items():
         function = getattr(loaded, f"rd_kafka_{name}")
@@ -124,7 +124,7 @@ class BatchProducer(_Client):
         return self.sent - int(_lib.rd_kafka_outq_len(self.handle))
 
     def write(self, count: int) -> None:
-        """Queue so many records, and wait while the queue is full."""
+        """Queues `count` records, and blocks while the producer's queue is full."""
         end = self.sent + count
         while self.sent < end:
             offered = min(end - self.sent, len(self._messages))
@@ -135,7 +135,7 @@ class BatchProducer(_Client):
                 self._wait(_lib.rd_kafka_poll)
 
     def write_for(self, seconds: float) -> None:
-        """Queue records as fast as they are taken."""
+        """Queues records for `seconds`, as fast as librdkafka accepts them."""
         end = time.perf_counter() + seconds
         while time.perf_counter() < end:
             self.write(len(self._messages))
@@ -165,9 +165,9 @@ class BatchProducer(_Client):
 def read(
     settings: Mapping[str, object], topic: str, starts: Sequence[int], count: int, timeout_s: float = 60
 ) -> tuple[int, float]:
-    """Read at least `count` records from an offset in each partition; how many came, and how many a second.
+    """Reads at least `count` records from the offsets `starts`. Returns their number and records per second.
 
-    The clock starts when the first has arrived.
+    Timing starts when the first record has arrived.
     """
     queueing = {
         "queued.max.messages.kbytes": 4 * QUEUE_KBYTES,
@@ -192,7 +192,7 @@ def read(
             got = _read_one(queue, topic, timeout_s)
             began = time.perf_counter()
             while got < count:
-                # The library pauses before it repeats an error, so what follows a pause is looked at.
+                # librdkafka backs off before it repeats an error, so check the first message after a pause.
                 more = _lib.rd_kafka_consume_callback_queue(queue, 100, look_at, None)
                 got += more if more > 0 else _read_one(queue, topic, timeout_s)
             return got, got / (time.perf_counter() - began)

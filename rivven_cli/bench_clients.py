@@ -1,7 +1,7 @@
-"""How much and how fast a cluster takes and gives, as librdkafka in this process sees it.
+"""Measures a cluster's throughput and latency with librdkafka in this process.
 
-What is counted and when is said with each function; nobody else's numbers are in them, but the work of this
-process is, which `cores` tells. Raises ClientFailed.
+Each function states what it counts. The results exclude other clients' traffic but include this process's own
+work, which `cores` reports. Raises ClientFailed.
 """
 
 from __future__ import annotations
@@ -27,20 +27,19 @@ if TYPE_CHECKING:
 
 WARM_UP_S = 1.0
 PARTS = 5
-"""Measurements of throughput: one number cannot tell how steady it was."""
+"""The number of throughput samples per run. A single sample would not show the variance."""
 PROGRESS_S = 0.2
 DIFFERENT_VALUES, DIFFERENT_BYTES_MAX = 1_000, 2_000_000
 FETCH_MAX = 10_000
 LARGE = {"message.max.bytes": 100_000_000}
-"""The topic decides how large a record may be."""
+"""Lifts the client's size limit, so that only the topic limits the size of a record."""
 
 Progress = Callable[[int], None]
 
 
 @dataclass(frozen=True, slots=True)
 class Throughput:
-    """Records and bytes of values a second, one of each for every part, and how many processor cores this
-    process kept busy meanwhile."""
+    """Records and value bytes per second for each sample, and the CPU cores that this process used."""
 
     records_per_s: tuple[float, ...]
     bytes_per_s: tuple[float, ...]
@@ -48,7 +47,7 @@ class Throughput:
 
     @property
     def median(self) -> float:
-        """Records a second of the part in the middle."""
+        """The median of the samples, in records per second."""
         return statistics.median(self.records_per_s)
 
 
@@ -82,7 +81,7 @@ def produce(
 
 
 def fill(connection: Connection, topic: str, *, size: int, count: int, progress: Progress) -> None:
-    """Write records to be read."""
+    """Writes `count` records for the fetch benchmark to read."""
     with _producer(connection, topic, size, "none") as producer:
         while producer.sent < count:
             producer.write(min(FETCH_MAX, count - producer.sent))
@@ -111,10 +110,10 @@ def fetch(connection: Connection, topic: str, *, count: int, progress: Progress)
 def latency(
     connection: Connection, topic: str, *, size: int, seconds: float, rate: float, progress: Progress
 ) -> Latency:
-    """Write one record after the other at a steady rate, first to see them acknowledged, then to receive
-    them, each for `seconds` after a warm-up.
+    """Measures latency at a steady rate: first until acknowledgement, then until consumption.
 
-    Time runs from when a record was due, so that a stall counts for all that it held up.
+    Each phase runs for `seconds` after a warm-up. Latency counts from a record's scheduled send time, so a
+    stall affects every record that it delays.
     """
     pace = _Pace(connection, topic, _records(size), seconds, rate, progress)
     return Latency(pace.acknowledged(), pace.received())
@@ -146,7 +145,7 @@ def back_to_back(connection: Connection, topic: str, size: int) -> Callable[[flo
 
 
 def _records(size: int) -> list[bytes]:
-    """Random letters and digits, so that compression has what it has with text and no more."""
+    """Returns values of random letters and digits, so that they compress no better than text."""
     letters = (string.ascii_letters + string.digits).encode()
     count = min(DIFFERENT_VALUES, 1 + DIFFERENT_BYTES_MAX // size)
     return [bytes(random.choices(letters, k=size)) for _ in range(count)]  # noqa: S311
@@ -163,7 +162,7 @@ def _producer(connection: Connection, topic: str, size: int, compression: str) -
 
 
 def _mean_size(connection: Connection, topic: str, count: int, progress: Progress) -> float:
-    """Read from the beginning and look at the values, which the timed readings do not."""
+    """Returns the mean value size of the first `count` records. The timed reads do not inspect values."""
     consumer = _consumer(connection, topic, "earliest")
     try:
         got = size = 0
@@ -187,7 +186,7 @@ def _consumer(connection: Connection, topic: str, place: str) -> Consumer:
 
 
 def _consume(connection: Connection, consumer: Consumer, topic: str, count: int) -> list[Any]:
-    """Some records, `count` at most and one at least."""
+    """Waits for records, and returns between one and `count` of them."""
     deadline = time.monotonic() + connection.timeout_s
     while not (found := consumer.consume(count, 1.0)):
         connection.check()
@@ -201,7 +200,7 @@ def _consume(connection: Connection, consumer: Consumer, topic: str, count: int)
 
 @dataclass(frozen=True, slots=True)
 class _Pace:
-    """Writes at a steady rate and does nothing but wait in between, so that it sees at once what comes."""
+    """Produces at a steady rate, and only polls between sends, so that each response is timed at once."""
 
     connection: Connection
     topic: str
@@ -211,7 +210,7 @@ class _Pace:
     progress: Progress
 
     def acknowledged(self) -> tuple[float, ...]:
-        """Milliseconds until each was acknowledged."""
+        """Returns each record's latency until its acknowledgement, in milliseconds."""
         times: list[float] = []
         errors: list[KafkaError] = []
         producer = self._producer()
@@ -229,13 +228,13 @@ class _Pace:
         return tuple(times[self._warm_up :])
 
     def received(self) -> tuple[float, ...]:
-        """Milliseconds until a consumer had each."""
+        """Returns each record's latency until a consumer received it, in milliseconds."""
         producer, consumer = self._producer(), _consumer(self.connection, self.topic, "latest")
         expected: dict[bytes, float] = {}  # by key: others may write to the topic too
         times: list[float] = []
 
         def wait(seconds: float) -> bool:
-            """Note what comes; whether nothing is on its way any more."""
+            """Polls once and records the latency. Returns whether all sent records have arrived."""
             message = consumer.poll(seconds)
             due = None if message is None else expected.pop(message.key() or b"", None)
             if due is not None:
@@ -259,7 +258,7 @@ class _Pace:
 
     @property
     def _warm_up(self) -> int:
-        """How many records do not count."""
+        """The number of warm-up records, which are excluded from the result."""
         return int(WARM_UP_S * self.rate)
 
     def _producer(self) -> Producer:
@@ -268,7 +267,7 @@ class _Pace:
         return producer
 
     def _due(self, wait: Callable[[float], object]) -> Iterator[tuple[int, float]]:
-        """The number of each record when it is due, and when that was."""
+        """Yields each record's index and scheduled send time, once that time has come."""
         began = time.perf_counter()
         for number in range(self._warm_up + int(self.seconds * self.rate)):
             due = began + number / self.rate
@@ -278,7 +277,7 @@ class _Pace:
             self.progress(number)
 
     def _finish(self, done: Callable[[], bool]) -> None:
-        """Wait for what is on its way."""
+        """Waits for the records in flight until `done` returns True, or raises ClientFailed on timeout."""
         deadline = time.monotonic() + self.connection.timeout_s
         while not done():
             self.connection.check()

@@ -28,12 +28,12 @@ from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.handshake import tls_context
 
 FETCH_WAIT_S = 0.5
-"""The default of Kafka's consumers."""
+"""The default `fetch.max.wait.ms` of Kafka's consumers."""
 _VERSIONS = {ApiKey.PRODUCE: 10, ApiKey.FETCH: 16, ApiKey.METADATA: 12}
-"""What librdkafka sends, if the broker knows it."""
+"""The API versions that librdkafka sends. They are lowered if the broker supports only older ones."""
 _MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 _READ_BYTES = 16_384
-"""A whole TLS record, so that no bytes stay where the selector cannot see them."""
+"""The size of a whole TLS record, so that no decrypted bytes stay buffered unseen by the selector."""
 _SPARE_FILES = 256
 
 
@@ -44,7 +44,7 @@ class _Link:
         self.socket = connected
         self.sent_at = 0.0
         self.good: bytes | None = None
-        """How an answer without an error begins, after its size and correlation id."""
+        """The prefix of a successful response, after its size and correlation id."""
         self._received = b""
         self._number = 0
 
@@ -60,7 +60,7 @@ class _Link:
         self.socket.sendall(self._head + self._number.to_bytes(4) + self._tail)
 
     def receive(self) -> bytes | None:
-        """The answer, once it is whole."""
+        """Reads from the socket. Returns the response once it is complete, and None until then."""
         try:
             data = self.socket.recv(_READ_BYTES)
         except (BlockingIOError, ssl.SSLWantReadError):
@@ -113,7 +113,7 @@ class Crowd:
             link.socket.close()
 
     def add_producers(self, count: int, value: bytes) -> None:
-        """Each writes one record with acks=all."""
+        """Opens `count` connections whose request produces one record with acks=all."""
         batch = bytes(build_batch([Record(0, time.time_ns() // 1_000_000, None, value)]))
         requests = []
         for index in range(len(self._leaders)):
@@ -123,7 +123,7 @@ class Crowd:
         self._add(count, ApiKey.PRODUCE, requests)
 
     def add_idle_consumers(self, count: int, ends: Sequence[int]) -> None:
-        """Each waits at the end of its partition, without a fetch session, as librdkafka does."""
+        """Opens `count` connections that fetch at the log end, with no fetch session, like librdkafka."""
         requests = []
         for index, end in enumerate(ends):
             data = m.FetchRequest.FetchPartition(
@@ -134,9 +134,10 @@ class Crowd:
         self._add(count, ApiKey.FETCH, requests)
 
     def run(self, seconds: float) -> list[float]:
-        """Each repeats its request for so long, and awaits its last answer. Returns how long each one took.
+        """Repeats each connection's request for `seconds`, awaits the last responses, and returns all
+        latencies.
 
-        Consumers begin one after another during one wait, because real ones are not in step.
+        Consumers start staggered over one fetch wait, because real consumers are not synchronized.
         """
         clock, select = time.perf_counter, self._selector.select
         durations: list[float] = []
@@ -231,7 +232,8 @@ class Crowd:
             link.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._tls is not None:
                 link.socket = self._tls.wrap_socket(link.socket, server_hostname=host)
-            # The answer shows that the broker has accepted it, so that its backlog cannot overflow.
+            # Wait for a response, which proves that the broker accepted the socket, so its backlog cannot
+            # overflow.
             link.prepare(ApiKey.API_VERSIONS, 0, m.ApiVersionsRequest())
             link.send(0)
             while link.receive() is None:

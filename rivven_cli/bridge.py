@@ -1,4 +1,4 @@
-"""`rivven bridge`: topics and group offsets that follow another cluster."""
+"""`rivven bridge`: mirrors topics and group offsets from another cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`rivven bridge allow`, `consents` and `revoke`: what the source of a bridge runs."""
+"""`rivven bridge allow`, `consents` and `revoke`: the commands for the source cluster of a bridge."""
 
 from __future__ import annotations
 

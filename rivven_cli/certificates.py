@@ -10,7 +10,7 @@ from rivven_cli.output import done
 
 
 def free_file(target: Path) -> Path:
-    """Ask this before anything is erased."""
+    """Returns `target`, or raises CommandFailed if it exists. Call this before erasing anything."""
     if target.exists():
         raise CommandFailed(f"{target} exists already", "name another file with --certificate", Exit.EXISTS)
     return target
@@ -19,7 +19,7 @@ def free_file(target: Path) -> Path:
 def save_certificate(
     output: str, certificate: dict[str, Any], target: Path, happened: str, about: dict[str, str]
 ) -> None:
-    """Write the certificate, and say what it still waits for."""
+    """Writes the erasure certificate to `target`, and prints its state and the nodes still pending."""
     write_certificate(target, certificate)
     state = certificate["state"]
     until = f" until {certificate['pending_until']}" if certificate["pending_until"] else ""

@@ -15,7 +15,7 @@ from rivven_keys.gitignore import make_ignored_directory
 CLIENT_FILE = "client.properties"
 
 _SHARED = ("bootstrap.servers", "ssl.ca.location", "ssl.endpoint.identification.algorithm")
-"""The operator's own credentials are not among these."""
+"""The settings copied from the operator's profile. They exclude the operator's credentials."""
 
 client_directory_option = click.option(
     "--client-dir",
@@ -27,7 +27,7 @@ client_directory_option = click.option(
 
 
 def check_directory(directory: Path) -> None:
-    """Raises UsageError before anything is changed, because a password is shown only once."""
+    """Raises UsageError if the client files exist. Call it first, because a password is shown only once."""
     for name in CLIENT_FILE, ADMIN_FILE:
         if os.path.lexists(directory / name):
             raise click.UsageError(f"{directory / name} exists already.")

@@ -105,7 +105,7 @@ def drain(
 
 
 def _with_further(found: dict[str, Any], node: int) -> dict[str, Any]:
-    """The first process of a machine is drained together with the others, so their copies count too."""
+    """Returns a node's status, with the replicas of its machine's other processes, which drain with it."""
     meant = [each for each in found["nodes"] if node in (each["id"], each.get("beside"))]
     return node_in(found, node) | {key: sum(each[key] for each in meant) for key in ("copies", "stranded")}
 

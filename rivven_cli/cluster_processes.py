@@ -14,11 +14,11 @@ from rivven_cli.exits import CommandFailed, Exit
 
 POLL_SECONDS = 0.1
 QUIET_SECONDS = 20
-"""Nodes that start together warn while they wait for each other. That is shown only if it takes this long."""
+"""Starting nodes warn while they await each other. Their logs are shown only if start-up takes this long."""
 
 
 class _Node:
-    """Its configuration, log and ready file lie beside its data directory. All nodes share `said`."""
+    """One node's child process. Its files lie beside its data directory; `said` deduplicates log events."""
 
     def __init__(self, directory: Path, said: dict[str, float]) -> None:
         self._said = said
@@ -43,7 +43,7 @@ class _Node:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)  # noqa: S603 - our own command
 
     def look(self, restart_after: float, *, quiet: bool) -> None:
-        """Show what is new. A node that ended with an error stays down, because it would end so again."""
+        """Prints new log events, and restarts an exited node unless it failed, as it would fail again."""
         code = self.process.poll()
         if code is not None or not quiet:
             self._show_log()

@@ -90,7 +90,7 @@ def _name(move: Any) -> str:
 
 
 class _Rebalance:
-    """Every request may be sent twice, so one without an answer is repeated after the next status."""
+    """Executes a rebalance plan. Requests are idempotent, so unanswered ones are retried at the next poll."""
 
     def __init__(self, session: CliSession, plan: list[Any], at_once: int, throttle: int | None) -> None:
         self._session = session
@@ -119,7 +119,7 @@ class _Rebalance:
         return sorted(begun.union(self._refused, map(_name, self._waiting)))
 
     def _step(self, found: Status) -> bool:
-        """Begin what can begin. Returns whether there is nothing more to wait for."""
+        """Starts the moves that can start. Returns whether there is nothing more to wait for."""
         if not self._rate_is_set:
             self._session.admin.post(PATH, {"items": [], **self._rate})
             self._rate_is_set = True
@@ -137,7 +137,7 @@ class _Rebalance:
         return time.monotonic() - self._idle_since >= RETURN_SECONDS
 
     def _begin(self, moves: list[Any]) -> None:
-        """A move that somebody else's change has outdated is left out."""
+        """Starts the moves, and skips any that a concurrent change has made invalid."""
         try:
             self._session.admin.post(PATH, {"items": moves, **self._rate})
         except ClientFailed as failure:

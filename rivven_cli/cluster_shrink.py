@@ -13,7 +13,7 @@ from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
 
 _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
-"""The node that is asked may be one that has just been removed."""
+"""Failures that are retried, because the node being asked may just have been removed."""
 
 
 @click.command()
@@ -64,7 +64,7 @@ def shrink(
 
 
 def _has_address(url: str | None) -> bool:
-    """Only the answer that the name does not exist counts. A name server that is silent proves nothing."""
+    """Returns False only if DNS says that the URL's host does not exist. A DNS timeout proves nothing."""
     import socket
     from urllib.parse import urlsplit
 
@@ -87,7 +87,7 @@ def _check_room(found: Status, staying: list[dict[str, Any]]) -> None:
     machines = len({_machine(node) for node in staying if not node["draining"]})
     if not machines:
         raise CommandFailed("no node would stay", "see `rivven cluster status`", Exit.REFUSED)
-    # An older broker does not tell this. Its replicas are then found to be stranded.
+    # An older broker omits `replicas_max`. The drain then finds the replicas stranded.
     if (most := found.get("replicas_max", 0)) > machines:
         raise CommandFailed(
             f"only {machines} nodes would stay, and topics have {most} replicas: "
@@ -98,9 +98,9 @@ def _check_room(found: Status, staying: list[dict[str, Any]]) -> None:
 
 
 def _go_on(session: CliSession, found: Status, leaving: list[dict[str, Any]], marked: set[int]) -> None:
-    """Take the next step. All nodes are marked first, so that no replica moves to one that goes too.
+    """Takes the next drain or removal step. All leaving nodes drain at once, so no replica moves to one.
 
-    A refusal lifts only the drains in `marked`, which this command has begun.
+    If replicas are stranded, only the drains in `marked`, which this command began, are undone.
     """
 
     def change(node: dict[str, Any], verb: str, **body: object) -> None:

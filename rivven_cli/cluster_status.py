@@ -22,7 +22,7 @@ Status = dict[str, Any]
 
 POLL_SECONDS = 0.25
 CLOCKS_APART_MS = 2_000
-"""The measured offset includes the travel time of a heartbeat."""
+"""The clock skew above which the status warns. The measured skew includes a heartbeat's travel time."""
 NAMES_SHOWN = 5
 
 _COLUMNS = ("id", "state", "role", "address", "rack", "version", "leads", "replicas", "secret_ids", "clients")
@@ -119,7 +119,7 @@ def fetch(session: CliSession) -> Status:
 
 
 def _others(session: CliSession, found: Status) -> NodeFinder | None:
-    """Ask the nodes that this one does not hear. Only they know whether they run, and have a quorum."""
+    """Queries the nodes that this node cannot reach. Only they know whether they run and have a quorum."""
     from rivven_client.nodes import NodeFinder
 
     if not found["quorum"]:
@@ -138,7 +138,7 @@ def node_in(found: Status, node_id: int) -> dict[str, Any]:
 
 
 def is_passing(failure: ClientFailed) -> bool:
-    """Whether a restart, an election or a slow node may be the cause."""
+    """Whether the failure may be transient: caused by a restart, an election or a slow node."""
     return failure.kind in _NO_ANSWER or (failure.kind is FailureKind.TLS and "EOF" in failure.reason)
 
 
@@ -191,7 +191,7 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         yield _without_quorum(found, others)
         if others is not None and any(seen["quorum"] for seen in others.statuses.values()):
             yield from full
-            return  # Repairs must not follow from the view of a node that is left behind.
+            return  # A node that is cut off has a stale view, so advise no repairs from it.
     yield from full
     for node in nodes:
         state = "excluded" if node["state"] == "waiting" and node["version"] else node["state"]
@@ -213,7 +213,9 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
 
 
 def _without_quorum(found: Status, others: NodeFinder | None) -> tuple[str, str]:
-    """A recovery beside a living majority would make two clusters, so it is advised only if none shows."""
+    """Returns the problem and advice for a lost quorum. Recovery beside a live majority would split the
+    cluster, so it is advised only if most voters do not answer.
+    """
     own, by_id = found["node_id"], {node["id"]: node for node in found["nodes"]}
     problem = f"node {own} has no quorum: nothing can be changed, and its view may be outdated"
     if others is None:
@@ -225,7 +227,7 @@ def _without_quorum(found: Status, others: NodeFinder | None) -> tuple[str, str]
             f" the cluster goes on with {_named(majority)}",
             f"mend its network, and meanwhile ask another: rivven --admin-url {url} cluster status",
         )
-    # A node that refuses the login or the certificate runs.
+    # A node that refuses the login or the certificate is running, so it does not count as silent.
     silent = [key for key, failure in others.missing.items() if failure.kind in _NO_ANSWER]
     voters = found.get("voters") or list(by_id)
     if 2 * len(set(voters).difference(silent)) > len(voters):
@@ -276,7 +278,7 @@ def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]
 
 
 def listed(count: int, names: list[str]) -> str:
-    """A number with some examples."""
+    """Formats a count with the first few names, as in `7 (a, b, ...)`."""
     shown = names[:NAMES_SHOWN]
     return f"{count} ({', '.join(shown)}{', ...' if count > len(shown) else ''})" if shown else str(count)
 

@@ -1,6 +1,6 @@
-"""Names that the shell completes: topics and groups of the cluster, profiles of the file.
+"""Shell completion of topic, group and profile names.
 
-A shell waits for this at each tab, so a cluster that does not answer soon completes nothing, in silence.
+The shell blocks on each tab, so a cluster that does not answer quickly yields no names and no error.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ ANSWER_S = 2.0
 
 
 def topics(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    """Topics whose names begin so; the cluster's own only when asked for."""
+    """Returns the topics with the prefix `begun`. Internal topics are included only if it starts with `_`."""
     from rivven_client.topics import list_topics
 
     try:
@@ -32,7 +32,7 @@ def topics(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[
 
 
 def groups(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    """Groups whose names begin so."""
+    """Returns the consumer groups whose names start with `begun`."""
     from rivven_client.groups import list_groups
 
     try:
@@ -43,7 +43,7 @@ def groups(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[
 
 
 def profiles(_ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
-    """Profiles whose names begin so."""
+    """Returns the stored profiles whose names start with `begun`."""
     from rivven_client.profile import profiles_path
     from rivven_client.stored_profiles import stored_profiles
 

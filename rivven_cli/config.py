@@ -91,7 +91,7 @@ def unit(output: str) -> None:
 
 
 def _print_file(name: str, output: str) -> None:
-    """A wheel has the file inside this package, and a checkout beside it."""
+    """Prints a bundled file, which lies inside this package in a wheel and beside it in a checkout."""
     package = Path(__file__).parent
     file = package / name if (package / name).exists() else package.parent / name
     text = file.read_text(encoding="utf-8")
@@ -102,7 +102,7 @@ def _print_file(name: str, output: str) -> None:
 
 
 def _advise(file: Path) -> None:
-    """Raise CommandFailed if the file is one of Kafka's, after a line for each of its settings."""
+    """If the file is a Kafka properties file, prints advice for each setting and raises CommandFailed."""
     from rivven.config.broker_settings import BROKER_SETTINGS
     from rivven.config.server_properties import instead_of
     from rivven.text import visible
@@ -113,7 +113,7 @@ def _advise(file: Path) -> None:
         found = list(properties(read_text(file, otherwise="latin-1")))
     except ValueError:
         return  # The reader of YAML says what is wrong.
-    if not any("." in each.name for each in found):  # No key at the top of our own files has one.
+    if not any("." in each.name for each in found):  # Rivven's top-level keys have no dot.
         return
     for line, name, _ in found:
         advice = "put it under broker:" if name in BROKER_SETTINGS else instead_of(name)

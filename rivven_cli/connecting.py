@@ -32,14 +32,14 @@ _EPILOG = "The connection options that `rivven --help` lists work here too."
 
 
 class _UnlistedOption(click.Option):
-    """The shell completes it, which it would not do for a hidden option."""
+    """An option left out of --help that the shell still completes, unlike click's hidden options."""
 
     def get_help_record(self, ctx: click.Context) -> None:
         return None
 
 
 def connection_options(kind: type[click.Option] = click.Option) -> list[click.Parameter]:
-    """The names have a prefix, because commands have arguments such as `tenant`."""
+    """Returns the connection options. Their names are prefixed to avoid arguments such as `tenant`."""
     return [
         kind(
             [flag, f"connection{flag[1:].replace('-', '_')}"],
@@ -52,7 +52,7 @@ def connection_options(kind: type[click.Option] = click.Option) -> list[click.Pa
 
 
 def add_connection_options(command: click.Command) -> bool:
-    """Give them to the commands of a tree that connect, and to their groups. Returns whether any does."""
+    """Adds the options to each command that connects, and to its groups. Returns whether any connects."""
     inner = command.commands.values() if isinstance(command, click.Group) else ()
     if not any([connects(command), *map(add_connection_options, inner)]):
         return False

@@ -128,7 +128,7 @@ def consume(
                 shown += 1
                 progress.update(shown, count)
             if decode and decoder is not None and decoder.failure is not None:
-                raise decoder.failure  # Not before the record is shown: a group commits it.
+                raise decoder.failure  # Raise only after showing the record: a group commits it.
             if count is not None and shown >= count:
                 break
     finally:
@@ -161,7 +161,7 @@ def _shower(output: str, form: str | None, keys: bool, headers: bool) -> Callabl
 
 
 def _show_decoded(output: str, record: Received, ids: Ids) -> None:
-    """What was decoded stands as JSON and not as a text, with the id of its schema behind it."""
+    """Prints a record with its decoded key or value as JSON, not as a string, followed by the schema id."""
     members = {}
     for name, value in _facts(record).items():
         members[name] = value if name in ids else json_text(value)
@@ -172,7 +172,7 @@ def _show_decoded(output: str, record: Received, ids: Ids) -> None:
 
 
 def _pattern(text: str | None) -> re.Pattern[bytes] | None:
-    """On bytes, which need not be text."""
+    """Compiles the --grep pattern as a bytes regex, because records need not be text."""
     try:
         return None if text is None else re.compile(text.encode())
     except re.error as error:

@@ -59,11 +59,11 @@ def load_with_data(
 
 
 def _of_unit(path: Path | None, named: Path, serves: bool) -> list[Path]:
-    """Where the unit may have put the data of a file whose data_dir is `named`."""
+    """Returns the directories where the systemd unit may keep the data of the configuration at `path`."""
     below = [named / UNIT_DATA.name] if named.is_absolute() else []
     is_units_file = path is not None and os.path.realpath(path) == os.path.realpath(UNIT_CONFIG)
     places = [UNIT_DATA, *below] if is_units_file and not serves else below
-    return [place for place in places if not os.path.exists(place / "dev")]  # That is left by --dev.
+    return [place for place in places if not os.path.exists(place / "dev")]  # `dev` marks --dev data.
 
 
 def _has_data(directory: Path) -> bool:

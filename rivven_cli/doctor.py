@@ -1,6 +1,6 @@
-"""`rivven doctor`: everything a client needs, tried in the order it needs it, until something is wrong.
+"""`rivven doctor`: checks each step that a client needs, in order, until one fails.
 
-It works with every Kafka. What it makes for that (a topic, a record) it removes, and it says what it leaves.
+It works with any Kafka cluster. It deletes its test topic, and reports a topic that it could not delete.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from rivven_client.connection import Connection
 
 CLOCKS_APART_MS = 1_000
-"""Above this tokens, certificates and look-ups by time begin to go wrong."""
+"""The clock skew above which tokens, certificates and offset look-ups by time begin to go wrong."""
 
 _CURES = {
     "certificate required": "the broker wants a client certificate: set ssl.certificate.location",
@@ -76,7 +76,7 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
     try:
         metadata = connection.call(connection.admin().list_topics)
     except ClientFailed as failure:
-        # librdkafka leaves the first address as soon as it knows others, often before it has our answer.
+        # librdkafka drops the bootstrap address once it knows advertised ones, often before our response.
         named = [place for address in sorted(connection.unreached) for place in places(address)]
         usable = [_advertised(connection, place, report) for place in named]
         if all(usable):
@@ -94,12 +94,12 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
                 "metadata", "partitions", WARNING, f"{offline} without a leader", "start their brokers"
             )
         )
-    usable = [_advertised(connection, place, report) for place in sorted(brokers)]  # says all that is wrong
+    usable = [_advertised(connection, place, report) for place in sorted(brokers)]  # reports every broker
     return all(usable)
 
 
 def _advertised(connection: Connection, place: ServerAddress, report: CheckReport) -> bool:
-    """Clients leave the address they were given for those that the cluster names."""
+    """Checks an advertised broker address, to which clients switch after bootstrap. Returns if usable."""
     if place in places(connection.profile.servers):
         return True
     last = [*examine(place, connection.profile.settings, connection.timeout_s)][-1]
@@ -130,12 +130,12 @@ def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckF
 
 
 def _record(connection: Connection, topic: str | None, report: CheckReport) -> None:
-    """A record there and back, in a topic that is removed again unless the user names one."""
+    """Produces and consumes one test record, in `topic` or else in a temporary topic."""
     from rivven_client.topics import create_topic, partition_numbers
 
     if topic is not None:
         try:
-            partition_numbers(connection, topic)  # nothing is created by asking for it
+            partition_numbers(connection, topic)  # This look-up does not auto-create the topic.
         except ClientFailed as failure:
             report.add(_refused(topic, failure, FAILED))
             return
@@ -195,7 +195,7 @@ def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal
 
 
 def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
-    """`refusal` is how a missing right counts: only who names a topic must have rights on it."""
+    """Turns a failure into a finding. A denial gets the result `refusal`, FAILED only with --topic."""
     if failure.kind is FailureKind.DENIED:
         needed = "give the user an ACL for it; `rivven authz explain` says which"
         cure = needed if refusal == FAILED else "name one for the test with --topic"
@@ -206,7 +206,7 @@ def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
 
 
 def _clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> CheckFinding:
-    """The broker's clock, from the time it gave a record that was on its way from `before` to `after`."""
+    """Checks the broker's clock: `stamp` is its time for a record sent between `before` and `after`."""
     from rivven_client.topics import topic_settings
 
     try:

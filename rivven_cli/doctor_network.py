@@ -1,7 +1,6 @@
-"""What `rivven doctor` tries below Kafka's protocol: a server's name, its port, and TLS with its
-certificates.
+"""The network checks of `rivven doctor`: DNS, the TCP port, and TLS with its certificates.
 
-It sends nothing but the handshake, and says about a certificate what OpenSSL's own words leave open.
+They send only the TLS handshake, and explain certificate errors in more detail than OpenSSL does.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ class ServerAddress(NamedTuple):
 
 
 def places(servers: str) -> list[ServerAddress]:
-    """What bootstrap.servers names."""
+    """Parses a `bootstrap.servers` value into addresses."""
     found = []
     for server in filter(None, (part.strip() for part in servers.split(","))):
         address = server.rpartition("://")[2]
@@ -96,7 +95,7 @@ def _tls(place: ServerAddress, settings: Mapping[str, str], timeout_s: float) ->
         return CheckFinding("tls", str(place), WARNING, "the profile trusts whoever answers", cure)
     try:
         context = tls_context(settings)
-    except OSError as error:  # ssl.SSLError is one
+    except OSError as error:  # This includes ssl.SSLError.
         reason = f"the certificate files of the profile: {error.strerror or error}"
         cure = "check ssl.ca.location, ssl.certificate.location and ssl.key.location"
         return CheckFinding("tls", str(place), FAILED, reason, cure, Exit.CONFIG)
@@ -111,13 +110,13 @@ def _tls(place: ServerAddress, settings: Mapping[str, str], timeout_s: float) ->
     text = f"{shown.version}, certificates until {shown.ends:%Y-%m-%d}"
     if shown.ends - datetime.now(UTC) < min(
         ENDS_SOON, (shown.ends - shown.begins) / 4
-    ):  # some live for a day
+    ):  # Some certificates last only a day.
         return CheckFinding("tls", str(place), WARNING, text, "renew the server's certificate before it ends")
     return CheckFinding("tls", str(place), found=text)
 
 
 def _ended(error: OSError) -> tuple[str, str]:
-    """What a handshake that failed for another reason than the certificate means."""
+    """Returns the reason and the remedy for a TLS handshake failure other than certificate verification."""
     reason = getattr(error, "reason", None) or str(error)
     if "ALERT" in reason:
         words = reason.lower().replace("_", " ")
@@ -129,7 +128,7 @@ def _ended(error: OSError) -> tuple[str, str]:
 
 
 def _refused(place: ServerAddress, error: ssl.SSLCertVerificationError, timeout_s: float) -> tuple[str, str]:
-    """Why a certificate was refused and what helps, from a look at it."""
+    """Fetches the certificate that failed verification, and returns the reason and the remedy."""
     shown = x509.load_pem_x509_certificate(ssl.get_server_certificate(place, timeout=timeout_s).encode())
     if error.verify_code in _UNKNOWN_AUTHORITY:
         issuer = shown.issuer.rfc4514_string()

@@ -1,4 +1,4 @@
-"""What the command `rivven` begins and ends with. Ctrl-C during the imports ends it without a word."""
+"""The entry point of the `rivven` command. Ctrl-C during the imports exits without a traceback."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def main() -> None:
 
 
 def _leave(codes: list[int]) -> None:
-    """End a broker before Python takes itself apart. Python 3.11 can crash if a daemon thread wakes then."""
+    """Exits a broker before interpreter shutdown, in which a waking daemon thread can crash Python 3.11."""
     if codes and threading.active_count() > 1:
         for stream in (sys.stdout, sys.stderr):
             with contextlib.suppress(OSError, ValueError, AttributeError):

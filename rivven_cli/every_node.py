@@ -1,4 +1,4 @@
-"""Asks the Admin API of every node, about things of which each node knows only its own."""
+"""Queries the Admin API of every node for node-local state, such as sessions and transactions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class EveryNode:
-    """`noun` is the plural in the path. Every method raises ClientFailed."""
+    """Queries `/v1/NOUN` on all nodes, where `noun` is a plural. Every method raises ClientFailed."""
 
     def __init__(self, session: CliSession, noun: str) -> None:
         self._noun = noun
@@ -27,9 +27,9 @@ class EveryNode:
 
     @cached_property
     def _urls(self) -> dict[str, str | None]:
-        """The Admin API for each prefix, which is "NODE/" in a cluster. None stands for the profile's."""
+        """Admin API URLs by id prefix, which is "NODE/" in a cluster. None means the profile's own URL."""
         found = self._nodes()
-        self._own_url = self._session.admin.url  # Later calls of the profile's may move to another node.
+        self._own_url = self._session.admin.url  # Pin the URL: the profile's client may fail over later.
         if not found.get("clustered"):
             return {"": None}
         self._down = [
@@ -43,7 +43,7 @@ class EveryNode:
         return running | {f"{found['node_id']}/": None}
 
     def _nodes(self) -> Any:
-        """The cluster's status is the operator's. Tenants have a route that earlier versions lack."""
+        """Returns the nodes from the operator's `/v1/cluster`, or for tenants the newer `/v1/node-urls`."""
         admin = self._session.admin
         if admin.realm:
             return admin.get("/v1/node-urls")
@@ -92,7 +92,7 @@ class EveryNode:
             raise self._missed
 
     def at_owner(self, ask: Callable[[AdminApi], Any]) -> Any:
-        """The answer of the one node that is responsible. The others say that they are unavailable."""
+        """Returns the answer of the one responsible node, such as a coordinator; the others refuse."""
         reasons = []
         for prefix in self._urls:
             try:

@@ -59,5 +59,5 @@ class CommandFailed(Exception):
 
 
 def from_client(failure: ClientFailed) -> CommandFailed:
-    """The same failure with the exit code of its kind."""
+    """Converts a ClientFailed into a CommandFailed with the hint and exit code of its kind."""
     return CommandFailed(failure.reason, failure.kind.value, _BY_KIND[failure.kind])

@@ -1,4 +1,4 @@
-"""What `rivven doctor` finds: one line for each thing it tried, with the cure where something is wrong."""
+"""The findings of `rivven doctor`: one line for each check, with a remedy if the check failed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _COLOURS = {OK: "green", WARNING: "yellow", FAILED: "red", SKIPPED: "yellow"}
 
 @dataclass(frozen=True, slots=True)
 class CheckFinding:
-    """`check` is the kind of what was tried; `code` is the exit code of the command when it failed."""
+    """The result of one doctor check. `check` is its category; `code` is the exit code if it failed."""
 
     check: str
     tried: str
@@ -30,14 +30,14 @@ class CheckFinding:
 
 
 class CheckReport:
-    """Shows findings as they come, or all together as data."""
+    """Collects findings. A table prints each at once; JSON and YAML print all at the end."""
 
     def __init__(self, output: str) -> None:
         self._output = output
         self._findings: list[CheckFinding] = []
 
     def add(self, finding: CheckFinding) -> CheckFinding:
-        """Show one; returns it."""
+        """Records the finding, prints it if the output is a table, and returns it."""
         self._findings.append(finding)
         if self._output == "table":
             text = ": ".join(part for part in (finding.tried, finding.found) if part)
@@ -46,7 +46,7 @@ class CheckReport:
         return finding
 
     def end(self) -> int:
-        """Show the data, if it is that; returns the exit code of what failed first."""
+        """Prints all findings if the output is JSON or YAML. Returns the exit code of the first failure."""
         if self._output != "table":
             rows = [asdict(finding) for finding in self._findings]
             show_rows(self._output, [{key: row[key] for key in row if key != "code"} for row in rows], ())

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from rivven_cli.schema_records import RecordEncoders
 
 _ORIGIN = ("topic", "partition", "offset")
-"""Where `consume` found a record."""
+"""The fields in which `rivven consume` reports a record's position."""
 _IDS = ("key_schema_id", "value_schema_id")
-"""`consume --decode` adds these to what it has decoded."""
+"""The fields that `consume --decode` adds for a decoded key or value."""
 _FIELDS = ("key", "key_base64", "value", "value_base64", "headers", "timestamp_ms", *_IDS, *_ORIGIN)
 _HEADER_FIELDS = ("name", "value", "value_base64")
 _AS_VALUE = "leave out --json to write each line as a value"
@@ -41,10 +41,10 @@ def record_from_json(
     warn: Callable[[str], None] = output.warn,
     encoders: RecordEncoders | None = None,
 ) -> Record:
-    """Value, key, headers and time of a record, for `partition` or the one it names, where that is kept.
+    """Parses a JSON line into a record for `partition`, or with `keep_partition` for the line's own.
 
-    A key or value that is JSON but no text is written as it stands in the line. Raises UsageError that begins
-    with `place`.
+    A key or value that is not a JSON string is written verbatim. Raises UsageError, with a message that
+    begins with `place`.
     """
     found = _parsed(line, place)
     if not isinstance(found, _Object) or not found.keys() & {"value", "value_base64"}:
@@ -59,7 +59,7 @@ def record_from_json(
         _check_names(header, _HEADER_FIELDS, f"{place}: a header")
     if keep_partition and "partition" in found:
         partition = _whole(found, "partition", place)
-    if not all(name in found for name in _ORIGIN):  # Then they are not what `consume` adds.
+    if not all(name in found for name in _ORIGIN):  # `consume` adds all three, so these are the user's own.
         for name in _ORIGIN:
             if name in found and not (name == "partition" and keep_partition):
                 remedy = "use --keep-partitions" if name == "partition" else _AS_VALUE
@@ -93,7 +93,7 @@ def _parsed(line: bytes, place: str) -> Any:
 
 
 def _as_written(text: str, name: str) -> str:
-    """Parsed and written anew, a number could lose digits. Raises ValueError."""
+    """Returns a field's raw JSON text, since re-encoding could lose a number's digits. Raises ValueError."""
     import msgspec
 
     try:

@@ -20,7 +20,7 @@ from rivven_cli.output import confirm, done, output_option, show_one, show_rows,
 from rivven_cli.session import CliSession, pass_session
 
 LONG_SECONDS = 130.0
-"""For calls that use the provider once for every topic; the broker answers within 120 s."""
+"""The timeout of calls that use the key provider once for each topic. The broker answers within 120 s."""
 
 SIGNERS = ("audit", "erasure")
 SECRETS = ("token-hash", "scram-decoy", "token-signing", "mask-token", "wasm-signing", "bridge-sealing")

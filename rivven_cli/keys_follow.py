@@ -13,7 +13,7 @@ POLL_SECONDS = 0.5
 
 
 def follow_reencryption(session: CliSession, topic: str, output: str) -> int:
-    """Ask until it is finished; a bar on a terminal, at the end one line or the facts."""
+    """Polls until the re-encryption ends, with a progress bar on a terminal. Then prints the result."""
     from rich.console import Console
     from rich.progress import Progress
 

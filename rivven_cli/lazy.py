@@ -21,7 +21,7 @@ class CommandPlace(NamedTuple):
 
 
 class LazyGroup(click.Group):
-    """`places` maps command names to where they are."""
+    """A click group that imports each command on first use. `places` maps names to their modules."""
 
     def __init__(self, *args: Any, places: dict[str, CommandPlace], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

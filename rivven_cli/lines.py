@@ -18,7 +18,7 @@ READ_BYTES = 256 * 1024
 PAUSE_S = 0.05
 """After this long without a line, the input counts as paused."""
 _WIDE_MARKS = {
-    codecs.BOM_UTF32_LE: "UTF-32",  # It begins like the mark of UTF-16.
+    codecs.BOM_UTF32_LE: "UTF-32",  # This BOM starts with that of UTF-16, so it comes first.
     codecs.BOM_UTF32_BE: "UTF-32",
     codecs.BOM_UTF16_LE: "UTF-16",
     codecs.BOM_UTF16_BE: "UTF-16",
@@ -53,7 +53,7 @@ _DOUBTS: dict[str, Callable[[bytes], object]] = {
 
 
 def with_warnings(blocks: Iterator[list[bytes]], name: str) -> Iterator[list[bytes]]:
-    """The same lines, for records of their bytes. Says once what their writer may not have meant."""
+    """Passes the lines through unchanged, and warns once about each kind of suspicious content."""
     doubts = dict(_DOUBTS)
     for lines in blocks:
         if lines:
@@ -65,13 +65,13 @@ def with_warnings(blocks: Iterator[list[bytes]], name: str) -> Iterator[list[byt
 
 
 def blocks_of_lines(stream: BufferedIOBase) -> Iterator[list[bytes]]:
-    """The lines that came together, without their ends, as soon as they are there; an empty list is a pause.
+    """Yields lists of lines, without line endings, as they arrive. An empty list means that input paused.
 
-    Text that begins with a byte-order mark is UTF-8 from here on: PowerShell writes UTF-16 with one. In a
-    text without any line feed, carriage returns end the lines. Raises UsageError.
+    Input with a byte-order mark is converted to UTF-8, since PowerShell writes UTF-16 with one. If the input
+    has no line feed, carriage returns end the lines. Raises UsageError.
     """
     has_line_feed = False
-    begun: list[bytes] = []  # the pieces of a line whose end has not come
+    begun: list[bytes] = []  # the chunks of an unfinished line
     for content in _content(stream):
         if not content:
             yield []
@@ -96,7 +96,7 @@ def _without_returns(lines: list[bytes]) -> list[bytes]:
 
 def _content(stream: BufferedIOBase) -> Iterator[bytes]:
     first = stream.read1(READ_BYTES)
-    while first and any(mark.startswith(first) for mark in _MARKS):  # not yet a whole one
+    while first and any(mark.startswith(first) for mark in _MARKS):  # The BOM may be incomplete.
         more = stream.read1(READ_BYTES)
         if not more:
             break
@@ -118,7 +118,7 @@ def _reads(stream: BufferedIOBase) -> Iterator[bytes]:
     while True:
         if _is_slow(stream):
             yield b""
-        content = stream.read1(READ_BYTES)  # more than the stream keeps for itself
+        content = stream.read1(READ_BYTES)  # READ_BYTES exceeds the stream's own buffer.
         if not content:
             return
         yield content

@@ -64,7 +64,7 @@ def verify(path: Path, output: str) -> int:
 
 
 def _counting(path: Path, progress: Progress) -> Files:
-    """The file system, which says how many segments below `path` have been opened."""
+    """Returns a file system that reports each opened segment below `path` to `progress`."""
     from rivven.log.files import OsFiles
 
     segments = len(list(path.rglob("*.log")))
@@ -161,7 +161,7 @@ def _name_further(path: Path) -> None:
 
 
 def _question(losses: int, cut_bytes: int, log_start: int | None) -> str:
-    """What is about to happen, in one question."""
+    """Returns the confirmation prompt that lists what the repair will do."""
     parts = []
     if log_start is not None:
         parts.append(f"let the log start at offset {log_start}")
@@ -200,7 +200,7 @@ def dump(paths: tuple[Path, ...], records: bool, output: str) -> int:
 
 
 def _print(output: str, facts: dict[str, Any]) -> None:
-    """One batch at a time: a segment holds millions, and is never held in memory."""
+    """Prints one batch. Batches are streamed, because a segment may hold millions."""
     if output == "json":
         click.echo(json.dumps(facts, ensure_ascii=False))
         return

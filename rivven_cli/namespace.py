@@ -22,7 +22,7 @@ _name_argument = click.argument("name", metavar="TENANT/NAMESPACE")
 
 
 def given_quotas(quotas: tuple[str, ...], removed: tuple[str, ...] = ()) -> dict[str, str | None]:
-    """The body of --quota and --remove-quota. Raises UsageError."""
+    """Returns the quota changes of --quota and --remove-quota, with None for a removal. Raises UsageError."""
     given = name_values(quotas, "--quota")
     if both := given.keys() & set(removed):
         raise click.UsageError(f"The quota {min(both)} is both set and removed.")

@@ -1,6 +1,6 @@
-"""Showing results: a table for people, JSON or YAML for programs, chosen by -o on every command.
+"""Prints results: a table for people, or JSON or YAML for programs, chosen by -o on every command.
 
-Names come from a broker and so from strangers: `rivven.text` keeps them from being anything but text.
+Names from a broker are untrusted, so `rivven.text` escapes their control characters.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Only show what wo
 
 
 def show_rows(output: str, rows: Sequence[Mapping[str, Any]], columns: Sequence[str]) -> None:
-    """A list of like things; `columns` are shown in the table, JSON and YAML hold everything."""
+    """Prints a list of rows. A table shows only `columns`; JSON and YAML include every field."""
     if output == "table":
         _print_table([[_cell(row.get(column)) for column in columns] for row in rows], columns)
     else:
@@ -40,7 +40,7 @@ def show_rows(output: str, rows: Sequence[Mapping[str, Any]], columns: Sequence[
 
 
 def show_one(output: str, facts: Mapping[str, Any]) -> None:
-    """One thing: name and value per line, or an object."""
+    """Prints one result: a `name: value` line for each field, or a JSON or YAML object."""
     if output == "table":
         width = max((len(name) for name in facts), default=0)
         for name, value in facts.items():
@@ -50,12 +50,12 @@ def show_one(output: str, facts: Mapping[str, Any]) -> None:
 
 
 def show_next(output: str, facts: Mapping[str, Any]) -> None:
-    """One of many things that are shown as they come: a line of JSON, or a document of YAML."""
+    """Prints the next item of a stream, as one JSON line or one YAML document."""
     click.echo(json_text(dict(facts)) if output == "json" else "---\n" + yaml_text(dict(facts)).rstrip("\n"))
 
 
 def done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> None:
-    """Confirm a change: a sentence or a list of lines, or the facts as an object."""
+    """Reports a completed command: prints `message` for table output, and `facts` for JSON or YAML."""
     if output == "table":
         click.echo("\n".join(map(visible, [message] if isinstance(message, str) else message)))
     else:
@@ -63,7 +63,7 @@ def done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> Non
 
 
 def warn(message: str) -> None:
-    """Say on standard error what a result lacks."""
+    """Prints a warning to standard error."""
     click.echo(visible(f"rivven: {message}"), err=True)
 
 
@@ -90,7 +90,7 @@ def _cell(value: Any) -> str:
 
 
 def _print_table(rows: list[list[str]], columns: Sequence[str]) -> None:
-    """As wide as its widest cells: a table must not lose characters in a pipe or a narrow window."""
+    """Prints a table with columns as wide as their widest cell, so that nothing is ever truncated."""
     header = [column.replace("_", " ").upper() for column in columns]
     widths = [max(_cells(row[place]) for row in [header, *rows]) for place in range(len(columns))]
     for row in [header, *rows]:
@@ -100,7 +100,7 @@ def _print_table(rows: list[list[str]], columns: Sequence[str]) -> None:
 
 
 def _cells(text: str) -> int:
-    """How many cells of a terminal it takes."""
+    """Returns the display width of `text` in terminal cells."""
     if text.isascii():
         return len(text)
     from rich.cells import cell_len  # takes longer to import than most commands take altogether

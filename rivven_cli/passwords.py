@@ -1,5 +1,4 @@
-"""Where a password comes from: a file, the terminal, or chance - never the command line, which other users
-can read."""
+"""Gets a password from a file, the terminal or a generator, never from arguments, which others can read."""
 
 from __future__ import annotations
 
@@ -56,7 +55,7 @@ def read_password(file: Path) -> str:
 
 
 def ask_password(*, twice: bool = True) -> str:
-    """Ask on the terminal, `twice` where a slip would go unnoticed; raises UsageError without a terminal."""
+    """Prompts for a password, and with `twice` for a confirmation. Raises UsageError without a terminal."""
     if not sys.stdin.isatty():
         raise click.UsageError("No terminal to ask for the password: use --password-file or --generate.")
     password: str = click.prompt("Password", hide_input=True, confirmation_prompt=twice, err=True)

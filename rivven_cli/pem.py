@@ -8,7 +8,7 @@ from pathlib import Path
 from rivven_cli.exits import CommandFailed, Exit
 
 FILE_BYTES_MAX = 1 << 20
-"""No chain is larger; anything above is the wrong file."""
+"""The most bytes read from a PEM file. No certificate chain is larger."""
 
 _END = "-----END CERTIFICATE-----"
 

@@ -1,4 +1,4 @@
-"""`rivven policy`: check, schema - policies in files, offline; list - those a broker decides by."""
+"""`rivven policy`: `check` and `schema` work offline on Cedar files; `list` shows a broker's policies."""
 
 from __future__ import annotations
 

@@ -132,7 +132,7 @@ def produce(
 
 
 def _too_large(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
-    """librdkafka drops the broker's text, which names the limit."""
+    """Returns a "too large" error that names the topic's limit, since librdkafka drops the broker's text."""
     from rivven_client.topics import topic_settings
 
     try:
@@ -147,7 +147,7 @@ def _too_large(session: CliSession, topic: str, failure: ClientFailed) -> Comman
 def _write(
     session: CliSession, topic: str, blocks: Iterator[list[Record]], compression: str, output: str
 ) -> None:
-    """An empty block is a pause."""
+    """Produces the blocks of records and prints the result. An empty block means that the input paused."""
     from rivven_client.bulk import BulkWriter
 
     with Progress("records", wanted=output == "table") as progress:
@@ -160,7 +160,7 @@ def _write(
         try:
             for records in blocks:
                 writer.write(records) if records else writer.pause()
-        except click.UsageError as error:  # about the line that is next
+        except click.UsageError as error:  # The next input line is invalid.
             writer.close()
             written = f"{error.message} {writer.acknowledged} records before it are written."
             raise click.UsageError(written, error.ctx) from None
@@ -176,7 +176,7 @@ def _write(
 
 
 class _NoSchema(CommandFailed):
-    """The schema that a line names cannot be had."""
+    """The schema that an input line names could not be fetched."""
 
 
 def _encoders(
@@ -191,7 +191,7 @@ def _encoders(
     key_subject: str | None,
     context: str,
 ) -> tuple[RecordEncoders | None, bool]:
-    """The encoders, if the options or the lines may name a schema, and whether the options do."""
+    """Returns the schema encoders, or None if none can be needed, and whether an option chose a schema."""
     values, keys = encode or bool(subject or schema_version), encode_keys or bool(key_subject)
     if "" in (subject, key_subject):
         raise click.UsageError("The name of a subject must not be empty.")
@@ -224,7 +224,7 @@ def records_of_files(files: tuple[Path, ...], as_json: bool, separator: str | No
 
 
 def _streams(values: tuple[str, ...], files: tuple[Path, ...]) -> Iterator[tuple[str, Iterator[list[bytes]]]]:
-    """The lines of each source, with its name. Arguments have none."""
+    """Yields the name and the lines of each input. The name is empty for command-line values."""
     if values:
         yield "", iter([[value.encode() for value in values]])
     for file in files:
@@ -340,7 +340,7 @@ def _headers(texts: tuple[str, ...]) -> list[tuple[str, bytes]]:
 
 
 def _split(line: bytes, separator: bytes) -> tuple[bytes, bytes]:
-    """Value and key."""
+    """Splits a line at its first key separator, and returns `(value, key)`."""
     key, found, value = line.partition(separator)
     if not found:
         raise click.UsageError(f"no key separator {separator.decode()!r} in the record {line[:40]!r}.")
@@ -351,7 +351,7 @@ _ESCAPES = {"t": "\t", "n": "\n", "r": "\r", "0": "\0", "\\": "\\"}
 
 
 def _without_escapes(text: str) -> str:
-    """A shell hands over a backslash and a t where a tab is meant."""
+    """Expands backslash escapes, such as that for a tab, which a shell passes on literally."""
     return re.sub(
         r"\\(?:([tnr0\\])|x([0-9A-Fa-f]{2}))",
         lambda found: _ESCAPES.get(found[1]) or chr(int(found[2], 16)),

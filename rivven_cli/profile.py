@@ -94,13 +94,13 @@ def create(
         raise click.UsageError("Name the brokers with --bootstrap-server HOST:PORT.")
     _choose_protocol(settings, tls)
     if user is not None or password_file is not None or password_env is not None:
-        secrets.pop("sasl.password", None)  # of another user
+        secrets.pop("sasl.password", None)  # The file's password may be another user's.
         settings |= _password_reference(password_file, password_env)
         if "sasl.password" not in settings:
             secrets["sasl.password"] = _password(password_file)
     for setting, secret in secrets.items():
         reference = store_secret(path, name, setting, secret)
-        if setting.endswith(".pem"):  # What came out of a store is a PEM file from here on.
+        if setting.endswith(".pem"):  # A key store's content is saved as a PEM file.
             settings.setdefault(setting.replace(".pem", ".location"), reference.removeprefix("file:"))
         else:
             settings[setting] = reference
@@ -113,7 +113,7 @@ def create(
 
 
 def _admin_api(path: Path, name: str, timeout_s: float) -> dict[str, str]:
-    """A profile is stored also while its broker is away, so a failure is only a warning."""
+    """Discovers `admin.url` for a stored profile. A failure only warns, because the broker may be down."""
     from rivven_client.discovery import find_admin_url
     from rivven_client.failures import ClientFailed
     from rivven_client.profile import ProfileError, read_profile
@@ -179,7 +179,7 @@ def _path() -> Path:
 
 
 def _file_with(name: str) -> Path:
-    """The file of profiles. Raises CommandFailed unless it has this one."""
+    """Returns the path of the profiles file. Raises CommandFailed if it has no profile `name`."""
     from rivven_client.stored_profiles import stored_profiles
 
     path = _path()
@@ -191,7 +191,7 @@ def _file_with(name: str) -> Path:
 
 
 def _from_file(source: Path | None) -> tuple[dict[str, str], dict[str, str]]:
-    """What a properties file says, and what of it goes into files of their own: secrets and stores."""
+    """Reads a properties file. Returns its plain settings, and the secrets and PEMs to store separately."""
     from rivven_client.profile import SECRETS, read_properties
 
     if source is None:
@@ -200,7 +200,7 @@ def _from_file(source: Path | None) -> tuple[dict[str, str], dict[str, str]]:
     settings = {**found.settings, "admin.url": found.admin_url, "admin.token": found.admin_token}
     settings = {key: value for key, value in settings.items() if value}
     for key in settings:
-        if key.endswith(".location"):  # as seen from here, for use from anywhere
+        if key.endswith(".location"):  # Absolute paths work from any directory.
             settings[key] = str(Path(settings[key]).absolute())
     apart = [key for key in settings if key in SECRETS or key.endswith(".pem")]
     return settings, {key: settings.pop(key) for key in apart}

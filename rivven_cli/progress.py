@@ -1,4 +1,4 @@
-"""A line that says how far long work is: on a terminal only, and only once it takes long."""
+"""A progress line on standard error, shown only on a terminal and only after the first second."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Progress:
         self._shown = False
 
     def update(self, done: int, total: int | None = None) -> None:
-        """Say how much is done."""
+        """Redraws the progress line, at most once every EVERY_S."""
         if not self._wanted or (now := time.monotonic()) < self._next:
             return
         self._next = now + EVERY_S
@@ -37,7 +37,7 @@ class Progress:
         self.end()
 
     def end(self) -> None:
-        """Take the line away."""
+        """Erases the progress line."""
         if self._shown:
             sys.stderr.write("\r\x1b[K")
             sys.stderr.flush()

@@ -11,7 +11,7 @@ from rivven_cli.output import done, output_option, show_rows
 from rivven_cli.session import CliSession, pass_session
 
 DEFAULT = "<default>"
-"""As a name: everyone of the type who has no quota of its own."""
+"""The entity name of the default quota, which applies to every entity that has no quota of its own."""
 
 _ENTITY = (
     click.option("--user", metavar="NAME", help="A user; <default> is every user without its own."),

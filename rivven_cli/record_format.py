@@ -35,8 +35,9 @@ _ESCAPES = {"n": b"\n", "r": b"\r", "t": b"\t"}
 
 
 class RecordFormat:
-    """A format, read once. `escaped` is for terminals, which bytes of strangers must not drive. Raises
-    UsageError."""
+    """A parsed kcat format string. With `escaped`, control characters in records are escaped for a terminal.
+    Raises UsageError.
+    """
 
     def __init__(self, text: str, *, escaped: bool) -> None:
         self._parts = [self._part(found, escaped) for found in _TOKEN.finditer(text)]

@@ -1,4 +1,4 @@
-"""`rivven remote`: the state of the bucket, and `rivven cluster restore`, which returns from it."""
+"""`rivven remote` shows and verifies the bucket; `rivven cluster restore` restores a cluster from it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _time(milliseconds: int | None) -> str | None:
 
 @contextmanager
 def _needing_a_bucket() -> Iterator[None]:
-    """The usual hint for what is not found speaks of a name, and the user has given none."""
+    """Gives the "no storage.remote" error its own hint, since the usual not-found hint is about a name."""
     try:
         yield
     except ClientFailed as failure:

@@ -1,6 +1,6 @@
-"""`rivven revocation`: add, list, remove - certificates and JWTs that others issued and that no longer count.
+"""`rivven revocation`: add, list and remove revocations of externally issued certificates and JWTs.
 
-Our own users and tokens are not revoked here: `rivven user delete`, `rivven auth token revoke`.
+Rivven's own users and tokens are revoked with `rivven user delete` and `rivven auth token revoke`.
 """
 
 from __future__ import annotations

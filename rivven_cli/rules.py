@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from rivven_cli.schema_records import SchemaDecoder
 
 FILE_BYTES_MAX = 2 << 20
-"""Twice the largest body of the Admin API, which leaves room for comments."""
+"""The size limit of a rules file: twice the Admin API's largest body, which leaves room for comments."""
 
 _WORDS = ("added", "changed", "removed")
 _LACKING = (
@@ -41,7 +41,7 @@ _LACKING = (
     ("not with this method", "no `rules add` and no `rules remove`"),
     ("body.dry_run: Extra inputs", "no dry run for rules"),
 )
-"""The refusals by which an older node shows what it lacks."""
+"""Error texts of older nodes, each with the missing feature that it indicates."""
 
 
 @click.group()
@@ -54,7 +54,7 @@ rules.add_command(scan)
 
 @contextmanager
 def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
-    """The rules of a YAML file. A refusal that the block raises gets the line of its fault."""
+    """Yields the data rules of a YAML file, and adds the line number to validation errors in the block."""
     if file is None:
         yield None
         return
@@ -136,7 +136,7 @@ def _change(
 def _ask_before_lifting(
     send: _Send, revision: int | None, lift: Sequence[str]
 ) -> tuple[int | None, Sequence[str]]:
-    """The revision that the user has seen compared, and the masks that the user agrees to lift."""
+    """Dry-runs the change and asks before lifting masks. Returns the previewed revision and those masks."""
     from rivven_client.data_rules import lacks_member
 
     try:
@@ -291,7 +291,7 @@ def _row_of_trial(record: Mapping[str, Any], readable: Callable[[Any], dict[str,
 
 
 def _readable(decoder: SchemaDecoder, topic: str, shown: Mapping[str, Any]) -> dict[str, Any]:
-    """The key, the headers and the value as texts. What names a schema is decoded."""
+    """Returns a record's key, headers and value as text, decoded by schema where they carry a schema id."""
     from rivven_client.consuming import Received
 
     headers = tuple((each["name"], _part(each, "value")) for each in shown["headers"])

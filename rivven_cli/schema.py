@@ -316,7 +316,7 @@ def _setting(
     reset: bool,
     force: bool = False,
 ) -> dict[str, Any]:
-    """Change what is given, and return what holds then."""
+    """Applies the given values or the reset to a registry setting, and returns the effective setting."""
     body = {name: value for name, value in given.items() if value is not None}
     if body and reset:
         raise click.UsageError("--reset takes no new setting beside it.")
@@ -326,7 +326,7 @@ def _setting(
 
 
 def _plain_reason(reason: str) -> str:
-    """The registry words its reasons for programs, in braces."""
+    """Rewrites an incompatibility reason from the registry's `{errorType: ...}` format as plain text."""
     if found := re.fullmatch(
         r"\{errorType:.(\w+)., description:.(.*?).(, additionalInfo:.*)?\}", reason, re.DOTALL
     ):
@@ -343,7 +343,7 @@ def _named(context: str, subject: str) -> str:
 
 
 def _scope(context: str, subject: str | None) -> str | None:
-    """An empty name, as from a variable that is not set, must not stand for the whole registry."""
+    """Qualifies the subject. Rejects "", as from an unset variable, which would mean the whole registry."""
     if subject == "":
         raise click.UsageError("SUBJECT must not be empty.")
     return _named(context, subject or "") or None
@@ -381,7 +381,7 @@ def _summary(found: dict[str, Any]) -> dict[str, Any]:
 
 
 def _lines(found: dict[str, Any]) -> list[str]:
-    """The text for people. JSON gets a line for each member, and its numbers stay as they are written."""
+    """Returns a schema's lines for display. JSON is pretty-printed without changing its numbers."""
     import msgspec
 
     text: str = found["schema"]

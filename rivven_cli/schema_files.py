@@ -1,4 +1,4 @@
-"""Schemas as people save them: the text and the type of a file."""
+"""Reads a schema file in any common Unicode encoding, and detects its schema type."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ FILE_BYTES_MAX = 4 << 20
 
 _TYPES = {".avsc": "AVRO", ".avro": "AVRO", ".proto": "PROTOBUF", ".json": "JSON", ".jsonschema": "JSON"}
 _MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",  # It begins like the mark of UTF-16.
+    codecs.BOM_UTF32_LE: "utf-32",  # This BOM starts with that of UTF-16, so it comes first.
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
@@ -22,7 +22,7 @@ _MARKS = {
 
 
 def read_schema(file: Path, given_type: str | None) -> tuple[str, str]:
-    """The text and the type; `-` is standard input. Raises UsageError."""
+    """Returns the text and the schema type of a file; `-` is standard input. Raises UsageError."""
     text = _text(file)
     if given_type is not None:
         return text, given_type.upper()
@@ -35,7 +35,7 @@ def read_schema(file: Path, given_type: str | None) -> tuple[str, str]:
 
 
 def _text(file: Path) -> str:
-    """Line ends become line feeds, so that a file is the same schema on every system."""
+    """Reads a schema file with line endings normalized, so that it is the same schema on every system."""
     try:
         if str(file) == "-":
             content = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)

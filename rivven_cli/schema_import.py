@@ -86,7 +86,7 @@ def import_(
 def _source(
     url: str, user: str | None, password: Path | None, token: Path | None, files: dict[str, str | None]
 ) -> Profile:
-    """The login of the source. Nothing of the target's profile goes there."""
+    """Builds the profile of the source registry. It inherits nothing from the target's profile."""
     from rivven_client.profile import Profile
 
     try:

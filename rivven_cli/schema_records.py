@@ -1,6 +1,6 @@
-"""Keys and values as JSON for people, and back, by the schemas of the registry.
+"""Decodes record keys and values to JSON, and encodes them from JSON, with the registry's schemas.
 
-The formats are those of `rivven.schemas`, with which the console decodes too.
+The formats come from `rivven.schemas`, which the console also uses for decoding.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 
 SOURCES_KEPT = 256
 ASK_AGAIN_S = 30.0
-"""After the registry has failed, records are shown raw for so long, so that each does not wait for it."""
+"""The backoff after a registry failure. Records are shown raw meanwhile, so that not each of them waits."""
 
 
 class _DecodedPart(NamedTuple):
-    """A key or a value."""
+    """A decoded key or value, with the id of its schema."""
 
     schema_id: SchemaId
     json: str
@@ -46,7 +46,7 @@ class _FetchedSchema(NamedTuple):
 
 
 def _fetched(session: CliSession, subject: str, found: dict[str, Any]) -> _FetchedSchema:
-    """Raises ClientFailed, and CommandFailed without the libraries."""
+    """Fetches a schema's references and format. Raises ClientFailed, or CommandFailed for a missing extra."""
     from rivven.schemas.schema import MissingExtra, SchemaSource, format_of
     from rivven_client.registry import context_of
 
@@ -65,7 +65,7 @@ def _subject(context: str, topic: str, part: str) -> str:
 
 
 class SchemaDecoder:
-    """Decodes what names a schema. It says why it leaves something raw, and raises nothing."""
+    """Decodes keys and values that carry a schema id. On failure it warns and leaves them raw."""
 
     def __init__(self, session: CliSession, context: str, *, asked_for: bool) -> None:
         self._session, self._context, self._asked_for = session, context, asked_for
@@ -74,7 +74,7 @@ class SchemaDecoder:
         self._ask_at = 0.0
         self._outage = ""
         self.failure: ClientFailed | CommandFailed | ProfileError | None = None
-        """What has kept records from being decoded, and is not their fault."""
+        """The last registry or setup failure that prevented decoding. Malformed records do not set it."""
 
     def __call__(self, record: Received, parts: Iterable[str]) -> tuple[Received, dict[str, int | str]]:
         """The record with JSON for the `key` and `value` that were decoded, and the ids of their schemas."""
@@ -94,7 +94,7 @@ class SchemaDecoder:
                 self._warn_once(f"{record.topic}: values that name no schema are shown raw")
             return None
         schema_id, payload = found
-        if schema_id == 0:  # Small numbers of eight bytes begin so, and are common as keys.
+        if schema_id == 0:  # Small 8-byte integers, which are common keys, look like schema id 0.
             return None
         schema = self._patiently(_subject(self._context, record.topic, part), schema_id)
         if isinstance(schema, str):
@@ -105,7 +105,7 @@ class SchemaDecoder:
         except ValueError as error:
             warn(f"{record.topic}-{record.partition}@{record.offset}: the {part} is shown raw: {error}")
             return None
-        if schema.source.type == "JSON":  # Parsed and written anew, a number could lose digits.
+        if schema.source.type == "JSON":  # Re-encoding JSON could lose a number's digits.
             with suppress(msgspec.DecodeError):
                 return _DecodedPart(schema_id, msgspec.json.format(payload, indent=0).decode())
         return _DecodedPart(schema_id, json.dumps(value, ensure_ascii=False))
@@ -120,7 +120,7 @@ class SchemaDecoder:
             return self._outage
 
     def _fetch(self, subject: str, schema_id: SchemaId) -> _FetchedSchema | str:
-        """The schema, or the lasting reason why there is none."""
+        """Returns the schema, or the reason if it is permanently unavailable. Transient failures raise."""
         if time.monotonic() < self._ask_at:
             raise TimeoutError
         try:
@@ -154,9 +154,9 @@ class RecordEncoders:
     def encoded(
         self, part: str, written: bytes | None, headers: list[Any], place: str, named_id: Any = None
     ) -> bytes | None:
-        """The bytes for the chosen schema, or else for the one that the line names. Raises UsageError too.
+        """Encodes a key or value with the chosen schema, or else with `named_id`. Also raises UsageError.
 
-        The id goes into the prefix. One in `headers` is removed, because readers would believe that.
+        The schema id goes into the prefix. An id in `headers` is removed, because readers would prefer it.
         """
         encode = self._chosen.get(part)
         if written is None or (encode is None and named_id is None):

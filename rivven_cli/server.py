@@ -1,4 +1,4 @@
-"""`rivven server`: run a broker; `rivven server init`: its first user; `reset-password`: the way back in."""
+"""`rivven server` runs a broker, `init` creates its first user, and `reset-password` recovers a login."""
 
 from __future__ import annotations
 
@@ -70,8 +70,8 @@ def server(
         return None
     if port is not None and not dev:
         raise click.UsageError("--port goes with --dev; elsewhere listeners[].bind names the port.")
-    # Start-up only makes things that stay: collecting meanwhile took a fifth of it. `settle` turns it on
-    # again.
+    # Start-up creates only long-lived objects, and garbage collection took a fifth of its time. `settle`
+    # enables the collector again.
     gc.disable()
     config = _configuration(config_path, dev, data_dir, port, serves=True)
     return serve(config, config_path, ready_file, processes)
@@ -108,7 +108,7 @@ def serve(
 @output_option
 def init(config_path: Path | None, data_dir: Path | None, admin: str, output: str) -> int:
     """Store the first user in a stopped broker's data directory and show its password once."""
-    gc.disable()  # what is imported stays, and the process ends before there is anything to collect
+    gc.disable()  # This short-lived process creates almost no garbage.
     config = _configuration(config_path, False, data_dir)
     from rivven.app.first_start import init as init_admin
 

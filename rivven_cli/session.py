@@ -39,7 +39,7 @@ class CliSession:
         self._admin: AdminApi | None = None
         self._registry: RegistryApi | None = None
         self.unheard: set[int] = set()
-        """The nodes that have not heard of what this command has revoked."""
+        """The ids of the nodes that have not confirmed this command's revocation."""
 
     @property
     def connection(self) -> Connection:
@@ -88,13 +88,13 @@ class CliSession:
         return bool(found.admin_token) or "@" in str(found.settings.get("sasl.username", ""))
 
     def patient_admin(self, seconds: float) -> AdminApi:
-        """The same for calls that take long; waits for `seconds`, or --timeout if that is more."""
+        """Returns an Admin API client for slow calls, which waits for `seconds` or a longer --timeout."""
         from rivven_client.admin import AdminApi
 
         return AdminApi(self._find_profile(), max(seconds, self.timeout_s))
 
     def with_unheard(self, output: str, facts: Mapping[str, Any]) -> Mapping[str, Any]:
-        """The result of a revocation. People get `warn_of_unheard` instead of the further member."""
+        """Adds `unheard_nodes` to a revocation's JSON or YAML result. Tables use `warn_of_unheard`."""
         if output == "table" or not self.unheard:
             return facts
         return {**facts, "unheard_nodes": sorted(self.unheard)}
@@ -127,7 +127,7 @@ def _patience(timeout_s: float) -> dict[str, str]:
         "socket.connection.setup.timeout.ms": str(wait_ms),
         "api.version.request.timeout.ms": str(request_ms),
         "socket.timeout.ms": str(max(request_ms, 60_000)),
-        # No failed connection prompts the question whether another node has taken over from a silent one.
+        # Refresh often: a hung node fails no connection, so nothing else reveals a new leader.
         "topic.metadata.refresh.interval.ms": "3000",
         "metadata.max.age.ms": "900000",
     }
@@ -149,7 +149,7 @@ def session_of(ctx: click.Context) -> CliSession:
 
 
 def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Callable[P, Result]:
-    """Give a command its session, and so the connection options."""
+    """Decorates a command so that it receives a `CliSession` built from the connection options."""
 
     @wraps(function)
     def command(*arguments: P.args, **options: P.kwargs) -> Result:

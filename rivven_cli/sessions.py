@@ -65,7 +65,7 @@ def kill(
         try:
             everywhere.end(live)
         except ClientFailed as failure:
-            # Of several sessions some may have ended by themselves meanwhile: that was the aim.
+            # A principal's session may have ended by itself meanwhile, which counts as success.
             if failure.kind is not FailureKind.NOT_FOUND or principal is None:
                 raise
     done(output, f"{len(chosen)} sessions ended", {"ended": chosen})

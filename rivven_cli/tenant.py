@@ -338,7 +338,7 @@ def delete(session: CliSession, name: str, yes: bool, output: str) -> None:
 
 
 def _confirm_on_a_terminal(question: str, yes: bool) -> None:
-    """These changes delete nothing, so a script needs no --yes."""
+    """Asks for confirmation only on a terminal. Scripts need no --yes for changes that delete nothing."""
     confirm(question, yes or not sys.stdin.isatty())
 
 

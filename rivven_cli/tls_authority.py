@@ -310,9 +310,10 @@ def _authority(
 def _kept(
     path: Path, authority: Authority
 ) -> tuple[list[x509.CertificateRevocationList], int, list[x509.RevokedCertificate]]:
-    """(lists of other authorities, number and entries of ours) of a file that may not be there yet.
+    """Reads a CRL file, if any. Returns other issuers' CRLs, and this authority's CRL number and entries.
 
-    A list in the authority's name with another signature is refused: going on would drop what it holds.
+    A CRL with this authority's name but another signature is refused, since replacing it would drop its
+    entries.
     """
 
     from rivven.tls.inspection import CertificateFileError, revocation_lists_in

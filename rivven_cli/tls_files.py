@@ -151,7 +151,7 @@ def stamp(moment: datetime) -> str:
 
 
 def certificate_row(facts: CertificateFacts) -> dict[str, object]:
-    """One certificate as JSON and YAML hold it."""
+    """Returns a certificate's fields for JSON or YAML output."""
     dates = facts.dates
     return {
         "file": str(dates.path),

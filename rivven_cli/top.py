@@ -1,4 +1,4 @@
-"""`rivven top`: what is written, read and connected, renewed every few seconds."""
+"""`rivven top`: live produce rates, consumer lag and connections, refreshed every few seconds."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def _views(
 
 
 def _connections(session: CliSession) -> dict[str, Any]:
-    """Who is connected, counted; or why that is not known."""
+    """Returns connection counts by principal, client id and address, or the reason why they are unknown."""
     everywhere = LiveSessions(session)
     try:
         found = Counter(
@@ -98,7 +98,7 @@ def _connections(session: CliSession) -> dict[str, Any]:
 
 
 def _print(view: dict[str, Any]) -> None:
-    """For pipes: one view below the other."""
+    """Prints one refresh as plain tables, for output that is not a terminal."""
     click.echo(_headline(view))
     for name, columns in TABLES.items():
         click.echo()
@@ -161,7 +161,7 @@ def _rounded(row: dict[str, Any]) -> dict[str, Any]:
 
 @contextmanager
 def _keys_at_once() -> Iterator[None]:
-    """Hand over keys as they are typed, without showing them."""
+    """Puts the terminal in cbreak mode, so that key presses arrive at once and are not echoed."""
     if not sys.stdin.isatty():
         yield
         return
@@ -177,7 +177,7 @@ def _keys_at_once() -> Iterator[None]:
 
 
 def _asked_to_end(seconds: float) -> bool:
-    """Wait; whether q was typed meanwhile."""
+    """Waits up to `seconds`, and returns whether the user pressed q."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         time.sleep(seconds)
         return False

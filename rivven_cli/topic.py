@@ -169,7 +169,7 @@ def describe(session: CliSession, name: str, all_settings: bool, output: str) ->
 
 
 def _local_starts(session: CliSession, name: str) -> dict[int, int]:
-    """Only the Admin API has these. The rest of the description must not depend on it."""
+    """Returns each partition's local log start offset from the Admin API, or `{}` if that is unavailable."""
     from rivven_client.failures import ClientFailed
     from rivven_client.profile import ProfileError
 
@@ -305,7 +305,7 @@ def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
         with within(READERS_SECONDS):
             groups = reading_groups(session.connection)
     except (ClientFailed, ProfileError):
-        return  # The deletion reports what keeps it from the cluster.
+        return  # The deletion itself reports connection errors.
     with suppress(ClientFailed, ProfileError):
         groups |= _reading_applications(session)
     for group, read in groups.items():

@@ -90,7 +90,7 @@ def _inputs(blocks: Iterable[list[Any]]) -> Iterator[Input]:
 
 
 def _show(guest: Guest, record: Input, form: str) -> None:
-    """Each record is a batch of its own, as when a runner decides that a record fails."""
+    """Transforms one record as its own batch, as a runner does to isolate a failure. Prints the output."""
     from rivven_connect.guest import GuestError
 
     try:

@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from rivven_client.connection import Connection
 
 ALONE_SECONDS = 5.0
-"""A node without live peers is most likely a single one, so its Admin API is not worth a long wait."""
+"""The Admin API timeout for a node without live peers, which is most likely a single-node cluster."""
 
 
 @contextmanager
 def revoking(session: CliSession, user: str | None = None, password: str | None = None) -> Iterator[None]:
-    """Make the change in the block. If it is about a `user`, that one has this `password` then, or none."""
+    """Wraps a revocation, then finds the nodes that missed it. `password` is `user`'s new one, if any."""
     from rivven_client.admin import AdminApi
     from rivven_client.quorum import current_admin, view_of
 
@@ -57,7 +57,7 @@ def revoking(session: CliSession, user: str | None = None, password: str | None 
 
 
 def _down(connection: Connection) -> set[int]:
-    """All that Kafka's protocol tells: the nodes that have replicas, but are not among the live ones."""
+    """Returns the nodes that hold replicas but are not live, which is all that Kafka's metadata reveals."""
     found = connection.call(connection.admin().list_topics)
     partitions = (part for topic in found.topics.values() for part in topic.partitions.values())
     return {node for part in partitions for node in part.replicas}.difference(found.brokers)

@@ -84,7 +84,7 @@ def create(
         if groups:
             facts["groups"] = _alter(session, name, {"add_groups": list(groups)})["groups"]
     except ClientFailed as failure:
-        # The user is there and its password is said only now.
+        # The user already exists, and this is the only chance to show a generated password.
         _tell(output, f"user {name} created, in no group", facts)
         added = " ".join(f"--add {group}" for group in groups)
         raise CommandFailed(
@@ -213,7 +213,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
         from rivven_client import trials
         from rivven_client.security import list_rules
 
-        trials.change_rules(session.connection)  # the same right
+        trials.change_rules(session.connection)  # Deleting a user needs the same right as changing ACLs.
         if not _exists(session, name):
             raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
         rules = len(list_rules(session.connection, [{"principal": f"User:{name}"}]))
@@ -270,7 +270,7 @@ def _warn_of_rights(session: CliSession, name: str) -> None:
 
 
 def _check_admin_api(session: CliSession) -> None:
-    """Groups go over the Admin API: that it does not answer, or refuses us, is said before a user is made."""
+    """Fails before a user is created if the Admin API, which sets groups, is unreachable or refuses us."""
     from rivven_client.admin import path
 
     session.admin.get(path("users"))

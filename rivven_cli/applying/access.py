@@ -1,4 +1,4 @@
-"""Users, roles, their members and ACLs in `rivven apply`."""
+"""`rivven apply` handlers for users, roles, role members and ACLs."""
 
 from __future__ import annotations
 
@@ -202,12 +202,12 @@ def member_of(key: ThingKey) -> tuple[str, str]:
 
 
 class MemberHandler(Handler):
-    """Each member of a role is a thing of its own, so that several sets can give the same role."""
+    """Treats each role membership as its own resource, so that several apply sets can grant one role."""
 
     kind, section, entry = "member", "", FileEntry
 
     def wanted(self, entry: FileEntry, folder: Path) -> Iterator[WantedThing]:
-        return iter(())  # They are written in their roles.
+        return iter(())  # Members are declared inside their role's entry.
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
         site = self.site

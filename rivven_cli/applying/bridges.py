@@ -45,7 +45,7 @@ class BridgeHandler(Handler):
         yield WantedThing(ThingKey(self.kind, "", entry.name), members, more=more)
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
-        """An export has no address, because that belongs in the properties."""
+        """Returns the existing bridges. An export omits the address, which belongs in the properties file."""
         names = (*_MEMBERS, *(("address", "state") if keys else ()))
         return {
             ThingKey(self.kind, "", each["name"]): {name: each[name] for name in names}
@@ -54,7 +54,7 @@ class BridgeHandler(Handler):
         }
 
     def mirrors(self) -> set[str]:
-        """The topics of the root that are mirrors."""
+        """Returns the names of the mirror topics in the root realm."""
         every = self.site.api.listing(path("bridges"))
         return {name for each in every if not each["into"] for name in each["mirrors"]}
 
@@ -86,7 +86,7 @@ class BridgeHandler(Handler):
             self._send(change, validate_only=False)
 
     def _send(self, change: PlannedChange, *, validate_only: bool) -> str:
-        """Returns the broker's warning."""
+        """Creates or updates the bridge through the Admin API, and returns the broker's warning."""
         assert change.wanted is not None
         body = {name: value for name, value in change.differing.items() if name != "address"}
         body["validate_only"] = validate_only

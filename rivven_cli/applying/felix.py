@@ -1,4 +1,4 @@
-"""The documents `Tenant`, `Namespace`, `Stream` and `Bridge` of `felix.io/v1`, as entries of a file."""
+"""Converts `felix.io/v1` documents (`Tenant`, `Namespace`, `Stream`, `Bridge`) to `rivven apply` entries."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NO_MEANING = {
     "status": "a file says what shall be, and `rivven export` what is",
     "password": "a file holds no password; use password_file or password_env",
 }
-"""Kinds and members that people may well write, with the reason for refusing each."""
+"""Unsupported document kinds and keys that users may well write, each with the reason for refusing it."""
 
 _QUOTAS = {"max_streams": "topics", "max_publish_rate": "producer_record_rate", "max_storage": "storage"}
 
@@ -189,4 +189,4 @@ DOCUMENTS: Mapping[str, tuple[type[FileEntry], str, Callable[[Any], FileEntry]]]
     "Stream": (FelixStream, "topics", _stream),
     "Bridge": (FelixBridge, "bridges", _bridge),
 }
-"""For each kind its shape, the list that it belongs in, and how it becomes an entry there."""
+"""By document kind: its struct type, its section of an apply file, and the function that converts it."""

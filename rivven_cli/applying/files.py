@@ -24,7 +24,7 @@ class PlacedEntry(NamedTuple):
     entry: FileEntry
     where: str
     folder: Path
-    """A relative `password_file` is read from here."""
+    """The directory against which a relative `password_file` is resolved."""
 
 
 class EntryFault(ValueError):
@@ -33,7 +33,7 @@ class EntryFault(ValueError):
 
 
 def read_entries(paths: Sequence[Path]) -> list[PlacedEntry]:
-    """Raises CommandFailed."""
+    """Parses the given files, and those in the given directories, into entries. Raises CommandFailed."""
     found: list[PlacedEntry] = []
     try:
         for file in dict.fromkeys(file for path in paths for file in _files(path)):
@@ -62,7 +62,7 @@ def _entries(file: Path) -> Iterator[PlacedEntry]:
         documents = [(document, lines) for document, lines in parse_documents(content) if document]
     except YamlProblem as problem:
         raise _refused(f"{name}{problem.where and ', '}{problem.where}: {problem.reason}") from None
-    if not documents:  # It may be what a failed program has left, and a prune would take it at its word.
+    if not documents:  # A failed generator may leave an empty file, and --prune would delete everything.
         raise _refused(f"{name} is empty")
     for document, lines in documents:
         try:
@@ -122,7 +122,7 @@ def _check_keys(value: Any, shape: inspect.Type, path: KeyPath) -> None:
         for key, item in value.items():
             if key not in fields:
                 raise EntryFault((*path, key), _unknown("key", key, list(fields)))
-            if item is None:  # It may mean "none" as well as "as it is".
+            if item is None:  # Null is ambiguous: it could mean "unset" or "leave unchanged".
                 raise EntryFault((*path, key), f"{key} has no value: give one, or leave the key out")
             _check_keys(item, fields[key], (*path, key))
 

@@ -1,4 +1,4 @@
-"""What only the whole plan shows: a full quota, the end of the last administrator, a lifted denial."""
+"""Checks of a whole apply plan: exceeded quotas, removal of the last administrator, lifted denials."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ Things = Mapping[ThingKey, Members]
 
 
 class RightsView(NamedTuple):
-    """Who is what, in one state of the cluster. Principals are spelled as in ACLs."""
+    """The users, role memberships and cluster rights of one cluster state. Principals use ACL spelling."""
 
     users: dict[str, Members]
     roles: dict[str, set[str]]
-    """The principals of the roles that a user or a group has."""
+    """By user or group principal: the principals of its roles."""
     granted: set[str]
     """The principals that may alter the cluster."""
     denied: set[str]
 
     def names(self, principal: str) -> set[str]:
-        """All that a user or a group counts as."""
+        """Returns every principal that applies to a user or group: itself, `User:*`, its groups and roles."""
         own = {
             principal,
             "User:*",
@@ -43,7 +43,7 @@ class RightsView(NamedTuple):
 
 
 def _view(things: Things, site: ApplySite) -> RightsView:
-    """A tenant's administrators do not depend on the roles and ACLs of a namespace."""
+    """Builds the `RightsView` of `things`. Namespace roles and ACLs make nobody a tenant administrator."""
     view = RightsView({}, {}, set(), set())
     for key, members in things.items():
         if key.kind == "user" and members.get("enabled", True):
@@ -67,13 +67,13 @@ def _view(things: Things, site: ApplySite) -> RightsView:
 
 
 def guard_rights(site: ApplySite, changes: Iterable[PlannedChange]) -> None:
-    """Raises ValueError if no administrator would be left. Sets `needs` where somebody leaves a denial."""
+    """Raises ValueError if no administrator would remain. Sets `needs` on changes that lift a denial."""
     changes = [
         each
         for each in changes
         if each.key.kind in ("user", "role", "member") or _is_about_the_cluster(each.key)
     ]
-    # A new ACL may deny the cluster, and in the root a new member may join a role to which it is denied.
+    # A new ACL may deny cluster access. In the root, so may joining a role that has such a denial.
     denying = ("acl",) if site.tenant else ("acl", "member")
     taking = [each for each in changes if each.before is not None or each.key.kind in denying]
     if not taking:
@@ -111,7 +111,7 @@ def _keep_an_administrator(
     holders = site.api.get(site.route(site.tenant, "authz", "who-can"), question)["holders"]
     everybody = [parse_member(each["principal"]) for each in holders]
     supers = {f"User:{name}" for name, user in known.items() if user["super_user"]}
-    others: set[str] = set()  # They have the right from the configuration or a policy, which stay.
+    others: set[str] = set()  # Administrators by configuration or policy, which apply leaves alone.
     for principal in sorted(everybody, key=lambda name: (name != "User:*", name)):
         if not old.administers(principal, others):
             others.add(principal)
@@ -119,7 +119,7 @@ def _keep_an_administrator(
     def administrators(view: RightsView, candidates: Iterable[str]) -> list[str]:
         return [name for name in candidates if name in supers or view.administers(name, others)]
 
-    # Somebody who comes by a certificate or an identity provider counts only where no user has the right.
+    # Principals from a certificate or an identity provider count only if no local user is an administrator.
     outside = [name for name in everybody if name.removeprefix("User:") not in known]
     local = administrators(old, old.users)
     if (local or outside) and not administrators(new, [*new.users, *(() if local else outside)]):
@@ -150,7 +150,7 @@ def _mark_lifted_denials(
 
 
 def guard_quotas(site: ApplySite, planned: Mapping[ThingKey, PlannedChange]) -> None:
-    """Raises ValueError if the new things together exceed a quota. Deletions come too late to make room."""
+    """Raises ValueError if the planned additions exceed a quota. Deletions run later, so free no room."""
     added: dict[str, Counter[str]] = {}
     for (kind, realm, _), change in planned.items():
         if realm and change.wanted and kind in ("topic", "user", "namespace"):
@@ -164,7 +164,7 @@ def guard_quotas(site: ApplySite, planned: Mapping[ThingKey, PlannedChange]) -> 
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.SETTINGS):
                 raise
-            found = {"quotas": {}, "used": {"namespaces": 1, "users": 1}}  # as a new tenant has them
+            found = {"quotas": {}, "used": {"namespaces": 1, "users": 1}}  # the usage of a new tenant
         own = planned.get(ThingKey("namespace" if "/" in realm else "tenant", realm, realm))
         quotas = (found | (own.after if own else {}))["quotas"]
         for name, count in (+more).items():

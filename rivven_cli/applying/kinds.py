@@ -1,4 +1,4 @@
-"""Every kind of thing that `rivven apply` knows."""
+"""The handlers of all resource kinds that `rivven apply` supports."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ HANDLERS: tuple[type[Handler], ...] = (
     UserHandler,
     BridgeHandler,
 )
-"""Things are made in this order, and deleted in the reverse one. So no topic is ever without its masks and
-denials, and no user without its quotas."""
+"""Resources are created in this order and deleted in reverse. So a topic never exists without its masks and
+deny ACLs, nor a user without its quotas.
+"""
 
 SECTIONS = {handler.section: handler for handler in HANDLERS if handler.section}

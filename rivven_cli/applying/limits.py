@@ -1,4 +1,4 @@
-"""Quotas of clients and rules on data in `rivven apply`."""
+"""`rivven apply` handlers for client quotas and data rules."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ class RuleHandler(Handler):
         return {ThingKey(self.kind, self.site.namespace, name): each for name, each in self._rules.items()}
 
     def exported(self) -> list[Members]:
-        """Rules act in their order, so they are not sorted."""
+        """Returns the data rules as file entries, unsorted, because they apply in their stored order."""
         return [{"name": key.name, **members} for key, members in self.present(None).items()]
 
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
@@ -132,12 +132,12 @@ class RuleHandler(Handler):
         _show_warnings(answer)
 
     def review(self, changes: Sequence[PlannedChange]) -> None:
-        """A schema or a record may have come since the masks were applied, so unchanged ones count too."""
+        """Shows the broker's warnings for all masks, also unchanged ones: schemas or records may be new."""
         documents = [{"name": name, **members} for name, members in self._after(changes).items()]
         if any(each["type"] == "MaskField" for each in documents):
             try:
                 _show_warnings(replace_rules(self.site.api, documents, None, ["*"], True, self._route))
-            except ClientFailed as failure:  # A plan needs no right to change anything.
+            except ClientFailed as failure:  # Planning must work without the right to change rules.
                 older = lacks_member(failure, "dry_run")
                 reason = "the node runs an older version" if older else failure.reason
                 warn(f"the masks were not compared with their topics: {reason}")
@@ -149,5 +149,5 @@ class RuleHandler(Handler):
 
 def _show_warnings(answer: Members) -> None:
     for warning in answer["warnings"]:
-        if not warning.endswith(" yet"):  # A mask is made before its topic on purpose.
+        if not warning.endswith(" yet"):  # A mask is deliberately created before its topic.
             warn(warning)

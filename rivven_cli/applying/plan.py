@@ -18,7 +18,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 
 
 class ApplyPlan:
-    """The changes in their order. Making one raises CommandFailed or ClientFailed, and changes nothing."""
+    """The ordered changes of one apply. Planning only reads, and raises CommandFailed or ClientFailed."""
 
     def __init__(
         self, site: ApplySite, entries: Sequence[PlacedEntry], name: str | None, *, prune: bool
@@ -28,14 +28,14 @@ class ApplyPlan:
         self.wanted = self._wanted(entries)
         self.revision = 0
         self.marks: dict[ThingKey, str] = {}
-        """The state of each mark that the set has."""
+        """By resource: the state of its ownership label in this apply set."""
         self.existing: set[ThingKey] = set()
-        if name is not None:  # Marks are read first, so that a step of another apply after this is noticed.
+        if name is not None:  # Read the labels first, so that any later step of another apply is detected.
             self._read_marks()
         made = [key for key, state in self.marks.items() if state == "made" and key not in self.wanted]
         planned = self._compared(made if prune else [])
         self.kept = [] if prune else made
-        """What --prune would remove."""
+        """The resources that --prune would delete."""
         for change in planned.values():
             with self._about(change.key):
                 self.handlers[change.key.kind].check(change, planned)
@@ -95,14 +95,14 @@ class ApplyPlan:
                     raise ValueError(f"it would be pruned, but {thing.where} has {self.shown(key)} in it")
 
     def _ordered(self, planned: dict[ThingKey, PlannedChange]) -> list[PlannedChange]:
-        """The caller's own rights and user go last, because the caller needs them until then."""
+        """Sorts the changes for execution. The caller's own rights and user go last: the apply needs them."""
         me, own = f"User:{self.site.user}", set[ThingKey]()
         for key in [key for key, change in planned.items() if change.before is not None]:
             role, _, member = key.name.partition(" ")
             if key.kind == "member" and member == me:
                 whole = ThingKey("role", key.realm, role)
                 if whole in planned and planned[whole].wanted is None:
-                    del planned[key]  # It ends with its role.
+                    del planned[key]  # Deleting the role removes the membership.
                     key = whole
                 own.add(key)
             elif (key.kind, key.name) == ("user", self.site.user) or (
@@ -113,7 +113,7 @@ class ApplyPlan:
         def rank(change: PlannedChange) -> tuple[bool, bool, bool, int, bool, str]:
             key, deleting = change.key, change.wanted is None
             place, early = list(self.handlers).index(key.kind), self.handlers[key.kind].is_early(key)
-            if deleting and key.kind == "member":  # Before the users, whose deletion ends their roles.
+            if deleting and key.kind == "member":  # Before users: deleting one removes its memberships.
                 place = len(self.handlers)
             last = key in own, key in own and key.kind == "user"
             return *last, deleting, -place if deleting else place, early == deleting, change.action

@@ -1,4 +1,4 @@
-"""Shows a plan and carries it out, with a mark in the cluster for each thing that a named set makes."""
+"""Shows and executes an apply plan. Each resource that a named set creates gets an ownership label."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
         try:
             found[section] = handler(site).exported()
         except ClientFailed as failure:
-            if "no such page" in failure.reason:  # An older version has no things of this kind.
+            if "no such page" in failure.reason:  # An older broker lacks this resource kind.
                 continue
-            # Who reads only the root, or manages only a namespace, sees no tenants or no users.
+            # A root reader may be unable to list tenants, and a namespace administrator to list users.
             above = section in ("tenants", "namespaces") or (section == "users" and "/" in site.realm)
             if failure.kind is not FailureKind.DENIED or not above:
                 raise
             warn(f"you may not list the {section}, so they are left out")
-    if found.get("bridges"):  # A topic that is made before its bridge would never become a mirror.
+    if found.get("bridges"):  # Omit mirror topics: a topic created before its bridge never becomes a mirror.
         mirrors = BridgeHandler(site).mirrors()
         found["topics"] = [each for each in found["topics"] if each["name"] not in mirrors]
     for line in _left_out(site):
@@ -55,7 +55,7 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
 
 
 def _left_out(site: ApplySite) -> Iterator[str]:
-    """Names what exists and has no place in the file, as far as the caller may list it."""
+    """Yields a description of each resource that an export cannot hold, if the caller may list it."""
     lists = [(site.route(site.namespace, noun), text) for noun, text in _NOT_IN_FILES.items()]
     lists.append((path("revocations"), "revocations of certificates and JWTs"))
     if site.tenant:
@@ -112,12 +112,12 @@ def apply_files(
 
 
 class ApplyRunner:
-    """Before each request it tells the cluster of the step, which is refused if another apply was faster."""
+    """Executes a plan. A named set records each step first, which fails if a concurrent apply was faster."""
 
     def __init__(self, plan: ApplyPlan) -> None:
         self.done = 0
         self._plan, self._revision = plan, plan.revision
-        # A claim is left by an apply that was killed. It has made the thing if that is there.
+        # A killed apply leaves labels in the state "claimed". If the resource exists, that apply created it.
         self._unsaid: dict[ThingKey, str] = {
             key: "made" if key in plan.existing and key in plan.wanted else "dropped"
             for key, state in plan.marks.items()
@@ -149,7 +149,7 @@ class ApplyRunner:
 
     def _make(self, changes: list[PlannedChange]) -> None:
         plan, site = self._plan, self._plan.site
-        # What the operator makes inside a tenant is the tenant's from then on.
+        # A resource that the operator creates inside a tenant belongs to the tenant, so it gets no label.
         new = [
             each.key for each in changes if each.before is None and not _is_inside_a_tenant(each.key, site)
         ]
@@ -157,7 +157,7 @@ class ApplyRunner:
         try:
             plan.handlers[changes[0].key.kind].make(changes)
         except (Refused, NotAllowed):
-            if len(changes) == 1:  # An older claim may be that of an apply which has just made the thing.
+            if len(changes) == 1:  # Keep older claims: another apply may just have created the resource.
                 self._unsaid = {key: "dropped" for key in new if key not in plan.marks}
             raise
         self._unsaid = dict.fromkeys(new, "made")

@@ -57,7 +57,7 @@ class TenantEntry(RealmEntry, frozen=True, kw_only=True):
 
 
 def _body(change: PlannedChange) -> Members:
-    """The routes keep the quotas that a request does not name."""
+    """Returns the request body of a change. Removed quotas are null, since the routes keep omitted ones."""
     body = change.differing
     if "quotas" in body:
         body["quotas"] = dict.fromkeys((change.before or {}).get("quotas", ())) | body["quotas"]
@@ -140,7 +140,7 @@ class TenantHandler(Handler):
 
 
 def _widens(before: list[str], after: list[str]) -> bool:
-    """No networks at all mean every address."""
+    """Whether the networks `after` admit addresses that `before` does not. An empty list admits all."""
     old = [ip_network(each) for each in before]
     inside = (
         any(
@@ -177,7 +177,7 @@ class NamespaceHandler(Handler):
         }
         self._tenants = {key.name.partition("/")[0] for key in found}
         for key in keys or ():
-            if key.name.endswith(f"/{DEFAULT_NAMESPACE}"):  # It comes with its tenant.
+            if key.name.endswith(f"/{DEFAULT_NAMESPACE}"):  # This namespace is created with its tenant.
                 found.setdefault(key, {"display_name": "", "quotas": {}})
         return found
 

@@ -1,4 +1,4 @@
-"""What all kinds share: a thing's name, a change of it, the caller's place, and `Handler`."""
+"""Types shared by all resource kinds of `rivven apply`: keys, changes, `ApplySite` and `Handler`."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 
 Members = dict[str, Any]
-"""What a thing is like, in the words of the file. A member that the file leaves out stays as it is."""
+"""A resource's attributes, named as in the apply file. An attribute that the file omits stays unchanged."""
 
 Amount = str | int | float
 
 
 class ThingKey(NamedTuple):
-    """Its text is the name of its mark in the cluster. `realm` is the tenant or namespace that holds it."""
+    """Identifies a resource. Its `str` names the ownership label; `realm` is its tenant or namespace."""
 
     kind: str
     realm: str
@@ -39,25 +39,25 @@ class ThingKey(NamedTuple):
 
 @dataclass
 class WantedThing:
-    """A thing as a file has it. `password` is no member, so that no diff can show it."""
+    """A resource as an apply file declares it. `password` is outside `members`, so that no diff shows it."""
 
     key: ThingKey
     members: Members
     where: str = ""
     password: str | None = field(default=None, repr=False)
     more: Members = field(default_factory=dict)
-    """What a handler needs beside the members."""
+    """Extra data for the handler, which is not compared with the cluster."""
 
 
 @dataclass
 class PlannedChange:
-    """`before` is None for a thing to create, and `wanted` for one to delete."""
+    """A change to one resource. `before` is None for a creation, and `wanted` is None for a deletion."""
 
     key: ThingKey
     before: Members | None
     wanted: WantedThing | None
     needs: str = ""
-    """The kind that --allow-delete must name."""
+    """The kind that --allow-delete must name to permit this change; empty if none is needed."""
     note: str = ""
 
     @property
@@ -75,7 +75,7 @@ class PlannedChange:
 
 
 class ApplySite:
-    """The cluster as the caller sees it."""
+    """The target of an apply: the caller's user and realm, and the connections to the cluster."""
 
     def __init__(self, session: CliSession) -> None:
         self.session = session
@@ -88,7 +88,7 @@ class ApplySite:
         self.tenant = self.realm.partition("/")[0]
         self.namespace = f"{self.realm}/default" if self.realm and "/" not in self.realm else self.realm
         self.logins: dict[str, tuple[str, str | None]] = {}
-        """For the operator, the administrators of tenants whom the file names or this apply creates."""
+        """By tenant: the login of the administrator that the operator's file names or this apply creates."""
         self._connections = {self.namespace: session.connection}
         self._granted: set[tuple[str, str]] = set()
 
@@ -115,7 +115,7 @@ class ApplySite:
         return path("tenants", tenant, *inside, *parts) if realm else path(*parts)
 
     def require(self, realm: str, operation: str = "ALTER") -> None:
-        """Raises ClientFailed unless the caller may do this on the cluster of a realm."""
+        """Raises ClientFailed unless the caller may perform `operation` on the realm's cluster resource."""
         if (realm, operation) not in self._granted:
             question = {"action": operation, "resource": "cluster"}
             if not self.api.get(self.route(realm, "authz", "explain"), question)["allowed"]:
@@ -139,7 +139,7 @@ class LoginEntry(FileEntry, frozen=True, kw_only=True):
     password_env: str | None = None
 
     def password(self, folder: Path) -> str | None:
-        """Raises ValueError."""
+        """Returns the password from `password_file` or `password_env`, if one is set. Raises ValueError."""
         if self.password_file is not None and self.password_env is not None:
             raise ValueError("give password_file or password_env, not both")
         if self.password_file is not None:
@@ -158,39 +158,39 @@ class LoginEntry(FileEntry, frozen=True, kw_only=True):
 
 
 class Handler(ABC):
-    """One kind of thing. Its methods raise ValueError for what cannot be, and ClientFailed."""
+    """Plans and applies one resource kind. Methods raise ValueError for invalid input, and ClientFailed."""
 
     kind: ClassVar[str]
     section: ClassVar[str]
     """The key of the list in the file."""
     entry: ClassVar[type[FileEntry]]
     together: ClassVar[int] = 1
-    """How many changes one request makes."""
+    """The maximum number of changes in one request."""
 
     def __init__(self, site: ApplySite) -> None:
         self.site = site
 
     @abstractmethod
     def wanted(self, entry: Any, folder: Path) -> Iterator[WantedThing]:
-        """The things that an entry asks for, spelled as `present` would spell them."""
+        """Yields the resources that a file entry declares, in the same form that `present` returns."""
 
     @abstractmethod
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
-        """At least those of `keys` that exist. For None, all that belongs in an export."""
+        """Returns the existing resources, at least those in `keys`; with None, all exportable ones."""
 
     def complete(self, wanted: WantedThing, before: Members | None) -> None:  # noqa: B027 - few need it
-        """Add the members that depend on what exists."""
+        """Adds to `wanted` the attributes that depend on the resource's current state, `before`."""
 
     @abstractmethod
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
-        """Refuse what would fail, and set `needs` and `note`. It changes nothing in the cluster."""
+        """Raises if the change would fail, and sets its `needs` and `note`. Does not alter the cluster."""
 
     @abstractmethod
     def make(self, changes: Sequence[PlannedChange]) -> None:
-        """Make at most `together` changes, which have the same action."""
+        """Applies up to `together` changes, all with the same action, to the cluster."""
 
     def review(self, changes: Sequence[PlannedChange]) -> None:  # noqa: B027 - few need it
-        """Show the warnings that `make` would, where it is not called. It changes nothing in the cluster."""
+        """Shows the warnings of `make` in a dry run or when nothing changes. Does not alter the cluster."""
 
     def exported(self) -> list[Members]:
         return [{"name": key.name, **filled(members)} for key, members in sorted(self.present(None).items())]
@@ -199,7 +199,7 @@ class Handler(ABC):
         return key.name
 
     def is_early(self, key: ThingKey) -> bool:
-        """Whether it is made before the others of its kind, and deleted after them."""
+        """Whether the resource is created before the others of its kind, and deleted after them."""
         return False
 
 
@@ -208,7 +208,7 @@ def filled(members: Members) -> Members:
 
 
 def number_of(unit: str, name: str, given: Amount) -> int | float:
-    """`unit` is a name that `plain_amount` understands. Raises ValueError."""
+    """Parses an amount such as `1GiB` into a number, in the unit of the setting `unit`. Raises ValueError."""
     try:
         value = float(plain_amount(unit, str(given)))
         return int(value) if value == int(value) else value

@@ -49,7 +49,7 @@ class TopicEntry(FileEntry, frozen=True, kw_only=True):
 
 
 class StreamTopicEntry(TopicEntry, frozen=True, kw_only=True):
-    """A `Stream` can name only a few settings, so the others stay."""
+    """The topic of a `Stream` document, which can set only a few settings and leaves the others unchanged."""
 
 
 class TopicHandler(Handler):
@@ -59,7 +59,7 @@ class TopicHandler(Handler):
         super().__init__(site)
         self._names: dict[tuple[str, str], str] = {}
         self._namespaces = {site.namespace}
-        """Those that are known to exist."""
+        """The namespaces that are known to exist."""
 
     def wanted(self, entry: TopicEntry, folder: Path) -> Iterator[WantedThing]:
         site, name = self.site, entry.name
@@ -108,7 +108,7 @@ class TopicHandler(Handler):
         return found
 
     def _in_metadata(self) -> dict[ThingKey, Members]:
-        """The operator cannot act in a tenant, but sees its topics in the metadata."""
+        """Returns all topics from the cluster metadata, where the operator can also see those of tenants."""
         items = self.site.api.get(path("metadata"))["items"]
         first = (each for each in items if each["kind"] == "partition" and each["partition"] == 0)
         replicas = Counter({each["id"]: len(each["replicas"]) - len(each["removing"]) for each in first})
@@ -124,7 +124,7 @@ class TopicHandler(Handler):
 
     def complete(self, wanted: WantedThing, before: Members | None) -> None:
         if before is not None and before["replicas"] > wanted.members.get("replicas", before["replicas"]):
-            with suppress(ClientFailed, KeyError):  # Kafka's answer counts both ends of a move.
+            with suppress(ClientFailed, KeyError):  # Kafka counts old and new replicas during a move.
                 before["replicas"] = self._in_metadata()[wanted.key]["replicas"]
         if before is not None and "config" in wanted.members:
             own, merged = before["config"], wanted.more["merged"]
@@ -153,7 +153,8 @@ class TopicHandler(Handler):
                 warn(f"warning: {self.shown(change.key)} may lose records because of {', '.join(shorter)}")
         elif realm in self._namespaces:
             self._create(change, realm, trial=True)
-        else:  # The caller's own place judges what does not depend on the namespace, under a free name.
+        # The namespace does not exist yet, so validate in the caller's own, under an unused topic name.
+        else:
             taken = {collision_key(each.name) for each in topics.list_topics(site.session.connection)}
             names = (f"{name[:240]}{number}" if number else name for number in count())
             free = next(each for each in names if collision_key(each) not in taken)
@@ -217,7 +218,7 @@ class TopicHandler(Handler):
 
 
 def _keeping_less(before: Members, after: Members) -> list[str]:
-    """The settings by which a topic may keep fewer records. An unset one has a default that is not known."""
+    """Returns the changed settings that may shorten retention. Unset ones count: their default is unknown."""
 
     def keeps(name: str) -> bool:
         old, new = before.get(name), after.get(name)
@@ -233,7 +234,7 @@ def _keeping_less(before: Members, after: Members) -> list[str]:
 
 
 def _is_the_brokers(setting: str, realm: str) -> bool:
-    """A move sets throttles for a while, and the operator sets the encryption of a tenant."""
+    """Whether the topic's owner does not manage a setting: reassignment throttles, a tenant's encryption."""
     return _THROTTLE in setting or (bool(realm) and setting.startswith("encryption."))
 
 
