@@ -113,7 +113,7 @@ __all__ = [
 ]
 
 
-if not TYPE_CHECKING:  # A type checker would take every misspelt name for one of these.
+if not TYPE_CHECKING:  # A type checker would accept every misspelt name through `__getattr__`.
 
     def __getattr__(name: str) -> Any:
         """Import a public name on first use (PEP 562)."""

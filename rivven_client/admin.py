@@ -1,8 +1,7 @@
-"""The Admin API as commands use it: one call, one answer, and failures told apart by what a person does
-about them.
+"""A blocking client of the Admin API, which maps HTTP errors to `ClientFailed` kinds by their remedy.
 
-HTTP/1.1 over the standard library. TLS is verified with the profile's authority; user and password, or a
-token, go over TLS only. It knows no route.
+It uses the standard library's HTTP/1.1 and defines no routes. TLS is verified with the profile's CA.
+Passwords and tokens are sent over TLS only.
 """
 
 from __future__ import annotations
@@ -25,15 +24,15 @@ from rivven_client.handshake import tls_context
 from rivven_client.profile import Profile
 
 ANSWER_BYTES_MAX = 64 << 20
-"""A page of a list has some 100 KB; stops a wrong address from filling memory."""
+"""The response size limit. A page has some 100 KB; this stops a wrong address from filling memory."""
 
 PAGES_MAX = 10_000
-"""Pages `listing` asks for: ten million items at the largest page; more is a server that repeats itself."""
+"""The most pages that `listing` requests: ten million items. More would mean that the server is looping."""
 
 PAGE_LIMIT = 1_000
 
 Query = Mapping[str, str | int] | Sequence[tuple[str, str]]
-"""Query parameters; pairs where one stands several times."""
+"""Query parameters, as a mapping, or as pairs if a name repeats."""
 
 _KINDS = {
     401: FailureKind.AUTHENTICATION,
@@ -46,10 +45,11 @@ _KINDS = {
 
 
 _BUSY_ERROR = "CONCURRENT_TRANSACTIONS"
-"""The error of a 409 that ends once another operation has finished. A lasting conflict is a 409 too."""
+"""The error name that marks a 409 as transient, until another operation ends. Lasting conflicts are 409 too.
+"""
 
 _NO_VALUE = b'"error":"RESOURCE_NOT_FOUND"'
-"""Tells a key without a value from a cache that does not exist."""
+"""Marks the 404 of a cache key without a value, as opposed to that of a missing cache."""
 
 
 class Unspent(Exception):
@@ -69,7 +69,7 @@ class AdminApi:
 
     def __init__(self, profile: Profile, timeout_s: float = 15.0) -> None:
         self._urls = [urlsplit(url.strip()) for url in profile.admin_url.split(",")]
-        """The first is in use. One that cannot be reached, or has no quorum, goes to the end."""
+        """The first URL is in use. A URL that is unreachable or has no quorum moves to the end."""
         if any(url.scheme not in ("https", "http") or not url.hostname for url in self._urls):
             raise ClientFailed(
                 f"{profile.name}: admin.url is missing or not https://HOST:PORT", FailureKind.SETTINGS
@@ -77,7 +77,7 @@ class AdminApi:
         self._profile = profile
         self._timeout_s = timeout_s
         self.unheard: set[int] = set()
-        """The nodes that have not heard of a revocation that was made through this object."""
+        """The ids of the nodes that have not confirmed a revocation made through this client."""
 
     @property
     def url(self) -> str:
@@ -94,34 +94,34 @@ class AdminApi:
         return [url.geturl() for url in self._urls]
 
     def at(self, url: str, seconds: float | None = None) -> AdminApi:
-        """The same login for exactly one node. It waits for `seconds` at most."""
+        """Returns a client with the same login for one node's URL, with a timeout of at most `seconds`."""
         timeout_s = self._timeout_s if seconds is None else min(seconds, self._timeout_s)
         return AdminApi(replace(self._profile, admin_url=url), timeout_s)
 
     def get(self, path: str, query: Query | None = None) -> Any:
-        """The answer's JSON. Raises ClientFailed."""
+        """Sends a GET request and returns the decoded JSON. Raises ClientFailed."""
         return self._call("GET", path, None, query)
 
     def post(self, path: str, body: Mapping[str, Any] | bytes | None = None) -> Any:
-        """Send JSON or bytes; the answer's JSON, None when there is none. Raises ClientFailed."""
+        """POSTs JSON or bytes. Returns the decoded JSON response, or None if empty. Raises ClientFailed."""
         return self._call("POST", path, {} if body is None else body)
 
     def put(self, path: str, body: Mapping[str, Any]) -> Any:
-        """Send JSON; the answer's JSON, None when there is none. Raises ClientFailed."""
+        """PUTs JSON. Returns the decoded JSON response, or None if empty. Raises ClientFailed."""
         return self._call("PUT", path, body)
 
     def patch(self, path: str, body: Mapping[str, Any]) -> Any:
-        """Send JSON; the answer's JSON, None when there is none. Raises ClientFailed."""
+        """PATCHes with JSON. Returns the decoded JSON response, or None if empty. Raises ClientFailed."""
         return self._call("PATCH", path, body)
 
     def delete(
         self, path: str, query: Mapping[str, str | int] | None = None, body: Mapping[str, Any] | None = None
     ) -> Any:
-        """The answer's JSON, None when there is none. Raises ClientFailed."""
+        """Sends DELETE. Returns the decoded JSON response, or None if empty. Raises ClientFailed."""
         return self._call("DELETE", path, body or {}, query)
 
     def get_bytes(self, path: str) -> bytes | None:
-        """An answer that is no JSON, or None if the route says that it has no value. Raises ClientFailed."""
+        """GETs a raw response body, or None if the route reports no value. Raises ClientFailed."""
         found: bytes | None = self._call("GET", path, None, raw=True)
         return found
 
@@ -149,7 +149,7 @@ class AdminApi:
         *,
         raw: bool = False,
     ) -> Any:
-        """A node with a quorum is preferred, even for a reading: others may lack a new token or user."""
+        """Sends a request with failover. Nodes with a quorum go first: others may lack a new login."""
         if self.realm and path.startswith("/v1/") and not path.startswith("/v1/tenants"):
             path = f"/v1/tenants/{self.realm.replace('/', '/namespaces/')}{path.removeprefix('/v1')}"
         target = f"{path}?{urlencode(query)}" if query else path
@@ -162,7 +162,7 @@ class AdminApi:
                 if isinstance(unspent.failure, NoQuorum):
                     without_quorum.append(self._urls[0])
                 self._urls = self._urls[1:] + self._urls[:1]
-        # None has one. A node may still answer from its own copy, or wait for the end of an election.
+        # No node has a quorum. One may still answer from its local metadata, or wait out an election.
         deadline = time.monotonic() + self._timeout_s / 2
         for url in without_quorum if several else ():
             self._urls.sort(key=url.__ne__)
@@ -183,7 +183,7 @@ class AdminApi:
         *,
         quorum_required: bool,
     ) -> Any:
-        """Ask the first address. Raises Unspent or ClientFailed."""
+        """Sends the request to the first URL. Raises Unspent or ClientFailed."""
         headers = {"Accept": "application/json", "User-Agent": "rivven-cli"}
         if quorum_required:
             headers["Rivven-Quorum"] = "required"
@@ -258,14 +258,14 @@ class AdminApi:
         try:
             own = {"ssl.ca.location": self._profile.admin_ca} if self._profile.admin_ca else {}
             return tls_context({**self._profile.settings, **own})
-        except OSError as error:  # ssl.SSLError is one
+        except OSError as error:  # This includes ssl.SSLError.
             raise ClientFailed(
                 f"{self._profile.name}: the certificate files of the profile: {error.strerror or error}",
                 FailureKind.TLS,
             ) from None
 
     def _authorization(self) -> dict[str, str]:
-        """A token if the profile has one, else user and password, or its JWT; nothing over plain HTTP."""
+        """Returns the Authorization header: token, else password, else JWT. Empty over plain HTTP."""
         profile = self._profile
         if self._urls[0].scheme != "https":
             return {}

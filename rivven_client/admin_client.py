@@ -41,11 +41,11 @@ class Admin(
 
     def __init__(self, *, timeout_s: float = DEFAULT_TIMEOUT_S, **login: Unpack[Login]) -> None:
         self.blocking = Blocking(timeout_s=timeout_s, **login)
-        """The same calls without `await`, and the connection."""
+        """The underlying blocking client, which has the same calls and holds the connection."""
 
     @classmethod
     def over(cls, blocking: Blocking) -> Self:
-        """The same for calls that are made in another way."""
+        """Wraps an existing blocking `Admin`, such as one that retries, in the asyncio interface."""
         made = cls.__new__(cls)
         made.blocking = blocking
         return made

@@ -1,8 +1,8 @@
-"""Administration as plain calls: topics, groups, rules and users over Kafka's protocol, and over the Admin
-API what that has no words for.
+"""The blocking `Admin`. Topics, groups, ACLs and users go over Kafka's protocol, and everything else over the
+Admin API.
 
-Each call waits for its answer and raises ClientFailed. One that reads and got no answer raises Unavailable,
-one that changes something OutcomeUnknown.
+Each call waits for its response and raises ClientFailed. Without a response, a read raises Unavailable and a
+write raises OutcomeUnknown.
 """
 
 from __future__ import annotations
@@ -62,8 +62,7 @@ class Admin(
         check_options(login, Login)
         check("timeout_s", timeout_s, float)
         self.connection = Connection(profile_for(login), timeout_s, "rivven-client")
-        """For what has no method here: the functions of `rivven_client.topics`, `groups` and `security` take
-        it."""
+        """The connection, for the functions of `rivven_client.topics`, `groups` and `security`."""
 
     def __enter__(self) -> Self:
         return self
@@ -74,20 +73,20 @@ class Admin(
         self.close()
 
     def close(self) -> None:
-        """Let go of the connections."""
+        """Closes the connections."""
         self.connection.close()
 
     @reads
     def unheard_nodes(self) -> list[int]:
-        """The nodes that have not heard of all changes so far, and may still accept what was revoked.
+        """Returns the nodes that lack the latest metadata changes, and may accept revoked access.
 
-        Ask after `delete_user`, `put_user` or a change of rules: Kafka's answers cannot say it.
+        Call it after `delete_user`, `put_user` or an ACL change, since Kafka's responses cannot name them.
         """
         return list(self.api.get(path("cluster", "unheard"))["unheard_nodes"])
 
     @reads
     def cluster(self) -> _topics.ClusterInfo:
-        """Its id, controller and nodes."""
+        """Returns the cluster's id, controller and nodes."""
         return _topics.cluster_info(self.connection)
 
     @reads
@@ -109,7 +108,7 @@ class Admin(
         copies: int | None = None,
         settings: Mapping[str, str] | None = None,
     ) -> None:
-        """Make a topic; what is left out is the broker's default."""
+        """Creates a topic. `copies` is the replication factor; omitted values use the broker's defaults."""
         _topics.create_topic(
             self.connection, name, partitions, settings or {}, validate_only=False, copies=copies
         )
@@ -149,8 +148,9 @@ class Admin(
 
     @changes
     def reset_group(self, name: str, topic: str, to: str | int | datetime = "earliest") -> dict[int, int]:
-        """Have a group without members go on elsewhere: "earliest", "latest", an offset or a time. The new
-        offsets."""
+        """Resets an empty group's offsets in a topic to "earliest", "latest", an offset or a time. Returns
+        the new offsets by partition.
+        """
         where, value = (to, None) if isinstance(to, str) else ("offset", to)
         if isinstance(to, datetime):
             where, value = "time", round(1000 * to.timestamp())
@@ -165,22 +165,22 @@ class Admin(
 
     @reads
     def rules(self, /, **wanted: str) -> list[_security.Rule]:
-        """Access rules, all or those with these fields: `rules(principal="User:ann")`."""
+        """Returns all ACLs, or those with the given field values: `rules(principal="User:ann")`."""
         return _security.list_rules(self.connection, [wanted])
 
     @changes
     def add_rules(self, *rules: _security.Rule) -> None:
-        """Add access rules."""
+        """Creates ACLs."""
         _security.create_rules(self.connection, rules)
 
     @changes
     def remove_rules(self, /, **wanted: str) -> list[_security.Rule]:
-        """Remove the access rules with these fields, and tell which they were."""
+        """Deletes the ACLs with the given field values, and returns them."""
         return _security.delete_rules(self.connection, [wanted])
 
     @reads
     def users(self) -> list[_security.UserInfo]:
-        """Every user with its ways to log in."""
+        """Returns every user with its SCRAM mechanisms."""
         return _security.list_users(self.connection)
 
     @changes
@@ -213,7 +213,7 @@ class Admin(
         scope: Sequence[str] = (),
         allowed_cidrs: Sequence[str] = (),
     ) -> Item:
-        """Make an API token. Its secret is `token` of the answer, this once."""
+        """Creates an API token. The response's `token` is its secret, which is shown only once."""
         wanted: Item = {"name": name, "ttl_ms": _ms(lives), "allowed_cidrs": list(allowed_cidrs)}
         if owner is not None:
             wanted["owner"] = owner
@@ -228,7 +228,7 @@ class Admin(
 
     @changes
     def revoke_token(self, id_: str) -> list[int]:
-        """End a token for good; its sessions end. Returns the nodes that have not heard of it."""
+        """Revokes a token and ends its sessions. Returns the nodes that have not confirmed this."""
         return self._revoked(path("tokens", id_))
 
     @reads
@@ -246,7 +246,7 @@ class Admin(
 
     @changes
     def delete_role(self, name: str) -> list[int]:
-        """Delete a role; nobody has it any more. Returns the nodes that have not heard of it."""
+        """Deletes a role with its memberships. Returns the nodes that have not confirmed this."""
         return self._revoked(path("roles", name))
 
     @changes
@@ -256,7 +256,7 @@ class Admin(
 
     @changes
     def revoke(self, role: str, *members: str) -> list[int]:
-        """Take a role from users and groups. Returns the nodes that have not heard of it."""
+        """Revokes a role from users and groups. Returns the nodes that have not confirmed this."""
         return self._revoked(*(path("roles", role, "members", member) for member in members))
 
     @reads
@@ -266,7 +266,7 @@ class Admin(
 
     @reads
     def keys(self) -> Item:
-        """The keys that encrypt storage, and what rests on each."""
+        """Returns the key-encryption keys, each with the topics and segments that depend on it."""
         return _item(self.api.get(path("keys")))
 
     @changes
@@ -286,7 +286,7 @@ class Admin(
 
     @reads
     def explain(self, principal: str, action: str, resource: str) -> Item:
-        """Whether somebody may do something, and which rule says so."""
+        """Returns whether a principal may perform an action on a resource, and the reason."""
         query = {"principal": principal, "action": action, "resource": resource}
         return _item(self.api.get(path("authz", "explain"), query))
 

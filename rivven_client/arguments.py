@@ -1,7 +1,7 @@
-"""Holds the arguments of public calls against their annotations.
+"""Checks the arguments of public calls against their type annotations at run time.
 
-Python takes a text for a list of its letters, and librdkafka's bindings answer a wrong type with errors that
-name no argument. Messages here name types and never values, which may be secrets.
+Python accepts a string as a sequence of characters, and librdkafka's bindings report a wrong type without
+naming the argument. Messages here name types and never values, which may be secrets.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def check_options(options: Mapping[str, object], known: type) -> None:
 
 
 def checked(function: Callable[Given, Result]) -> Callable[Given, Result]:
-    """The function, which raises WrongArgument for an argument that does not fit its annotation."""
+    """Decorates a function to raise WrongArgument if an argument does not match its annotation."""
     signature = inspect.signature(function)
 
     @wraps(function)
@@ -119,13 +119,13 @@ def _fits(value: Any, hint: Any) -> bool:
         return value in inner
     if kind is tuple:
         return isinstance(value, (tuple, list)) and len(value) == len(inner) and all(map(_fits, value, inner))
-    if kind is Mapping:  # Settings may be numbers, so only the values that are lists are looked at.
+    if kind is Mapping:  # Settings may be numbers, so only list values are checked.
         return isinstance(value, Mapping) and all(
             _fits(key, inner[0]) and (get_origin(inner[1]) is None or _fits(item, inner[1]))
             for key, item in value.items()
         )
     if kind is not Callable and inner and issubclass(kind, Iterable):
-        items = value if isinstance(value, Collection) else ()  # A look at a generator would use it up.
+        items = value if isinstance(value, Collection) else ()  # Checking would exhaust a generator.
         return _is_list(value) and all(_fits(item, inner[0]) for item in items)
     return _is_a(value, kind)
 

@@ -61,7 +61,7 @@ class Avro(RegistryFormat[Any]):
             if self._is_bytes:
                 return bytes(value)
             self._avro.schemaless_writer(out, self._parsed, value, strict_allow_default=True)
-        except self._avro.validation.ValidationError as error:  # Its own text shows the value.
+        except self._avro.validation.ValidationError as error:  # Its message would reveal the value.
             field = max((str(each.field or "") for each in error.errors), key=len, default="")
             raise misfit(f"{field or 'it'} is missing or has another type") from None
         except (ValueError, TypeError, ArithmeticError, LookupError, RecursionError) as error:

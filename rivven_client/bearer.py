@@ -20,7 +20,7 @@ _PROVIDER = ("token.endpoint.url", "client.id", "client.secret", "scope")
 
 
 def jwt_of(profile: Profile, timeout_s: float) -> str | None:
-    """None if the profile logs in otherwise. Raises ClientFailed."""
+    """Returns the profile's cached or fresh JWT, or None if it uses no OAuth. Raises ClientFailed."""
     if profile.jwt_source is not None:
         return _kept(profile.jwt_source).fresh(profile.jwt_source)
     url, client, secret, scope = (profile.settings.get(f"sasl.oauthbearer.{name}", "") for name in _PROVIDER)
@@ -36,7 +36,7 @@ class _KeptJwt:
         self._kept = "", 0.0
 
     def fresh(self, source: Callable[[], tuple[str, float]]) -> str:
-        """It is used for half of its life, so that it does not end on its way."""
+        """Returns the cached JWT, renewed after half its lifetime so that it never expires in transit."""
         if time.time() >= self._kept[1]:
             token, ends = source()
             self._kept = token, (time.time() + ends) / 2
@@ -51,7 +51,7 @@ def _kept(_source: object) -> _KeptJwt:
 def _ask(
     url: str, client: str, secret: str, scope: str, authority: tuple[str | None, str | None], timeout_s: float
 ) -> tuple[str, float]:
-    """The grant "client credentials", as librdkafka asks for it."""
+    """Gets a JWT and its expiry with OAuth's client credentials grant, as librdkafka does."""
     parts = urlsplit(url)
     login = b64encode(f"{client}:{secret}".encode()).decode()
     headers = {"Authorization": f"Basic {login}", "Content-Type": "application/x-www-form-urlencoded"}

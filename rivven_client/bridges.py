@@ -16,9 +16,9 @@ _LOOK_SECONDS = 0.25
 
 
 def source_properties(source: str | Path | Mapping[str, str]) -> dict[str, str]:
-    """A properties file of Java or librdkafka, or such settings, with the content of each file they name.
+    """Returns a bridge source's settings, from a properties file or a mapping, with PEM files inlined.
 
-    The broker opens no file for a bridge. Raises ProfileError.
+    They are inlined because the broker opens no file for a bridge. Raises ProfileError.
     """
     given = dict(source) if isinstance(source, Mapping) else read_pairs(Path(source))
     for part in ("ssl.ca", "ssl.certificate", "ssl.key", "https.ca"):
@@ -30,13 +30,13 @@ def source_properties(source: str | Path | Mapping[str, str]) -> dict[str, str]:
 
 
 def resume(api: AdminApi, name: str, accept_gaps: Sequence[str]) -> Item:
-    """Raises ClientFailed."""
+    """Resumes a bridge, and accepts gaps in the topics matching `accept_gaps`. Raises ClientFailed."""
     patterns = [accept_gaps] if isinstance(accept_gaps, str) else [*accept_gaps]
     return dict(api.post(path("bridges", name, "resume"), {"accept_gaps": patterns} if patterns else None))
 
 
 def source_access(api: AdminApi, source: str | Path | Mapping[str, str]) -> Item:
-    """Raises ClientFailed and ProfileError."""
+    """Returns the ACLs and quotas of a source cluster. Raises ClientFailed and ProfileError."""
     return dict(api.post(path("bridge-exports"), {"properties": source_properties(source)}))
 
 
@@ -46,7 +46,7 @@ def promote(
     """Begin a promotion and wait for its end, also while nodes fail. Raises ClientFailed."""
     found, deadline = api.post(path("bridges", name, "promote"), {"force": force}), time.monotonic() + seconds
     begun = found["since_ms"]
-    while found["state"] in ("promoting", "closing") or found["since_ms"] < begun:  # That node is behind.
+    while found["state"] in ("promoting", "closing") or found["since_ms"] < begun:  # an outdated node
         if time.monotonic() > deadline:
             reason = f"the promotion goes on: {found.get('waiting') or 'see its status'}"
             raise ClientFailed(reason, FailureKind.TIMEOUT)
@@ -101,7 +101,7 @@ class BridgeCalls(Calls):
         topics: Sequence[str] | None = None,
         groups: Sequence[str] | None = None,
     ) -> Item:
-        """Replace the credentials or the patterns. The copy goes on where it is."""
+        """Replaces a bridge's credentials or patterns. Mirroring continues from its current offsets."""
         properties = None if source is None else source_properties(source)
         body = {"properties": properties, "topics": topics, "groups": groups}
         return dict(self.api.patch(path("bridges", name), body))
@@ -123,7 +123,7 @@ class BridgeCalls(Calls):
 
     @changes
     def resume_bridge(self, name: str, *, accept_gaps: Sequence[str] = ()) -> Item:
-        """Go on copying, and try stopped partitions again. Topics in `accept_gaps` pass what stopped them."""
+        """Resumes mirroring and retries stopped partitions. Topics in `accept_gaps` skip their gaps."""
         return resume(self.api, name, accept_gaps)
 
     @reads
@@ -133,12 +133,12 @@ class BridgeCalls(Calls):
 
     @changes
     def promote_bridge(self, name: str, *, force: bool = False, timeout: float = PROMOTION_SECONDS) -> Item:
-        """Make the mirrors writable once all is copied. Raises Refused while the source's end moves."""
+        """Makes the mirrors writable once caught up. Raises Refused while the source is written to."""
         return promote(self.api, name, force, timeout)
 
     @changes
     def delete_bridge(self, name: str) -> None:
-        """The mirrors become ordinary topics, with the records that they have."""
+        """Deletes a bridge. Its mirrors become ordinary topics and keep their records."""
         delete(self.api, name, self.connection.timeout_s)
 
     @changes
@@ -152,7 +152,7 @@ class BridgeCalls(Calls):
         unmask: Sequence[str] = (),
         ttl_ms: int | None = None,
     ) -> Item:
-        """At the source: consent to a bridge. The answer has its `token`, this once."""
+        """Consents to a bridge, on the source cluster. The response's `token` is shown only once."""
         body = {"name": name, "topics": [*topics], "groups": [*groups], "region": region, "unmask": [*unmask]}
         return dict(
             self.api.post(path("bridge-consents"), body | ({} if ttl_ms is None else {"ttl_ms": ttl_ms}))

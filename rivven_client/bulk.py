@@ -20,17 +20,17 @@ if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message, Producer
 
 Record = bytes | tuple[Any, ...]
-"""A bare value, which is sent fastest, or what `record` returns. One writer takes only one of the two."""
+"""A bare value, which is fastest, or a tuple from `record`. One writer must not mix the two forms."""
 
 ANY_PARTITION = -1
 MANY = 10_000
 """From this many records on, they are sent without a delivery report for each."""
 SETTINGS = {
     "linger.ms": 5,
-    "message.max.bytes": 100_000_000,  # how large a record may be is the topic's business
+    "message.max.bytes": 100_000_000,  # The topic's own limit decides.
     "queue.buffering.max.messages": 500_000,
     "queue.buffering.max.kbytes": 262_144,
-    "topic.metadata.propagation.max.ms": 5_000,  # after this a missing topic is an answer
+    "topic.metadata.propagation.max.ms": 5_000,  # Then a missing topic is an error.
 }
 CONNECT_S = 0.25
 QUEUE_POLL_S = 0.005  # short: the queue must not run empty while we wait for room in it
@@ -52,9 +52,8 @@ class BulkWriter:
     """Sends lists of records to one topic, in order; `close` waits for the acknowledgements. Raises
     ClientFailed.
 
-    A report for each record costs more than sending it. So many records go through a producer that reports
-    errors only, and the last of them through one that tells where it went: `pause` says that no more are at
-    hand.
+    A delivery report costs more than sending the record. So large inputs use a producer that reports only
+    errors. The last record is held back until `pause`, and then sent by a producer that reports its offset.
     """
 
     def __init__(
@@ -72,7 +71,7 @@ class BulkWriter:
         self._settings = {
             **SETTINGS,
             "compression.type": compression,
-            # Called with an error, or None, and the record; a method of the library's own language is quick.
+            # Called with the error or None, and the message. A built-in method runs no Python code.
             "on_delivery": self._reported.__setitem__,
         }
         self._telling = connection.producer(self._settings)
@@ -103,14 +102,16 @@ class BulkWriter:
         if self._quick is None:
             only_errors = {**self._settings, "delivery.report.only.error": True}
             self._quick = self._connection.producer(only_errors)
-        self._flush(self._telling)  # what it has comes first
+        self._flush(self._telling)  # Its records must be written first.
         ready = [*self._held, *records]
         self._held = [ready.pop()]
         self._send(self._quick, ready)
 
     def _connect(self, producer: Producer) -> None:
-        """librdkafka asks for its producer id after half a second, or once metadata has come from a broker
-        that it did not only bootstrap from. Failures are left for the records to meet."""
+        """Fetches metadata twice, so that librdkafka requests its producer id at once.
+
+        Otherwise it waits half a second, or for metadata from a non-bootstrap broker. Sends report failures.
+        """
         from confluent_kafka import KafkaException
 
         with suppress(KafkaException):
@@ -119,7 +120,7 @@ class BulkWriter:
                 producer.list_topics(self._topic, CONNECT_S)
 
     def pause(self) -> None:
-        """Hold nothing back: more records may take their time, or not come."""
+        """Sends the held-back last record, because further input may be slow or may never come."""
         if self._held and self._quick is not None:
             self._flush(self._quick)
             last, self._held = self._held, []
@@ -142,7 +143,7 @@ class BulkWriter:
                 deque(calls, maxlen=0)  # This runs the loop in C.
                 break
             except BufferError:
-                left = len(list(waiting)) + 1  # with the one that found no room
+                left = len(list(waiting)) + 1  # including the record that did not fit
                 self._sent += len(records) - left
                 records = records[-left:]
                 self._serve(producer, QUEUE_POLL_S)

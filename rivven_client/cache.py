@@ -55,7 +55,7 @@ class Cache(Calls, Generic[Sendable]):
         self.close()
 
     def close(self) -> None:
-        """Let go of the connections."""
+        """Closes the connections."""
         self.connection.close()
 
     def get(self, key: str) -> Sendable | None:
@@ -64,7 +64,7 @@ class Cache(Calls, Generic[Sendable]):
         return None if content is None else self._values.load(content)
 
     def put(self, key: str, value: Sendable, *, ttl: timedelta | None = None) -> None:
-        """Store a value for `ttl`, which is at most the cache's own and by default that."""
+        """Stores a value for `ttl`. The cache's own TTL is both the default and the maximum."""
         content = self._values.dump(value)
         if not isinstance(content, bytes | bytearray | memoryview):
             raise WrongArgument(f"a value must be bytes, not {type(content).__name__}; or give `values`")

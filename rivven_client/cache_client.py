@@ -14,7 +14,7 @@ from rivven_client.formats import BYTES, Format, Sendable
 
 
 class Cache(Generic[Sendable]):
-    """One cache of the login's namespace. A call goes on where its caller is cancelled."""
+    """An asyncio client of one cache in the login's namespace. Cancellation does not stop a request."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class Cache(Generic[Sendable]):
         await self.close()
 
     async def close(self) -> None:
-        """Let go of the connections."""
+        """Closes the connections."""
         await asyncio.to_thread(self.blocking.close)
 
     async def get(self, key: str) -> Sendable | None:
@@ -44,7 +44,7 @@ class Cache(Generic[Sendable]):
         return await asyncio.to_thread(self.blocking.get, key)
 
     async def put(self, key: str, value: Sendable, *, ttl: timedelta | None = None) -> None:
-        """Store a value for `ttl`, which is at most the cache's own and by default that."""
+        """Stores a value for `ttl`. The cache's own TTL is both the default and the maximum."""
         await asyncio.to_thread(self.blocking.put, key, value, ttl=ttl)
 
     async def delete(self, key: str) -> None:

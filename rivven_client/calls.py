@@ -1,4 +1,4 @@
-"""What all calls of `Admin` share: the connection, and how a failure of a reading or a change is told."""
+"""The base class and decorators of all `Admin` calls, which classify the failures of reads and writes."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ Given = ParamSpec("Given")
 Result = TypeVar("Result")
 
 Item = dict[str, Any]
-"""One thing as the Admin API describes it; docs/reference/admin-api.md has the fields."""
+"""One resource as the Admin API returns it; docs/reference/admin-api.md lists the fields."""
 
 
 class Calls:
     connection: Connection
 
     def read(self, call: Callable[[], Result]) -> Result:
-        """How calls are made that only read."""
+        """Runs a read-only call. Subclasses override this to add retries."""
         return call()
 
     def change(self, call: Callable[[], Result]) -> Result:
-        """How calls are made that change something."""
+        """Runs a call that changes the cluster. Subclasses override this to add a circuit breaker."""
         return call()
 
     @property
@@ -45,7 +45,7 @@ class Calls:
 def reads(
     method: Callable[Concatenate[Caller, Given], Result],
 ) -> Callable[Concatenate[Caller, Given], Result]:
-    """A call that may be made again, whatever became of it."""
+    """Decorates a read-only call. It is safe to retry, so OutcomeUnknown becomes Unavailable."""
 
     method = checked(method)
 
@@ -66,7 +66,7 @@ def reads(
 def changes(
     method: Callable[Concatenate[Caller, Given], Result],
 ) -> Callable[Concatenate[Caller, Given], Result]:
-    """A call that may have reached a broker that then went away."""
+    """Decorates a write. Losing a broker that had answered before raises OutcomeUnknown."""
 
     method = checked(method)
 
@@ -91,7 +91,7 @@ def changes(
 def awaited(
     method: Callable[Concatenate[Caller, Given], Result],
 ) -> Callable[Concatenate[Any, Given], Coroutine[Any, Any, Result]]:
-    """The same method of `self.blocking` on a thread, which goes on where the caller is cancelled."""
+    """Makes an async version of a method of `self.blocking`. Its thread runs on after cancellation."""
 
     @wraps(method)
     async def call(self: Any, /, *given: Given.args, **named: Given.kwargs) -> Result:

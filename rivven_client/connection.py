@@ -1,8 +1,7 @@
-"""One profile's connections: librdkafka clients that report why they cannot connect instead of retrying in
-silence.
+"""Creates the librdkafka clients of one profile, and raises their connection errors.
 
-librdkafka retries for ever and logs to standard error; here its errors are collected, and the first that
-no retry will mend (wrong password, wrong certificate) ends the wait.
+librdkafka retries for ever and logs to standard error. Here its errors are collected, and the first permanent
+one, such as a wrong password or certificate, ends the wait.
 """
 
 from __future__ import annotations
@@ -30,11 +29,12 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 DEFAULT_TIMEOUT_S = 15.0
-UNREACHABLE_AFTER_S = 4.0  # all brokers down for this long is an answer; a restarting broker is back in less
+UNREACHABLE_AFTER_S = 4.0  # Fail after all brokers are down this long. A restart takes less.
 POLL_S = 0.1
 FIRST_SLICE_S, SLICE_S_MAX = 0.2, 1.0
-"""A blocking call does not see that a login was refused; the first slices are short because most are refused
-at once. They grow beyond the limit only while a broker is connected."""
+"""The first and the largest timeout slice of a blocking call, which cannot itself see a refused login. Most
+refusals come at once, so slices start short. They exceed the maximum only while a broker is connected.
+"""
 
 _FILES = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location")
 _NAMED_BROKER = re.compile(r"(?:\w+://)?(\S+:\d+)/\d+: ")
@@ -52,7 +52,7 @@ _deadline: ContextVar[float] = ContextVar("deadline", default=float("inf"))
 
 @contextmanager
 def within(seconds: float) -> Iterator[None]:
-    """All waits of this thread for a connection share so much time, however many requests they make."""
+    """Sets one deadline, `seconds` from now, for all `Connection` requests made inside the block."""
     token = _deadline.set(time.monotonic() + seconds)
     try:
         yield
@@ -71,26 +71,26 @@ class Connection:
         self._watched = Watched(self.files())
         self.program = program
         self.answered = False
-        """Whether a broker has answered a request: one that gets no answer later may have reached it."""
+        """Whether a broker has ever answered. If so, a later unanswered request may have reached it."""
         self._fatal: ClientFailed | None = None
         self._down_since: float | None = None
         self._down_reason: ClientFailed | None = None
         self._logged_reason = ""
         self.unreached: set[str] = set()
-        """The addresses that the cluster has named, and to which a connection has failed."""
+        """The advertised broker addresses to which a connection has failed."""
         self._admin: AdminClient | None = None
         self.compared = False
-        """Whether `quorum` has asked a second node about the administration client's controller."""
+        """Whether `quorum.current_admin` has confirmed the controller with a second node."""
         self._stuck = False
-        """After an outage, librdkafka can keep a coordinator that it has given up, and then asks nobody."""
+        """Whether to replace the admin client: after an outage it can hang on a dropped coordinator."""
         self.outage = Outage()
-        """For producers and consumers, which outlive outages."""
+        """The current outage, tracked for producers and consumers, which outlive outages."""
         self.throttled_until = 0.0
-        """Until then a broker may read no request, because of a quota."""
+        """The monotonic time until which a broker may be throttling this client for a quota."""
         tell_of_fork(self)
 
     def after_fork(self) -> None:
-        """A child makes an administration client of its own."""
+        """Drops the inherited admin client in a forked child, which then creates its own."""
         self.close()
 
     @property
@@ -193,7 +193,7 @@ class Connection:
                     raise self._timed_out() from None
 
     def call(self, function: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
-        """Call a blocking client function in short slices (it must take `timeout`); raises ClientFailed."""
+        """Calls a blocking client function, which must take `timeout`, in slices. Raises ClientFailed."""
         from confluent_kafka import KafkaError, KafkaException
 
         deadline, slice_s = time.monotonic() + self.timeout_s, FIRST_SLICE_S
@@ -227,7 +227,7 @@ class Connection:
         self._down_since = None
 
     def refusal(self) -> ClientFailed | None:
-        """The login or certificate that a broker has refused, until something is `accepted`."""
+        """Returns the collected login or certificate failure, if any, until `accepted` clears it."""
         return self._fatal
 
     def accepted(self) -> None:
@@ -272,8 +272,9 @@ class Connection:
                 self.outage.suspect()
 
     def _logged(self, level: int, form: str, facility: str, client: str, line: str) -> None:
-        """librdkafka only logs a connection that the other side closed, as a TLS listener does to plain
-        text."""
+        """Records failures from librdkafka's log, which alone reports a connection closed by the peer, as
+        when a TLS listener gets plaintext.
+        """
         _silent.log(level, form, facility, client, line)
         if facility != "FAIL":
             return
@@ -289,7 +290,7 @@ class Connection:
         self._logged_reason = reason
 
     def _better(self, failure: ClientFailed) -> ClientFailed:
-        """The collected cause, when the failure itself only says that time ran out."""
+        """Returns the collected connection error in place of a bare timeout, or else `failure`."""
         self.compared &= failure.kind is not FailureKind.TIMEOUT
         self._stuck |= failure.kind is FailureKind.TIMEOUT and self._down_reason is not None
         if self._fatal is not None:
@@ -299,7 +300,7 @@ class Connection:
         return failure
 
     def unreachable(self) -> ClientFailed:
-        """The failure that names the address, and what the last attempt to connect met with."""
+        """Returns an UNREACHABLE failure with the servers and the last connection error."""
         cause = self._logged_reason or (self._down_reason.reason if self._down_reason else "")
         return ClientFailed(
             f"cannot connect to {self.profile.servers} ({cause or 'no answer'})", FailureKind.UNREACHABLE
@@ -320,7 +321,7 @@ def _made(kind: Callable[[dict[str, Any]], Result], configuration: dict[str, Any
     try:
         return make(kind, configuration)
     except KafkaException as error:
-        # librdkafka names the setting, but not the file that is not there, nor the mechanism nobody chose.
+        # librdkafka's error names the setting, but neither a missing file nor an unset SASL mechanism.
         missing = [
             f"{key}: {value}: no such file"
             for key, value in configuration.items()

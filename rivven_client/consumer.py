@@ -37,11 +37,11 @@ WAIT_S = 0.25
 
 
 class Consumer(Generic[Value]):
-    """Reads topics; belongs to one event loop.
+    """An asyncio consumer of topics, bound to one event loop.
 
-    A record counts as processed when the next one is asked for, and the last one when `async with` is left
-    without an exception. `on_assigned` and `on_revoked` hear which partitions came and are about to go; they
-    may be coroutines and use the consumer.
+    A record counts as processed when the next is requested, and the last one when `async with` exits without
+    an exception. `on_assigned` and `on_revoked` get the partitions that were assigned or are about to be
+    revoked; they may be coroutines and may use the consumer.
     """
 
     @overload
@@ -86,7 +86,7 @@ class Consumer(Generic[Value]):
         """The fetch that the thread works on. It outlives a cancelled wait, and owns the batch until done."""
         self._closed = False
         self.input = self._reading.input
-        """For transactions."""
+        """The uncommitted records and offsets, which transactions track."""
 
     async def __aenter__(self) -> Self:
         try:
@@ -125,8 +125,9 @@ class Consumer(Generic[Value]):
         fetching.result()
 
     async def batches(self, max_records: int = 500) -> AsyncIterator[list[Record[Value]]]:
-        """Whatever there is, at most so many records at a time; a batch is processed when the next is asked
-        for."""
+        """Yields the available records in batches of up to `max_records`. A batch counts as processed when
+        the next is requested.
+        """
         check_batch_size(max_records)
         async for first in self:
             yield self._reading.batch(first, max_records, self._load)
@@ -136,11 +137,11 @@ class Consumer(Generic[Value]):
         await self._run(self._reading.commit)
 
     async def seek(self, topic: str, partition: int, offset: int) -> None:
-        """Go on in a partition from this record on."""
+        """Continues reading a partition at this offset."""
         await self._run(partial(self._reading.seek, topic, partition, offset))
 
     async def seek_time(self, when: datetime) -> None:
-        """Go on in every partition from the first record that is not older."""
+        """Seeks each assigned partition to its first record with a timestamp at or after `when`."""
         await self._run(partial(self._reading.seek_time, when))
 
     async def pause(self, places: Iterable[Place] | None = None) -> None:
@@ -148,7 +149,7 @@ class Consumer(Generic[Value]):
         await self._run(partial(self._reading.pause, places))
 
     async def resume(self, places: Iterable[Place] | None = None) -> None:
-        """Read them again."""
+        """Resumes these partitions, by default all that are paused."""
         await self._run(partial(self._reading.resume, places))
 
     async def assignment(self) -> list[Place]:
@@ -181,15 +182,15 @@ class Consumer(Generic[Value]):
             if not done.done():
                 done.set_result(None) if error is None else done.set_exception(error)
 
-        # Callbacks go on where the caller is cancelled: a consumer that stayed would hold its partitions.
+        # Callbacks survive the caller's cancellation; an unclosed consumer would keep its partitions.
         if self._fetching is None:
             leave()
-        else:  # It may be inside a hook, where librdkafka cannot be closed.
+        else:  # The fetch may be inside a hook, where librdkafka cannot be closed.
             self._fetching.add_done_callback(leave)
         await done
 
     def places(self) -> tuple[list[TopicPartition], Any]:
-        """Where to go on after what was handed out, for a transaction."""
+        """Returns the offsets to commit and the group metadata, for a transaction."""
         worker = self._worker
         try:
             asyncio.get_running_loop()  # The loop must not wait for the thread, which may wait for a hook.
@@ -208,7 +209,7 @@ class Consumer(Generic[Value]):
         return self._worker.run(function)
 
     def _hook(self, hook: AsyncHook | None) -> Hook | None:
-        """The hook as the thread calls it: the event loop runs it, and the thread waits."""
+        """Wraps a hook for the worker thread, which waits while the event loop runs the hook."""
         if hook is None:
             return None
 

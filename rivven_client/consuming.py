@@ -1,4 +1,4 @@
-"""Reading records of topics: as a member of a group, or from chosen places without one."""
+"""Reads the records of topics, as a group member or from chosen offsets without a group."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class RecordReader:
                 "group.id": group or f"rivven-cli-{uuid.uuid4()}",
                 "enable.auto.commit": False,
                 "auto.offset.reset": "earliest" if start is not None and start.at == "earliest" else "latest",
-                # The only sign of an end behind which compaction removed records.
+                # EOF is the only sign of the end if compaction removed the last records.
                 "enable.partition.eof": True,
             }
         )
@@ -89,7 +89,7 @@ class RecordReader:
             places = self._committed(group) if to_the_end else {}
         if to_the_end:
             ends = self._ends = self._readable_ends()
-            # Inside an open transaction neither a record nor the sign of the end comes.
+            # A position inside an open transaction gets neither a record nor an EOF event.
             self._done = {key for key, offset in places.items() if offset > ends.get(key, offset)}
 
     def __iter__(self) -> Iterator[Received]:
@@ -116,7 +116,7 @@ class RecordReader:
             self._connection.connected()
             self._reached(topic, partition, offset + 1)
             if self._ends is not None and self._group is None and offset >= self._ends[topic, partition]:
-                continue  # It came after the start. A group would commit it, so there it is handed out.
+                continue  # Written after the start. A group would commit it, so groups deliver it.
             yield Received(
                 topic,
                 partition,
@@ -128,7 +128,7 @@ class RecordReader:
             )
 
     def close(self) -> None:
-        """Leave; with a group, commit what was handed out."""
+        """Closes the consumer. With a group, first commits the offsets of the delivered records."""
         from confluent_kafka import KafkaException
 
         try:
@@ -189,15 +189,16 @@ class RecordReader:
         }
 
     def _irrelevant(self, error: KafkaError) -> bool:
-        """Without a group librdkafka still looks for its coordinator, which the user need not be allowed
-        to."""
+        """Whether the error can be ignored: even without a group librdkafka looks up a group coordinator,
+        which the user's ACLs may deny.
+        """
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
 
     def _finished(self) -> bool:
         if self._ends is None:
             return False
         assigned = {(place.topic, place.partition) for place in self._consumer.assignment()}
-        return bool(assigned) and assigned <= self._done  # nothing assigned: the group still decides
+        return bool(assigned) and assigned <= self._done  # No assignment yet: the group is rebalancing.
 
     def _reached(self, topic: str, partition: int, position: int) -> None:
         if self._ends is not None and position >= self._ends.get((topic, partition), 0):

@@ -1,8 +1,7 @@
-"""Who a client is and how it connects, said once: a user, an API token, an identity provider or a
-certificate; or nothing, which takes the command line's profile and then the environment.
+"""Builds a `Profile` from a client's login arguments: a user, an API token, OIDC or a certificate.
 
-Values in, a profile out. Connections are encrypted unless the caller says `tls=False`, or there are neither
-credentials nor a profile.
+Without such arguments it uses the command line's profile, and then the environment. Connections are encrypted
+unless the caller passes `tls=False`, or there are neither credentials nor a profile.
 """
 
 from __future__ import annotations
@@ -16,8 +15,9 @@ from typing import TypedDict
 from rivven_client.profile import Profile, ProfileError, find_profile, stored_profile
 
 JwtSource = Callable[[], tuple[str, float]]
-"""Gives a JWT and when it ends, in seconds since 1970. Called again before that, on whichever thread the
-client runs."""
+"""Returns a JWT and its expiry in seconds since 1970. It is called again before the expiry, on any thread
+that runs the client.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,25 +44,25 @@ class OIDC:
 
 
 class Login(TypedDict, total=False):
-    """What every client here takes to connect."""
+    """The connection and login arguments that every client class accepts."""
 
     servers: str | Sequence[str]
-    """host:port of the brokers to ask first."""
+    """The bootstrap servers, as host:port."""
     auth: tuple[str, str]
     """User and password, by SCRAM."""
     token: str
     """An API token, `rvn_...`."""
     oidc: OIDC | JwtSource
     tls: TLS | bool
-    """Files of authority and certificate; False for connections that everybody on the way can read."""
+    """The CA and client certificate files, or False for unencrypted connections."""
     profile: str
-    """The name of a profile of the command line, which says all of this."""
+    """The name of a command-line profile, which supplies the servers, login and TLS settings."""
     given: Profile
     """A profile that the program has found already, for example with `find_profile`."""
     admin_url: str
     """https://HOST:PORT of the Admin API, for what Kafka's protocol does not have."""
     admin_ca: str | Path
-    """The authority of its certificate, where `tls` names none or another."""
+    """The CA of the Admin API's certificate, if it differs from the CA in `tls`."""
     tenant: str
     """Act in the whole of the login's tenant, for example to make a role that holds in all its namespaces."""
     namespace: str

@@ -1,4 +1,4 @@
-"""The calls of `Admin` about rules on data. Its calls `rules` and `add_rules` are about ACLs."""
+"""The `Admin` calls for data rules. `Admin.rules` and `Admin.add_rules` are for ACLs instead."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def trial_body(
 def _send(
     request: Callable[[str, Item], Any], route: str, body: Item, lift: Sequence[str], dry_run: bool
 ) -> Item:
-    """An older node refuses members that it does not know, so they are sent only where they matter."""
+    """Sends a rules change. `lift` and `dry_run` are sent only if set, since older nodes refuse them."""
     body = body | ({"dry_run": True} if dry_run else {})
     try:
         answer = request(route, body | ({"lift": list(lift)} if lift else {}))
     except ClientFailed as failure:
         if dry_run or not lacks_member(failure, "lift"):
             raise
-        answer = request(route, body)  # That node protects no mask.
+        answer = request(route, body)  # Older nodes lift masks without asking.
     if "lifted" not in answer and (names := ", ".join(answer["removed"] + answer["changed"])):
         answer["warnings"].insert(0, f"the node runs an older version, and may have lifted a mask: {names}")
     return {"dry_run": False, "lifted": [], **answer}

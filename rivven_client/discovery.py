@@ -18,7 +18,7 @@ KAFKA_PORT = 9092
 
 
 def find_admin_url(profile: Profile, timeout_s: float) -> str:
-    """An `admin.url` that has accepted the profile's login. Raises ClientFailed with the reason for none."""
+    """Discovers the Admin API's URL from a broker, and checks the login there. Raises ClientFailed."""
     servers = _addresses(profile.servers)
     if not any(map(_listens, servers)):  # librdkafka would try for seconds.
         raise ClientFailed(f"cannot connect to {profile.servers}", FailureKind.UNREACHABLE)

@@ -1,4 +1,4 @@
-"""What can go wrong between a client and a broker, told apart by what a person does about it."""
+"""The client's exceptions, classified by what the user can do about them."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ class FailureKind(Enum):
 
 
 class ClientFailed(Exception):
-    """One failed operation: a one-line reason and its kind.
+    """A failed operation, with a one-line reason and its kind.
 
-    What is raised is one of the classes below where the kind says what the caller can do about it.
+    The constructor returns the subclass for `kind`, if there is one, so that callers can catch by remedy.
     """
 
     def __new__(cls, reason: str = "", kind: FailureKind = FailureKind.OTHER) -> Self:
@@ -43,7 +43,7 @@ class ClientFailed(Exception):
         self.reason = " ".join(reason.split())
         self.kind = kind
 
-    def __reduce__(self) -> tuple[Any, ...]:  # so that it comes whole out of a pool of processes
+    def __reduce__(self) -> tuple[Any, ...]:  # for pickling, as in a process pool
         return type(self), (self.reason, self.kind)
 
 
@@ -133,7 +133,7 @@ def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
     code = error.code()
     reason = error.str().removeprefix("Broker: ")
     reason = f"{about}: {reason}" if about else reason
-    if "SSL alert number" in reason:  # with TLS 1.3 it comes after the handshake, as a broken connection
+    if "SSL alert number" in reason:  # TLS 1.3 reports this after the handshake, as a disconnect.
         return ClientFailed(reason, FailureKind.CERTIFICATE)
     if code == KafkaError._AUTHENTICATION and any(cause in reason for cause in _LOGIN_INTERRUPTED):
         return ClientFailed(reason, FailureKind.UNREACHABLE)

@@ -26,10 +26,10 @@ class Format(Protocol[Value]):
     """Turns values into bytes and back; either may raise ValueError."""
 
     def dump(self, value: Value) -> bytes:
-        """The bytes of a value."""
+        """Serializes a value."""
 
     def load(self, content: bytes) -> Value:
-        """The value of bytes."""
+        """Deserializes a value."""
 
 
 class _Bytes:
@@ -74,13 +74,13 @@ class Model(Generic[Model_]):
         self._kind = kind
 
     def dump(self, value: Model_) -> bytes:
-        """JSON under the names that others see (aliases)."""
+        """Serializes the model to JSON, with its field aliases as keys."""
         if not isinstance(value, self._kind):
             raise _unfit(value, self._kind.__name__)
         return value.model_dump_json(by_alias=True).encode()
 
     def load(self, content: bytes) -> Model_:
-        """Raises pydantic's ValidationError, which is a ValueError."""
+        """Parses JSON into the model. Raises pydantic's ValidationError, which is a ValueError."""
         return self._kind.model_validate_json(content)
 
 

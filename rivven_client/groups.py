@@ -205,7 +205,7 @@ def offsets_with_ends(connection: Connection, group: str) -> tuple[OffsetInfo, .
 
 
 def _state(group: Any) -> str:
-    """librdkafka has no names for Assigning and Reconciling, the two states of the new protocol."""
+    """Returns a group's state. librdkafka has no names for KIP-848's Assigning and Reconciling."""
     state = _name(group.state)
     return "reconciling" if (state, _name(group.type)) == ("unknown", "consumer") else state
 

@@ -1,6 +1,6 @@
-"""A TLS handshake as librdkafka does it with a profile's settings, to see what a server shows.
+"""Performs a TLS handshake with a profile's settings, as librdkafka would, to inspect the server.
 
-Nothing else is sent.
+It sends nothing else.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ class Shown:
 
 
 def tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
-    """Whom to trust and what to show, from librdkafka's settings. Raises OSError, of which ssl.SSLError is
-    one."""
+    """Builds an SSL context with the CA and client certificate of librdkafka settings. Raises OSError, which
+    includes ssl.SSLError.
+    """
     context = ssl.create_default_context(
         cafile=settings.get("ssl.ca.location"), cadata=settings.get("ssl.ca.pem")
     )
@@ -47,7 +48,7 @@ def tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
 
 
 def _load_identity(context: ssl.SSLContext, settings: Mapping[str, str], key_password: str) -> None:
-    """Python takes a key only from a PEM file. It gets one under a password that is stored nowhere."""
+    """Loads the client key through a temporary PEM file, as `ssl` requires, under a one-time password."""
     from rivven_client.key_stores import StoreError, encrypted_key, identity
 
     def content(name: str) -> bytes:
@@ -68,7 +69,7 @@ def _load_identity(context: ssl.SSLContext, settings: Mapping[str, str], key_pas
 
 
 def shake_hands(host: str, port: int, context: ssl.SSLContext, timeout_s: float) -> Shown:
-    """Raises OSError, of which ssl.SSLCertVerificationError is one."""
+    """Returns a server's TLS version and validity dates. Raises OSError, such as SSLCertVerificationError."""
     with (
         socket.create_connection((host, port), timeout_s) as plain,
         context.wrap_socket(plain, server_hostname=host) as encrypted,

@@ -1,7 +1,7 @@
-"""What a consumer has handed out since its last commit, as transactions need to know it.
+"""Tracks the records that a consumer has delivered since its last commit, for transactions.
 
-Transactions only leave notes here, from any thread and without waiting. The consumer acts on them in its own
-thread, before it hands out or commits anything more.
+Transactions only record their outcomes here, from any thread and without blocking. The consumer applies them
+on its own thread, before it delivers or commits anything more.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ Place = tuple[str, int]
 
 
 class BlockOutcome(Enum):
-    """How a block ended."""
+    """How a `with producer.transaction()` block ended."""
 
     COMMITTED = auto()
     ABORTED = auto()
     UNKNOWN = auto()
-    """The commit has no answer. The group's offsets will tell."""
+    """The commit got no response. The group's committed offsets will show the outcome."""
     INTERRUPTED = auto()
-    """A block that named no consumer was aborted, and it probably had this one's record in hand."""
+    """A transaction aborted before `consumed()`, probably while processing this consumer's record."""
 
 
 class ConsumerInput:
@@ -33,40 +33,40 @@ class ConsumerInput:
 
     def __init__(self) -> None:
         self.begins: dict[Place, int] = {}
-        """The first such offset of each partition: an abort goes back to it."""
+        """The first uncommitted offset of each partition, to which an abort rewinds."""
         self.outcomes: deque[BlockOutcome] = deque()
-        """What the consumer has not acted on yet."""
+        """The transaction outcomes that the consumer has not applied yet."""
         self.doubtful: dict[Place, int] = {}
         """Offsets that a commit without an answer may have committed."""
         self.offered: dict[Place, int] = {}
         """The offsets that were last given to a transaction."""
         self.offered_count = 0
         self.committed_count = 0
-        """How many records the consumer had handed out at that offer, and at its last commit or set-back."""
+        """How many records had been delivered at the last offer, and at the last commit or rewind."""
         self.transactional = self.closed = False
         self.in_block = False
         self.used = False
         """Whether the block that is about to commit has sent records."""
         self.since = 0.0
-        """No such record was handed out before this time."""
+        """A lower bound on the time at which the uncommitted records were delivered."""
         self._lost_at = 0.0
         self._spoiled = False
         self._undone: BlockOutcome | None = None
-        """Why records that the program had in hand were last taken back."""
+        """The outcome that last rewound the consumer while the application held records."""
 
     def join(self) -> None:
-        """A block has named the consumer. From here on only transactions and `commit()` commit for it."""
+        """Notes that a transaction added this consumer. Automatic commits stop from now on."""
         self.transactional = self.in_block = True
 
     def ended(self, outcome: BlockOutcome) -> None:
-        """A block has ended."""
+        """Queues the outcome of a finished transaction for the consumer."""
         self.in_block = self.used = False
         self.outcomes.append(outcome)
 
     def check(self, began: float, failed_alone: float) -> None:
-        """Raise Unavailable if the block that began then must not commit what was offered to it.
+        """Raises Unavailable if the transaction that started at `began` must not commit its offsets.
 
-        `failed_alone` is when a block of its producer last failed without having named a consumer.
+        `failed_alone` is when a transaction of the same producer last failed before it had added a consumer.
         """
         holds = self.offered_count != self.committed_count
         if self._spoiled or self._lost_at > began:
@@ -91,7 +91,7 @@ class ConsumerInput:
         self.since = max(self.since, time.monotonic())
 
     def set_back(self, outcome: BlockOutcome, count: int) -> None:
-        """The consumer has gone back to `begins`, after it had handed out so many records."""
+        """Notes that the consumer has rewound to `begins`, after delivering `count` records in all."""
         held = count != self.committed_count
         if outcome is BlockOutcome.UNKNOWN:
             self.doubtful |= {key: at for key, at in self.offered.items() if self.begins.get(key, at) != at}
@@ -99,8 +99,9 @@ class ConsumerInput:
         self._undone = outcome if held else None
 
     def lost(self, places: set[Place], count: int) -> None:
-        """Partitions went, after the consumer had handed out so many records. Their new owner reads them from
-        the last commit on, so nothing that was made of them may be committed."""
+        """Notes revoked partitions, after `count` delivered records. Their new owner reads from the last
+        commit, so no output derived from their uncommitted records may be committed.
+        """
         for place in places:
             self.begins.pop(place, None)
             self.doubtful.pop(place, None)

@@ -19,7 +19,7 @@ _OF_LIBRDKAFKA = re.compile(
     r"sasl\.(username|password|mechanisms|oauthbearer\.(method|config|client\.(id|secret)))"
     r"|ssl\.((ca|certificate|crl)\..*|key\.(location|pem))|(enable\.(ssl|sasl)|https)\..*"
 )
-"""Names that no Java client has."""
+"""Matches the settings that only librdkafka has."""
 
 _WITHOUT_EFFECT = (
     r"ssl\.(provider|(key|trust)manager\.algorithm|secure\.random\.implementation)|security\.providers"
@@ -28,7 +28,7 @@ _WITHOUT_EFFECT = (
     r"|ssl\.(client\.auth|principal\..*|allow\..*)|sasl\.(enabled\.mechanisms|mechanism\..*|server\..*)"
     r"|security\.inter\.broker\.protocol"
 )
-"""They tune parts of Java that are not here, or are a broker's. None changes who is trusted or logs in."""
+"""Ignored settings: Java internals and broker settings. None affects trust or the login."""
 
 _CLASSES = (
     r"ssl\.engine\.factory\.class|sasl\.((login|client)\.callback\.handler|login|oauthbearer\..*)\.class"
@@ -38,7 +38,7 @@ _OF_JAVA = re.compile(
     r"|ssl\.(protocol|enabled\.protocols|truststore\.(type|location|password|certificates))"
     r"|ssl\.keystore\.(type|key|certificate\.chain)|config\.providers.*|.*serializer"
 )
-"""Names that librdkafka does not have."""
+"""Matches the settings that only Java clients have."""
 
 _OF_JAVA_APPLICATIONS = re.compile(
     r"(buffer\.memory|(send|receive)\.buffer\.bytes|max\.(block\.ms|request\.size|poll\.records)"
@@ -48,15 +48,15 @@ _OF_JAVA_APPLICATIONS = re.compile(
     r"|(metrics?|partitioner|schema\.registry|basic\.auth|auto\.(include|register)|specific)\..*)=.*"
     r"|auto\.offset\.reset=(none|by_duration.*)|.*=org\.apache\.kafka\..*"
 )
-"""Lines that librdkafka refuses and that show a file to be Java's. In other files it finds typing errors."""
+"""Matches lines that mark a file as Java's. In other files, librdkafka reports unknown names as typos."""
 
 _CONNECTING = re.compile(
     r"bootstrap\.servers|client\.id|(security|sasl|ssl|admin|https|enable\.(ssl|sasl))\..*"
 )
-"""What of a Java application's file is about the connection; the rest is the application's own business."""
+"""Matches the connection settings of a Java application's file. The other settings are ignored."""
 
 _AGAINST_IDEMPOTENCE = ("acks", "retries", "max.in.flight.requests.per.connection")
-"""With some values Java turns idempotence off, and librdkafka refuses to start. Commands have it on."""
+"""Dropped settings: some values disable idempotence in Java, but stop our idempotent librdkafka producers."""
 
 _NEVER_QUOTED = re.compile(r"bootstrap\.servers|security\.protocol|ssl\.\w+store\.type|sasl\.mechanisms?")
 _KNOWN_CLASSES = ("org.apache.kafka.", "io.strimzi.kafka.oauth.client.JaasClientOauthLoginCallbackHandler")
@@ -64,8 +64,9 @@ _VARIABLE = re.compile(r"\$\{([^}:]*):(?:([^}]*?):)?([^}]*)\}")
 _STORE_TYPES = ("PEM", "PKCS12", "JKS")
 
 _ONLY_TLS_1_3 = "PSK-AES256-GCM-SHA384"
-"""librdkafka has no setting for versions. Its list of ciphers is for TLS 1.2 alone, and OpenSSL offers this
-one only with a pre-shared key, so no connection of that version comes about."""
+"""A cipher list that disables TLS 1.2, as librdkafka has no version setting. The list applies only to TLS
+1.2, and OpenSSL offers this cipher only with a pre-shared key.
+"""
 
 _OAUTH_OPTIONS = {
     "sasl.oauthbearer.client.id": ("clientId", "oauth.client.id"),
@@ -77,7 +78,7 @@ _OAUTH_OPTIONS = {
 
 
 def settings_of(text: str, env: Mapping[str, str], read_text: Callable[[Path], str]) -> dict[str, str]:
-    """What a file says. Its variables come from `env`, and from files that `read_text` reads."""
+    """Parses a properties text into librdkafka settings. Variables come from `env` and `read_text`."""
     found = {each.name: each for each in properties(text)}
     java = _is_for_java(found)
     # librdkafka knows no escapes, but a Java program that stores a file escapes the colon of every address.
@@ -162,7 +163,7 @@ def _translated(given: Mapping[str, str]) -> dict[str, str]:
         try:
             settings |= part(given)
         except ValueError:
-            if needed:  # Java does not look at the lines that the protocol has no use for.
+            if needed:  # Java ignores the settings that the security protocol does not use.
                 raise
     return settings
 
@@ -248,7 +249,7 @@ def _ciphers(given: Mapping[str, str]) -> dict[str, str]:
 
 
 def _in_openssl(suite: str) -> str:
-    """TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384 is ECDHE-RSA-AES256-GCM-SHA384 there."""
+    """Converts a cipher suite's IANA name to OpenSSL's, such as ECDHE-RSA-AES256-GCM-SHA384."""
     return re.sub(r"^TLS_(RSA_)?|WITH_|CBC_|(?<=AES)_|(?<=POLY1305)_SHA256", "", suite).replace("_", "-")
 
 

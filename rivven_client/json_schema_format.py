@@ -84,13 +84,13 @@ class JsonSchema(RegistryFormat[Value]):
         return payload
 
     def reader(self, text: str, references: Callable[[], list[tuple[str, str]]]) -> Callable[[bytes], Any]:
-        """JSON says its own names and types, so the writer's schema adds nothing."""
+        """Returns the decoder. JSON is self-describing, so the writer's schema is not needed."""
         return self._load if self._model is None else self._model.model_validate_json
 
     def _load(self, payload: bytes) -> Any:
         value = json.loads(payload, parse_constant=_no_number)
         if self._validator is not None and not self._validator.is_valid(value):
-            error = next(self._validator.iter_errors(value))  # Its own text shows the value.
+            error = next(self._validator.iter_errors(value))  # Its message would reveal the value.
             missing = [error.kind.property] if error.kind.name == "required" else []
             field = "/" + "/".join(map(str, [*error.instance_path, *missing]))
             raise ValueError(f"{field} breaks the schema's {error.kind.name}")
@@ -102,7 +102,7 @@ def _no_number(name: str) -> None:
 
 
 def _of_model(kind: Any) -> dict[str, Any]:
-    """A model writes only its own fields. Its schema says so, which makes a new optional field compatible."""
+    """Returns a model's schema without additional properties, so a new optional field is compatible."""
     if not hasattr(kind, "model_json_schema"):
         raise WrongArgument("JsonSchema takes a schema or a class of pydantic's, as in JsonSchema(Order)")
     root: dict[str, Any] = kind.model_json_schema(by_alias=True, mode="serialization")
@@ -121,7 +121,7 @@ def _validator(root: Any, others: Mapping[str, Any]) -> Any:
             raise LookupError("give it in `references`")
         return others[max(names, key=len)]
 
-    # Like the registry, it takes a schema that names no draft for one of the seventh.
+    # Like the registry, assume draft 7 if the schema names no draft.
     make = checks.validator_for if isinstance(root, dict) and "$schema" in root else checks.Draft7Validator
     try:
         return make(root, retriever=given, base_uri=_BASE)

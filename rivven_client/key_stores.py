@@ -24,7 +24,7 @@ _PEM = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTAL
 _JKS, _JCEKS, _DER_SEQUENCE = b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce", b"\x30"
 _JKS_KEY_ENTRY = 1
 _JKS_DIGEST_TEXT = b"Mighty Aphrodite"
-"""The format puts this between the password and the content."""
+"""The constant that JKS hashes between the password and the content for its integrity digest."""
 _SHA1_BYTES = 20
 _CONVERT = "`keytool -importkeystore -srckeystore OLD -destkeystore NEW -deststoretype PKCS12`"
 
@@ -44,7 +44,7 @@ class WrongKeyPassword(StoreError):
 
 
 class ClientIdentity(NamedTuple):
-    """What a client shows, as PEM. The key is not encrypted."""
+    """A client's private key, unencrypted, and its certificate chain, as PEM."""
 
     key: str
     chain: str
@@ -120,7 +120,7 @@ def _is_pem(content: bytes) -> bool:
 
 
 def _pem_blocks(content: bytes, kind: str) -> list[bytes]:
-    """With line breaks in their places: a properties file joins the lines of a value."""
+    """Returns the PEM blocks of a kind, re-wrapped, because a properties file joins a value's lines."""
     blocks = []
     for label, body in _PEM.findall(content.decode("latin-1")):
         if label.endswith(kind):
@@ -159,7 +159,7 @@ def _pkcs12(content: bytes, password: str) -> tuple[PrivateKeyTypes | None, list
         raise StoreError("it must be PEM, PKCS#12 or JKS")
     try:
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # They are about encodings that Java and OpenSSL take.
+            warnings.simplefilter("ignore")  # These concern encodings that Java and OpenSSL accept.
             key, own, others = pkcs12.load_key_and_certificates(content, password.encode() or None)
     except (ValueError, UnsupportedAlgorithm) as error:
         if "deserialize" in str(error):
@@ -205,7 +205,7 @@ def _jks_entries(content: bytes, password: str) -> list[tuple[bytes, list[x509.C
 
 
 def _jks_key(sealed: bytes, password: str) -> PrivateKeyTypes:
-    """A sealed key is a salt, the key XORed with a chain of hashes of the password, and a check."""
+    """Decrypts a JKS key: a salt, the key XORed with a hash chain of the password, and a checksum."""
     try:
         _algorithm, rest = _der_value(_der_value(sealed)[0])
         data = _der_value(rest)[0]

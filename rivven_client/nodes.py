@@ -15,7 +15,7 @@ Key = TypeVar("Key")
 Item = dict[str, Any]
 
 DOWN_SECONDS = 5.0
-"""How long a node that counts as down has for its first answer."""
+"""The timeout of the first request to a node that counts as down."""
 THREADS_MAX = 32
 
 
@@ -48,7 +48,7 @@ class NodeFinder:
             if node["admin"]
         }
         failures = self._look_at(api, urls)
-        if others.keys() - self._apis.keys():  # The profile may know a way that the node does not advertise.
+        if others.keys() - self._apis.keys():  # The profile may have a URL that the node does not advertise.
             self._look_at(api, {url: DOWN_SECONDS for url in api.urls if url not in (api.url, *urls)})
         for key in sorted(others.keys() - self._apis.keys()):
             url = others[key]["admin"]
@@ -66,7 +66,7 @@ class NodeFinder:
         return failures
 
     def ask(self, question: Callable[[int, AdminApi], Any]) -> dict[int, Any]:
-        """The answers by node. One that fails joins `missing` for good. Raises ClientFailed if all do."""
+        """Asks all nodes in parallel. A failing node stays in `missing`. Raises ClientFailed if all fail."""
         answers, failures = _together({key: partial(question, key, api) for key, api in self._apis.items()})
         self.missing |= failures
         self._apis = {key: self._apis[key] for key in answers}

@@ -1,6 +1,6 @@
-"""What goes on in a cluster, from two looks at it: rates of topics, lag of groups. Plain values out.
+"""Computes topic rates and group lag from two samples of a cluster.
 
-A look asks for the ends of all partitions in one call, and for the offsets of all groups at the same time.
+A sample fetches the end offsets of all partitions in one call, and the offsets of all groups in parallel.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class ClusterSample:
 
 @dataclass(frozen=True, slots=True)
 class TopicRate:
-    """What is written to a topic."""
+    """A topic's produce rate, and the sum of its end offsets."""
 
     topic: str
     partitions: int
@@ -47,7 +47,7 @@ class TopicRate:
 
 @dataclass(frozen=True, slots=True)
 class GroupRate:
-    """What a group reads, and has yet to read."""
+    """A consumer group's commit rate and lag."""
 
     group: str
     state: str
@@ -57,7 +57,7 @@ class GroupRate:
 
 
 def look(connection: Connection, *, internal: bool = False) -> ClusterSample:
-    """Look at everything the user may see. Raises ClientFailed."""
+    """Samples the end offsets and groups that the user may see. Raises ClientFailed."""
     metadata = connection.call(connection.admin().list_topics)
     partitions = [
         (name, number)
@@ -85,7 +85,7 @@ def topic_rates(before: ClusterSample, now: ClusterSample) -> list[TopicRate]:
 
 
 def group_rates(before: ClusterSample, now: ClusterSample) -> list[GroupRate]:
-    """Every group, the one with most to do first."""
+    """Returns the rate and lag of every group, the largest lag first."""
     found = []
     for name, group in now.groups.items():
         earlier = before.groups[name].committed if name in before.groups else {}
@@ -102,7 +102,7 @@ def _rate(
     later: Mapping[Partition, int],
     places: list[Partition],
 ) -> float:
-    """Records a second; a partition that is new, or begins anew, counts from the next look on."""
+    """Returns records per second between two samples. A new or reset partition counts as zero."""
     moved = sum(max(0, later[place] - earlier.get(place, later[place])) for place in places)
     return moved / max(now.at - before.at, 1e-3)
 
@@ -126,7 +126,7 @@ def _ends(connection: Connection, partitions: list[Partition]) -> dict[Partition
             ends[place.topic, place.partition] = connection.result(future).offset
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
-                raise  # what may not be read, or has just gone, is left out
+                raise  # Forbidden and just deleted partitions are left out.
     return ends
 
 

@@ -1,4 +1,4 @@
-"""A profile as the settings of other Kafka clients, each in its own words."""
+"""Converts a profile to the configuration of other Kafka clients."""
 
 from __future__ import annotations
 

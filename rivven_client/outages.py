@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from confluent_kafka import Consumer, Producer
 
 FIRST_CONTACT_S = 5.0
-"""How long a client waits that has never reached a broker: its address or its TLS settings may be wrong."""
+"""How long a client that has never reached a broker waits. Its address or TLS settings may be wrong."""
 
 RESTART_S = 10.0
 """How long a client waits for brokers that it has reached before. A restart takes less."""
@@ -26,7 +26,7 @@ class Outage:
 
     def __init__(self) -> None:
         self.since: float | None = None
-        """From when no broker is known to have been connected."""
+        """When the suspected outage began, or None while a broker is connected."""
         self._confirmed = 0.0
         self._reached = False
         self._patience_s = FIRST_CONTACT_S, RESTART_S
@@ -45,7 +45,7 @@ class Outage:
 
     @property
     def certain(self) -> bool:
-        """Whether a whole wait for a connection has been in vain."""
+        """Whether a probe has confirmed the outage by waiting its full time for a connection."""
         since = self.since
         return since is not None and self._confirmed - since >= 0.9 * ASK_S
 
@@ -55,20 +55,20 @@ class Outage:
             self.since = time.monotonic()
 
     def cut(self) -> None:
-        """A connection that worked has ended."""
+        """Notes that an established connection was lost, which starts a suspected outage."""
         self._reached, self.since = True, time.monotonic()
 
     def end(self) -> None:
-        """A broker is connected."""
+        """Ends the outage, because a broker is connected."""
         self._reached, self.since = True, None
 
     def ask(self, client: Consumer | Producer, topic: str | None, wait_s: float = ASK_S) -> bool:
-        """Wait so long for a connection, and return whether there was one, be it slow or cut again."""
+        """Probes with a metadata request. Returns whether any connection existed within `wait_s`."""
         from confluent_kafka import KafkaError, KafkaException
 
         began = time.monotonic()
         try:
-            # An address of `servers` only names the brokers, which may advertise addresses that do not work.
+            # A bootstrap response does not count: the brokers may advertise addresses that do not work.
             connected: bool = client.list_topics(topic, timeout=wait_s).orig_broker_id >= 0
         except KafkaException as raised:
             # Only a wait that ran to its end shows that there was no connection all the time.
@@ -82,6 +82,6 @@ class Outage:
         return connected
 
     def too_long(self, waiting_since: float) -> bool:
-        """Whether somebody who has waited since then should be told."""
+        """Whether the outage has lasted beyond `patience_s` for a caller waiting since `waiting_since`."""
         since = self.since
         return since is not None and self._confirmed - max(since, waiting_since) > self.patience_s

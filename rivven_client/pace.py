@@ -1,4 +1,4 @@
-"""Keeps the batches of a slow program so small that it is back before its group gives it up."""
+"""Limits the batch size of a slow consumer, so that it polls again within `max.poll.interval.ms`."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ class Pace:
         self._out: tuple[float, int] | None = None
 
     def handed_out(self, count: int) -> None:
-        """The program begins a batch of so many records."""
+        """Starts timing a batch of `count` records that the application has received."""
         self._out = time.monotonic(), count
 
     def came_back(self) -> None:
-        """The program asks for more."""
+        """Stops timing the last batch, because the application asks for more records."""
         if self._out is not None:
             (since, count), self._out = self._out, None
             self._record_s = (time.monotonic() - since) / count

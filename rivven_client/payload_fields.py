@@ -1,6 +1,6 @@
-"""Chosen fields of a JSON text: where they stand, and the text with something else in their place. Pure.
+"""Finds chosen fields in a JSON text by their paths, and replaces their values. Does no I/O.
 
-Everything around them stays as it was written, byte for byte: numbers keep their digits, objects their order.
+The rest of the text is preserved byte for byte: numbers keep their digits, and objects their order.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Chosen = dict[str, "Chosen"]
 
 
 class FieldsRefused(ValueError):
-    """A text or a path that cannot be used; what it says holds nothing of the text."""
+    """A JSON text or a field path is invalid. The message never quotes the text."""
 
 
 class FoundField(NamedTuple):
@@ -60,8 +60,9 @@ class Fields:
             raise FieldsRefused(f"fields in {path} are chosen already")
 
     def find(self, text: str) -> list[FoundField]:
-        """The chosen fields in the order of the text. Raises FieldsRefused where a needed one is missing, or
-        something else stands on the way to one."""
+        """Returns the chosen fields in text order. Raises FieldsRefused if a required field is missing, or if
+        its path runs through a value of the wrong type.
+        """
         walk = _Walk(text)
         try:
             end = walk.space(walk.value(walk.space(0), self._chosen, "", ""))
@@ -98,7 +99,7 @@ class _Walk:
         self._text = text
         self.found: list[FoundField] = []
         self.missing: list[str] = []
-        """Paths as they were chosen, or what they lie in."""
+        """The chosen paths, or their parents, that the text lacks."""
 
     def space(self, at: int) -> int:
         """The end of the white space at a position."""
@@ -106,7 +107,7 @@ class _Walk:
         return found.end() if found is not None else at
 
     def value(self, at: int, chosen: Chosen, place: str, path: str) -> int:
-        """Look into the value that begins at a position; where it ends."""
+        """Scans the JSON value at position `at` for chosen fields, and returns where it ends."""
         begins = self._text[at : at + 1]
         if chosen and begins == "{":
             return self._object(at, chosen, place, path)
@@ -151,7 +152,7 @@ class _Walk:
         return at
 
     def _mark(self, at: int, expected: str) -> tuple[str, int]:
-        """One of the expected marks, which must be next, and where what follows it begins."""
+        """Reads one of the `expected` delimiters at `at`. Returns it and the next token's position."""
         found = _mark.match(self._text, at)
         if found is None or found[1] not in expected:
             raise FieldsRefused(NOT_JSON)

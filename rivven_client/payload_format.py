@@ -29,7 +29,7 @@ _HEADER_BYTES_MAX: Final = 2 * BLOB_BYTES_MAX + KEY_ID_CHARACTERS_MAX + 65_536
 
 
 class PayloadError(Exception):
-    """A payload that cannot be sealed or opened; one line that names topic and reason, never content."""
+    """A payload cannot be encrypted or decrypted. The message names topic and reason, never content."""
 
 
 class PayloadRefused(PayloadError):
@@ -37,21 +37,21 @@ class PayloadRefused(PayloadError):
 
 
 class PayloadNotSealed(PayloadError):
-    """A record in plain where only sealed ones are taken."""
+    """A record is unencrypted, but its topic accepts only encrypted records."""
 
 
 class PayloadDamaged(PayloadError):
-    """A record that does not open: it was changed, or sealed for another topic."""
+    """A record fails to decrypt: it was altered, or encrypted for another topic."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyHeader:
-    """The header's value: which data key sealed a record, wrapped by whom, and which fields it sealed."""
+    """The `rivven-payload` header: a record's wrapped data key, its KEK, and the encrypted fields."""
 
     key_id: str
     wrapped: WrappedKey
     fields: tuple[str, ...] = ()
-    """Paths as `Fields` has them; none: the whole value."""
+    """The JSON Pointers of the encrypted fields. Empty if the whole value is encrypted."""
 
     def encode(self) -> bytes:
         content = {
@@ -67,7 +67,7 @@ class KeyHeader:
 
     @classmethod
     def decode(cls, topic: str, header: bytes) -> KeyHeader:
-        """Raises PayloadDamaged."""
+        """Parses the value of a `rivven-payload` header. Raises PayloadDamaged."""
         try:
             if len(header) > _HEADER_BYTES_MAX:
                 raise ValueError
@@ -87,7 +87,7 @@ class KeyHeader:
 
 
 class SealingRules:
-    """Which topics are sealed how. Producers and consumers have the same."""
+    """Which topics and fields are encrypted. Producers and consumers must use the same rules."""
 
     def __init__(self, fields: Mapping[str, Iterable[str]], plain: Collection[str]) -> None:
         """Raises PayloadRefused for fields that cannot be chosen."""
@@ -103,9 +103,9 @@ class SealingRules:
         return topic in self._plain
 
     def accepted(self, topic: str, sealed: tuple[str, ...]) -> Fields | None:
-        """How to open a record of which these fields are sealed, or, without any, the whole value.
+        """Returns the fields to decrypt for a header that lists `sealed`; None means the whole value.
 
-        Raises PayloadNotSealed when that is less than it should be: a header alone proves nothing.
+        Raises PayloadNotSealed if less is encrypted than these rules require: a header alone proves nothing.
         """
         if not sealed:
             return None
@@ -151,7 +151,7 @@ class PayloadSeal:
         return replaced(text, found, sealed).encode()
 
     def open(self, value: bytes) -> bytes:
-        """The value as it was, if it was sealed for this topic, header and place. Raises PayloadDamaged."""
+        """Decrypts a value, and checks that it belongs to this topic and header. Raises PayloadDamaged."""
         if self._fields is None:
             return self._open(value, "")
         try:
@@ -166,7 +166,7 @@ class PayloadSeal:
     def _open_field(self, path: str, sealed: str) -> str:
         try:
             blob = b64decode(json.loads(sealed), validate=True)
-        except (ValueError, TypeError):  # for one, a field in plain
+        except (ValueError, TypeError):  # for example, an unencrypted field
             blob = b""
         return self._open(blob, path).decode()
 

@@ -1,7 +1,7 @@
-"""Data keys of payloads: made here, wrapped and opened by a key provider, kept in memory with bounds.
+"""Creates the data keys of payloads, wraps and unwraps them with a key provider, and caches them.
 
-A driver. The provider wraps and unwraps each new data key once, and unwraps once each that others have made.
-A key in memory needs no wait. It is replaced in the background, long before it must be.
+The provider wraps and test-unwraps each new key once, and unwraps each foreign key once. A cached key needs
+no provider call, and is rotated in the background long before its limit.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ USES_MAX: Final = 1 << 30
 NIST SP 800-38D, section 8.3, allows 2^32, but forked processes share a key.
 """
 KEYS_MAX: Final = 1_000
-"""Data keys in memory: so many that seal, and so many that open."""
+"""The size of each of the two data key caches: one for encryption, and one for decryption."""
 RETRY_SECONDS: Final = 60.0
 """Pause between attempts to replace a key that may still be used."""
 
@@ -52,7 +52,7 @@ class _SealInUse:
 class PayloadKeys:
     """The data keys of one process. Safe to use from several threads.
 
-    `kek` names the provider's key that wraps, `trusted` are owners of others whose data keys are taken too.
+    `kek` names the wrapping KEK. `trusted` lists further KEK owners whose data keys are accepted.
     """
 
     def __init__(
@@ -86,13 +86,13 @@ class PayloadKeys:
     # -- to seal with ----------------------------------------------------------------------------------------
 
     def can_seal(self, topic: str) -> bool:
-        """Whether `sealing` answers at once."""
+        """Whether the topic has a usable cached data key, so that `sealing` does not block."""
         with self._lock:
             current = self._sealing.get(topic)
             return current is not None and current.uses < self._uses_max
 
     def sealing(self, topic: str, uses: int) -> PayloadSeal:
-        """The topic's data key for so many uses. Asks the provider where there is none; raises its errors."""
+        """Reserves `uses` encryptions of the topic's data key. Making a key raises the provider's errors."""
         found = self._take(topic, uses)
         if found is None:
             with self._making:
@@ -141,7 +141,7 @@ class PayloadKeys:
         return seal
 
     def _renew(self, topic: str) -> None:
-        """Body of a thread."""
+        """Replaces the topic's data key on a background thread. On failure the old key stays in use."""
         try:
             self._make(topic)
         except KeyProviderError as error:
@@ -160,7 +160,7 @@ class PayloadKeys:
     # -- to open with ----------------------------------------------------------------------------------------
 
     def can_open(self, topic: str, header: bytes) -> bool:
-        """Whether `opening` answers at once."""
+        """Whether the header's data key is cached, so that `opening` does not block."""
         with self._lock:
             return (topic, header) in self._opening
 
@@ -209,7 +209,7 @@ class PayloadKeys:
             kept.popitem(last=False)
 
     def close(self) -> None:
-        """Forget all keys, after what is under way."""
+        """Waits for running key renewals, and then drops all cached keys."""
         with self._lock:
             renewals = list(self._renewals.values())
         for thread in renewals:
@@ -220,11 +220,12 @@ class PayloadKeys:
 
 
 def _context(topic: str) -> dict[str, str]:
-    """What the provider binds a data key to; in KMS the encryption context."""
+    """Returns the context to which the provider binds a data key; in KMS, the encryption context."""
     return {"purpose": "payload", "topic": topic}
 
 
 def _owner(kek_id: str) -> str:
-    """What the ids of one owner's KEKs begin with: partition, region and account in AWS KMS, and elsewhere
-    the key's name. The default key of a keyring has none."""
+    """Returns the owner prefix of a KEK id: partition, region and account in AWS KMS, and elsewhere the key's
+    name. It is empty for a keyring's default key.
+    """
     return kek_id.rpartition(GCP_VERSIONS if kek_id.startswith("projects/") else ":")[0]

@@ -52,7 +52,7 @@ class Payloads:
         trusted: Collection[str] = (),
         lifetime_secs: float = 86_400.0,
     ) -> None:
-        """Asks nobody yet. Data keys are replaced after `lifetime_secs`. Raises PayloadRefused."""
+        """Does not call the provider yet. Data keys rotate after `lifetime_secs`. Raises PayloadRefused."""
         for name, given in (("plain", plain), ("trusted", trusted)):
             if isinstance(given, (str, bytes)):
                 raise PayloadRefused(f"{name} must be a list of names, not one text")
@@ -65,11 +65,11 @@ class Payloads:
         )
 
     def can_seal(self, topic: str) -> bool:
-        """Whether `seal` waits for nobody, as after a first time while the provider answers now and then."""
+        """Whether `seal` needs no provider call, because the topic is plain or its data key is cached."""
         return self._rules.plain(topic) or self._keys.can_seal(topic)
 
     def can_open(self, topic: str, headers: Headers) -> bool:
-        """Whether `open` of a record with these headers waits for nobody."""
+        """Whether `open` needs no provider call for a record with these headers."""
         header = _header_in(_pairs(headers))
         return header is None or self._keys.can_open(topic, header)
 
@@ -111,13 +111,13 @@ class Payloads:
             seal = self._keys.sealing(topic, len(found))
             nonces = [os.urandom(NONCE_BYTES) for _ in found]
             return seal.seal_fields(nonces, text, found), [*given, (HEADER, seal.header)]
-        raise PayloadRefused(f"{topic}: a payload {reason}")  # here, since the errors above may hold the text
+        raise PayloadRefused(f"{topic}: a payload {reason}")  # Not chained: the errors may hold the text.
 
     def open(self, topic: str, value: bytes | None, headers: Headers) -> bytes | None:
-        """The value as it was before `seal`.
+        """Decrypts a record's value.
 
-        Waits for the provider at the first record of each data key, see `can_open`. Raises KeyProviderError,
-        and PayloadNotSealed or PayloadDamaged for a record that is not to be believed.
+        Blocks on the provider at the first record of each data key; see `can_open`. Raises KeyProviderError,
+        and PayloadNotSealed or PayloadDamaged for a record that is not authentic.
         """
         if value is None:
             return None
@@ -138,7 +138,7 @@ class Payloads:
     def close(self) -> None:
         """Forget all keys, and close the provider."""
         self._keys.close()
-        close = getattr(self._provider, "close", None)  # a package's own need not have it
+        close = getattr(self._provider, "close", None)  # Third-party providers may lack it.
         if close is not None:
             close()
 
@@ -154,7 +154,7 @@ def _pairs(headers: Headers) -> list[Header]:
 
 
 def _header_in(headers: Iterable[Header]) -> bytes | None:
-    """What says how a record was sealed; the last one counts, as everywhere in Kafka."""
+    """Returns the `rivven-payload` header, if any. As usual in Kafka, the last duplicate counts."""
     found = None
     for name, value in headers:
         if name == HEADER:

@@ -20,14 +20,14 @@ Client = TypeVar("Client")
 
 
 class Owner(Protocol):
-    """Something that uses a client of librdkafka."""
+    """An object that owns a librdkafka client, and must be told of a fork."""
 
     def after_fork(self) -> None:
         """Called in the child."""
 
 
 class Finishing(Protocol):
-    """Something that may hold records."""
+    """An object that may hold unsent records when the process exits."""
 
     def at_exit(self) -> None:
         """Called when the program ends."""
@@ -39,7 +39,7 @@ _finishing: WeakSet[Finishing] = WeakSet()
 
 
 def make(kind: Callable[[dict[str, Any]], Client], configuration: dict[str, Any]) -> Client:
-    """A client of librdkafka that a child of this process leaves alone."""
+    """Creates a librdkafka client that a forked child will never free."""
     client = _with_weak_references(kind)(configuration)
     _clients.add(client)
     return cast(Client, client)
@@ -72,7 +72,7 @@ def inherited(what: str) -> Refused:
 
 @cache
 def _register_in_worker(_pid: int) -> None:
-    if "multiprocessing.util" in sys.modules:  # Its forked workers end without `atexit`.
+    if "multiprocessing.util" in sys.modules:  # multiprocessing's forked workers exit without `atexit`.
         from multiprocessing.util import Finalize
 
         Finalize(None, _at_exit, exitpriority=0)

@@ -42,11 +42,11 @@ if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message
 
 BUSY_S, IDLE_S = 0.001, 0.25
-"""Intervals between polls for answers: while some are outstanding, and otherwise."""
+"""The polling intervals for delivery reports: while some are outstanding, and while idle."""
 
 
 class _Producing:
-    """A sender whose answers are served by the event loop."""
+    """The base of the asyncio producers: a `Sender` whose delivery reports the event loop polls."""
 
     def __init__(self, options: ProducerOptions, transactional_id: str | None = None) -> None:
         self._sender = Sender(options, transactional_id)
@@ -54,7 +54,7 @@ class _Producing:
         self._timer: asyncio.TimerHandle | None = None
         self._idle = True
         self._waiters: list[asyncio.Future[None]] = []
-        """The futures of tasks that wait for any answer."""
+        """The futures of the tasks that wait for the next poll of delivery reports."""
         self._closed = False
 
     async def __aenter__(self) -> Self:
@@ -66,19 +66,18 @@ class _Producing:
         await self.close()
 
     def __len__(self) -> int:
-        """How many records have no answer yet."""
+        """Returns the number of records without a delivery report."""
         return 0 if self._closed else len(self._sender)
 
     async def flush(self) -> None:
-        """Return when every record has its answer."""
+        """Waits until every record is acknowledged or has failed."""
         if self._sender.forked:
             self._sender.check_open()
         while not self._closed and len(self._sender):
             await self._answers()
 
     async def close(self, timeout_s: float = 30) -> None:
-        """Send what there is, for so long at most, and let go of everything. What was not sent by then
-        fails."""
+        """Flushes for up to `timeout_s`, and then closes the producer. Records still unsent fail."""
         check("timeout_s", timeout_s, float | None)
         if self._closed or self._sender.forked:
             return
@@ -106,7 +105,7 @@ class _Producing:
         return self._loop
 
     async def _answers(self) -> None:
-        """Return after the next look at answers."""
+        """Waits until delivery reports have been polled once more."""
         waiter = self._running_loop().create_future()
         self._waiters.append(waiter)
         if self._idle:
@@ -114,7 +113,7 @@ class _Producing:
         await waiter
 
     def _awake(self) -> None:
-        """Look for answers often."""
+        """Switches to the short polling interval for delivery reports."""
         if self._timer is not None:
             self._timer.cancel()
         self._idle = False
@@ -135,8 +134,7 @@ class _Producing:
 
 
 class Producer(_Producing, Generic[Sendable]):
-    """Sends records, each with an answer that can be awaited. With a `transactional_id` they go in
-    transactions."""
+    """An asyncio producer whose sends can each be awaited. A `transactional_id` enables transactions."""
 
     @overload
     def __init__(
@@ -164,7 +162,7 @@ class Producer(_Producing, Generic[Sendable]):
             self._sender, time.sleep
         )  # The event loop serves meanwhile.
         self._worker: ClientWorker | None = None
-        """Takes the steps of transactions in order, also those for which nobody waits any more."""
+        """Runs the blocking transaction steps in order, even if their caller was cancelled."""
         self._aborting = False
         self._answer, self._begin = self._answered, self._sender.begin  # bound once, for all records
 
@@ -178,13 +176,13 @@ class Producer(_Producing, Generic[Sendable]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
     ) -> asyncio.Future[Sent]:
-        """Send a record at once. Awaited, the answer is where it was written, or ClientFailed is raised.
+        """Queues a record at once. The future gives its partition and offset, or raises ClientFailed.
 
         Records with one key, or for one partition, are written in the order of the calls, awaited or not.
         """
         answer: asyncio.Future[Sent] = asyncio.Future(loop=self._loop or self._running_loop())
         if self._idle:
-            self._sender.turn()  # An outage that is known first shows that the record never left.
+            self._sender.turn()  # Notice an outage first, to know that the record was never sent.
         # A bound method is one object and `partial` is three, which counts when it is done for every record.
         callback = MethodType(self._answer, answer)
         if headers is None and partition is None and timestamp_ms is None:
@@ -231,8 +229,9 @@ class Producer(_Producing, Generic[Sendable]):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[Transaction]:
-        """What is sent inside becomes visible together at the end, or never, where an exception leaves it or
-        a send fails. Raises OutcomeUnknown when the commit has no answer."""
+        """Commits the records sent in the block atomically. An exception or a failed send aborts them. Raises
+        OutcomeUnknown if the commit gets no response.
+        """
         self._running_loop()
         steps = self._transactions
         transaction = steps.enter()
@@ -287,11 +286,10 @@ class Producer(_Producing, Generic[Sendable]):
 
 
 class PipelinedClient(_Producing, Generic[Sendable]):
-    """Sends many records, at most `in_flight` of them unanswered: `submit` waits while it is full, `drain`
-    for all.
+    """A high-throughput asyncio producer with at most `in_flight` unacknowledged records.
 
-    The first failure is raised by whichever of them comes next; `on_failure` is called with each, and its
-    record.
+    `submit` waits while the pipeline is full, and `drain` waits for all records. The next of these calls
+    raises the first failure. `on_failure` is called with each failure and its record.
     """
 
     @overload

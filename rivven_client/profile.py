@@ -31,10 +31,10 @@ SECRETS = frozenset(
 )
 """Settings that profiles.yaml holds as references only."""
 _ADMIN = ("admin.url", "admin.token")
-"""Keys of the Admin API; librdkafka does not know them and refuses what it does not know."""
+"""The Admin API's settings. They are kept from librdkafka, which refuses unknown settings."""
 
 ADMIN_FILE = "admin.properties"
-"""Beside a properties file: the keys of the Admin API for it, as the development server writes them."""
+"""The file beside a properties file that holds its Admin API settings. The development server writes one."""
 _REALM = re.compile("[a-z0-9-]{1,30}(/[a-z0-9-]{1,30})?")
 _MECHANISMS = ("sasl.mechanism", "sasl.mechanisms")
 
@@ -54,7 +54,7 @@ class Profile:
     admin_token: str = field(default="", repr=False)
     """A bearer token for the Admin API, instead of user and password."""
     jwt_source: Callable[[], tuple[str, float]] | None = field(default=None, repr=False)
-    """Where a program gives its own JWTs: each with its end, in seconds since 1970."""
+    """The application's callback that returns a JWT and its expiry, in seconds since 1970."""
     realm: str = ""
     """The tenant or namespace that `in_realm` has chosen instead of the login's own."""
     admin_ca: str = ""
@@ -62,7 +62,7 @@ class Profile:
 
     @property
     def login(self) -> tuple[str, str]:
-        """`alice@acme/prod` as the user and the realm. Any other user's name has no realm."""
+        """The user and the realm of a name such as `alice@acme/prod`. Other names have an empty realm."""
         name = self.settings.get("sasl.username", "")
         user, _, realm = name.rpartition("@")
         return (user, realm) if user and _REALM.fullmatch(realm) else (name, "")
@@ -108,7 +108,7 @@ class Profile:
 
     @property
     def servers(self) -> str:
-        """host:port of the brokers to ask first."""
+        """The bootstrap servers, as host:port."""
         return self.settings.get("bootstrap.servers", "")
 
     def with_servers(self, servers: str) -> Profile:
@@ -164,7 +164,7 @@ def stored_profile(
         if found is not None:
             return found
     files = [directory / name for name in (DEV_PROPERTIES, _DEV_CLUSTER_PROPERTIES)]
-    # Every start replaces a file in its folder, so the newer folder belongs to what was started last.
+    # Every start replaces a file in its folder, so the newer folder is that of the last started broker.
     dev = max(filter(Path.is_file, files), key=lambda file: file.parent.stat().st_mtime_ns, default=None)
     return None if dev is None else read_properties(dev)
 
@@ -198,7 +198,7 @@ def read_pairs(path: Path) -> dict[str, str]:
 
 
 def _properties_text(path: Path) -> str:
-    return read_text(path, otherwise="latin-1")  # which is what Java reads
+    return read_text(path, otherwise="latin-1")  # Java's encoding for properties
 
 
 def read_profile(path: Path, name: str | None, env: Mapping[str, str]) -> Profile | None:
@@ -228,7 +228,7 @@ def parse_profiles(path: Path, text: str) -> dict[str, Any]:
         raise ProfileError(f"{path}: is not a YAML text{where}: look at quotes and indentation") from None
     content = content or {}
     if isinstance(content, dict) and content.get("profiles") == "":
-        content["profiles"] = {}  # the heading alone
+        content["profiles"] = {}  # `profiles:` without entries
     if not isinstance(content, dict) or not isinstance(content.get("profiles", {}), dict):
         raise ProfileError(f"{path}: must hold a mapping with the keys default and profiles")
     unknown = content.keys() - {"default", "profiles"}

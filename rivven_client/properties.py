@@ -58,7 +58,7 @@ def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
     """Lines joined with their continuations, each with the number of its first; no comments."""
     begun, first = "", 0
     for number, line in enumerate([*_LINE_END.split(text), ""], 1):
-        line = _BLANKS_AFTER_CONTINUATION.sub("", line.lstrip(_BLANKS))  # Nobody sees them in an editor.
+        line = _BLANKS_AFTER_CONTINUATION.sub("", line.lstrip(_BLANKS))  # Invisible in an editor.
         if not begun:
             if not line or line[0] in "#!":
                 continue

@@ -43,7 +43,7 @@ class Protobuf(RegistryFormat[Generated]):
     def reader(
         self, text: str, references: Callable[[], list[tuple[str, str]]]
     ) -> Callable[[bytes], Generated]:
-        """The bytes of one message often parse as another, so the indexes have to name this one."""
+        """Returns a decoder that checks the message indexes, since wrong message types often parse."""
         spellings, parse = self._indexes_in(b64decode(text)), self._kind.FromString
 
         def load(payload: bytes) -> Any:
@@ -55,7 +55,7 @@ class Protobuf(RegistryFormat[Generated]):
         return load
 
     def _indexes_in(self, serialized: bytes) -> list[bytes]:
-        """The ways to point at the message in a file. The first message has a short one."""
+        """Returns the valid encodings of this message's indexes in a file. Index 0 has a short form."""
         for name, indexes in _messages(self._file_class.FromString(serialized).message_type):
             if name == self._name:
                 spelled = b"".join(_varint(2 * number) for number in (len(indexes), *indexes))

@@ -1,4 +1,4 @@
-"""Takes Kafka's requests for changes to a node that has a quorum.
+"""Routes Kafka admin writes to a node that has a quorum.
 
 librdkafka sends them to the controller that some node has named, and a node that is cut off names itself.
 """
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 OPINION_SECONDS = 5.0
 ATTEMPTS_MAX = 3
-"""Each node may wait for an election before it refuses, so a large cluster is not asked node by node."""
+"""The most nodes to try for one write. Each may wait for an election before it refuses."""
 
 
 class QuorumView(NamedTuple):
@@ -56,10 +56,10 @@ def current_admin(connection: Connection) -> AdminClient:
 def changed(
     connection: Connection, ask: Callable[[AdminClient], Mapping[Any, Future[Any]]], about: str = ""
 ) -> list[Any]:
-    """The results of one request. It is sent again only after a node has said that it did nothing of it."""
+    """Sends an admin write and returns its results. Retries only if a node refused it without effect."""
     refused: list[int] = []
     while True:
-        admin = current_admin(connection)  # Its futures end with it, and another thread may replace it.
+        admin = current_admin(connection)  # Hold it: another thread may replace it, ending its futures.
         try:
             return _results(connection, ask(admin).values(), about)
         except NoQuorum as failure:
@@ -75,7 +75,7 @@ def changed(
 
 
 def limits(connection: Connection) -> dict[str, Any]:
-    """For requests that carry a timeout: a node without a quorum must say so before the caller gives up."""
+    """Returns timeout options with which a node reports a lost quorum before the client gives up."""
     seconds = connection.timeout_s
     return {"operation_timeout": seconds - min(2.0, seconds / 4), "request_timeout": seconds + 1}
 

@@ -42,7 +42,7 @@ class RbacApi:
         return {"role": role, "user": member, "namespace": self._namespace or None}
 
     def _path(self, noun: str, object_: str = "") -> str:
-        """The broker judges the object. If it names no tenant, the caller's own refuses it."""
+        """Returns the route in the tenant of `object_`, or else the caller's. The broker validates it."""
         if named := re.match("[a-z-]+:([a-z0-9-]+)(/|$)", object_):
             return path("tenants", named[1], "rbac", noun)
         self._tenant = self._tenant or self.api.get(path("whoami")).get("tenant", "")
@@ -54,7 +54,7 @@ class RbacApi:
 class RbacCalls(Calls):
     @reads
     def whoami(self) -> Item:
-        """Whom the broker takes you for, and in which tenant and namespace."""
+        """Returns your principal, tenant and namespace, as the broker sees them."""
         return dict(self.api.get(path("whoami")))
 
     @reads
@@ -69,7 +69,7 @@ class RbacCalls(Calls):
 
     @changes
     def remove_policy(self, role: str, action: str, object_: str) -> list[int]:
-        """Remove a policy. Returns the nodes that have not heard of it."""
+        """Removes a policy. Returns the nodes that have not confirmed this."""
         rbac = RbacApi(self.api)
         rbac.remove(role, action, object_)
         return sorted(rbac.api.unheard)
@@ -86,7 +86,7 @@ class RbacCalls(Calls):
 
     @changes
     def unassign(self, role: str, member: str) -> list[int]:
-        """Take a role from a user or group. Returns the nodes that have not heard of it."""
+        """Takes a role from a user or group. Returns the nodes that have not confirmed this."""
         rbac = RbacApi(self.api)
         rbac.unassign(role, member)
         return sorted(rbac.api.unheard)

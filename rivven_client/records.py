@@ -17,7 +17,7 @@ Headers = list[tuple[str, bytes | None]]
 
 
 class _Place(Struct, eq=False):
-    """Where a record is. The message of librdkafka is asked only for what somebody wants to know.
+    """A record's topic, partition, offset and time, read lazily from librdkafka's message.
 
     These are structs because one is made for every record, and a struct's constructor runs no Python.
     """
@@ -68,7 +68,7 @@ class Record(_Place, Generic[Value], gc=False):
     # Bytes cannot be part of a cycle, and the garbage collector's visits slow a consumer of batches down.
 
     value: Value | None
-    """As the consumer's format has it; None for a record without a value."""
+    """The value, deserialized by the consumer's format; None for a tombstone."""
 
     @property
     def key(self) -> bytes | None:

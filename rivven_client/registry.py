@@ -18,7 +18,7 @@ Version = int | str
 """A number, or "latest"."""
 
 SCHEMAS_PER_PAGE = 30
-"""So many schemas of the largest size fit into one answer."""
+"""The page size of schema listings, at which even the largest schemas fit into one response."""
 
 _NO_QUORUM = 50003
 _KINDS = {
@@ -125,14 +125,14 @@ class RegistryApi(AdminApi):
     def incompatibilities(
         self, subject: str, body: Item, version: Version | None = None, *, normalize: bool = False
     ) -> list[str]:
-        """Why the subject, or one version of it, does not go with the schema. Empty if it does."""
+        """Returns why the schema is incompatible with the subject or one version; empty if compatible."""
         one = () if version is None else (version,)
         place = registry_path("compatibility", "subjects", subject, "versions", *one)
         answer = self._post(place, body, verbose=True, normalize=normalize)
         return [] if answer["is_compatible"] else list(answer.get("messages") or ["it is incompatible"])
 
     def remove(self, subject: str, version: Version | None = None, *, permanent: bool = False) -> list[int]:
-        """Delete a subject or one version; returns the versions. Permanent deletion does both steps."""
+        """Deletes a subject or a version, and returns the versions. `permanent` soft-deletes first."""
         place = registry_path("subjects", subject, *(() if version is None else ("versions", version)))
         try:
             removed = self.delete(place)
@@ -160,14 +160,14 @@ class RegistryApi(AdminApi):
         try:
             self.delete(_setting_path(kind, subject))
         except ClientFailed as failure:
-            if failure.kind is not FailureKind.NOT_FOUND:  # Then there was none to remove.
+            if failure.kind is not FailureKind.NOT_FOUND:  # NOT_FOUND: the setting was not set.
                 raise
 
     def _post(self, place: str, body: Item, **flags: bool) -> Any:
         return self._call("POST", place, body, _flags(**flags))
 
     def _failure(self, error: Exception, *, sent: bool) -> ClientFailed:
-        """A connection that is cut during its handshake says nothing against a certificate."""
+        """Classifies a connection error. A disconnect in the TLS handshake is no certificate error."""
         cut = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
         return super()._failure(ConnectionResetError() if cut else error, sent=sent)
 
@@ -180,7 +180,7 @@ class RegistryApi(AdminApi):
         except (ValueError, LookupError, TypeError):
             if status != 404:
                 return super()._answer(status, text)
-            # It must not look like a schema that does not exist, for which a consumer passes a record over.
+            # Not NOT_FOUND, which would look like a missing schema and make a consumer skip the record.
             raise ClientFailed(f"{self.url} has no schema registry", FailureKind.SETTINGS) from None
         if code == _NO_QUORUM:
             raise Unspent(NoQuorum(reason, FailureKind.UNREACHABLE))
@@ -198,7 +198,7 @@ def _flags(**flags: bool) -> dict[str, str]:
 
 
 def _typed(schema: Item) -> Item:
-    """The interface leaves out the type of Avro, and references where there are none."""
+    """Fills in `schemaType` and `references`, which the registry omits for Avro and when empty."""
     return {
         **schema,
         "schemaType": schema.get("schemaType") or "AVRO",
@@ -209,7 +209,7 @@ def _typed(schema: Item) -> Item:
 class SchemaCalls(Calls):
     @property
     def registry(self) -> RegistryApi:
-        """The registry, for what has no method here."""
+        """The schema registry's client, for routes that have no method here."""
         return RegistryApi(self.connection.profile, self.connection.timeout_s)
 
     @reads
@@ -267,7 +267,7 @@ class SchemaCalls(Calls):
 
     @reads
     def compatibility(self, subject: str | None = None) -> str:
-        """The level that holds for a subject, or for the registry."""
+        """Returns the compatibility level of a subject, or of the whole registry."""
         return str(self.registry.setting("config", subject)["compatibilityLevel"])
 
     @changes

@@ -18,10 +18,10 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.registry import RegistryApi, context_of, in_context, registry_path
 
 NOTES = "__rivven_import"
-"""The settings of this subject keep the modes that an import has found, in case that it is killed."""
+"""The subject whose settings store the target's original modes, in case an import is killed."""
 
 _ALL = ":*:"
-"""Stands for the whole registry where a subject or a context could stand."""
+"""The scope name of the whole registry, as opposed to a subject or a context."""
 
 _SCHEMA = ("schema", "schemaType", "references", "metadata", "ruleSet")
 _SETTINGS = (
@@ -37,7 +37,7 @@ _SETTINGS = (
 )
 
 Versions = dict[tuple[str, int], Item]
-"""By subject and number. Each has `deleted`."""
+"""Schema versions by subject and version number. Each has a `deleted` flag."""
 
 
 class ForeignRegistry(RegistryApi):
@@ -79,7 +79,7 @@ def plan_import(source: RegistryApi, target: RegistryApi, keep_settings: bool = 
     for scope, settings in wanted.items():
         own = _settings(target, scope) if settings else {}
         differing = [name for name in settings if own.get(name, settings[name]) != settings[name]]
-        # A target that has only what the source has need not keep the default level.
+        # If the target has no schemas of its own, the source's level may replace its default level.
         if (
             scope == _ALL
             and own.get("compatibilityLevel") == "BACKWARD"
@@ -133,7 +133,7 @@ def run_import(plan: ImportPlan, target: RegistryApi) -> list[str]:
 
 @contextmanager
 def _importing(target: RegistryApi, modes: Mapping[str, str]) -> Iterator[None]:
-    """The whole registry is in the mode IMPORT meanwhile, so that no new schema takes an id that is due."""
+    """Keeps the target in IMPORT mode during the block, so that no new schema takes a source's id."""
     before = _own(target, "config", NOTES).get("defaultMetadata", {}).get("properties", {})
     found = {**before, **modes}
     if modes:
@@ -217,7 +217,7 @@ def _references_first(versions: Versions) -> Versions:
 
 @contextmanager
 def _reading(source: RegistryApi) -> Iterator[None]:
-    """Says that a failure is the source's, since the same could come from the target."""
+    """Prefixes failures with the source's URL, since the target could raise the same ones."""
     try:
         yield
     except ClientFailed as failure:

@@ -6,7 +6,7 @@ from rivven_client.admin import AdminApi, path
 from rivven_client.calls import Calls, Item, awaited, reads
 
 ANSWER_SECONDS = 120.0
-"""The Admin API ends every answer by then. It may have to wait for a bucket that is down."""
+"""The timeout of bucket routes, which may wait for a bucket that is down. The broker answers by then."""
 
 
 def verified(api: AdminApi, topic: str | None, quick: bool) -> Item:

@@ -1,6 +1,6 @@
-"""What keeps calls from making an outage worse: repeats with a budget, and a circuit that opens.
+"""A retry budget and a circuit breaker, which keep client calls from making an outage worse.
 
-A policy only: it is told how calls went, and says whether to make one, and when to make it again.
+This is only the policy: it records outcomes, and decides whether to make a call and when to retry it.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Un
 Result = TypeVar("Result")
 
 BUDGET = 10.0
-"""Repeats that may follow each other while nothing succeeds."""
+"""The most retries that may be made without a success in between."""
 
 EARNED = 0.1
-"""What a success adds to the budget: at most one call in ten is a repeat, however long the trouble lasts."""
+"""The retry budget that each success earns. In a long outage, at most one call in ten is a retry."""
 
 FIRST_WAIT_S, WAIT_S_MAX = 0.1, 5.0
 
 
 class CircuitOpen(Unavailable):
-    """Nothing was tried: the cluster has failed too often just now."""
+    """The call was not attempted, because the circuit breaker is open after repeated failures."""
 
 
 class Resilience:
-    """The state of one cluster as calls have found it; threads may share it."""
+    """The circuit breaker and retry budget for one cluster. Threads may share it."""
 
     def __init__(self, failures_max: int, open_s: float) -> None:
         self._open_s = open_s
@@ -50,8 +50,9 @@ class Resilience:
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
-        """Around one call. Raises CircuitOpen instead of letting it begin, but for one that finds out
-        whether the cluster is back. Only answers that did not come count against the cluster."""
+        """Wraps one call. While the circuit is open, raises CircuitOpen, except for one probing call. Only
+        Unavailable and OutcomeUnknown count as failures of the cluster.
+        """
         self._admit()
         try:
             yield
@@ -88,7 +89,7 @@ class Resilience:
             self._budget = min(BUDGET, self._budget + EARNED)
 
     def repeated(self, call: Callable[[], Result], deadline_s: float) -> Result:
-        """Make a call that only reads, and make it again, later and later with jitter, until the deadline."""
+        """Makes a read-only call, and retries it with exponential backoff and jitter until the deadline."""
         retrying = tenacity.Retrying(
             retry=tenacity.retry_if_exception(self._worth_it),
             wait=tenacity.wait_random_exponential(FIRST_WAIT_S, WAIT_S_MAX),

@@ -1,8 +1,8 @@
-"""One client for programs that have to go on while brokers do not: producing, consuming and administration
-over one login, with a deadline for each call, repeats where they are safe, and a circuit that opens.
+"""`ResilientClient`: producing, consuming and administration over one login, with a deadline for each call,
+safe retries and a circuit breaker.
 
-A send is never repeated here: librdkafka does that, within the deadline and without duplicates. One whose
-outcome is not known raises OutcomeUnknown.
+A send is never retried here: librdkafka does that, within the deadline and without duplicates. A send with an
+unknown outcome raises OutcomeUnknown.
 """
 
 from __future__ import annotations
@@ -34,24 +34,24 @@ Result = TypeVar("Result")
 Value = TypeVar("Value")
 
 ATTEMPT_S = 10.0
-"""How long one attempt of a reading call may take: a broker that says nothing is asked again."""
+"""The timeout of one attempt of a read-only call."""
 
 
 class ResilienceOptions(SendingOptions, total=False):
     """What a resilient client takes beside the login and how records are sent."""
 
     deadline_s: float
-    """After so long every call has ended, 30 by default."""
+    """The deadline of every call in seconds, 30 by default."""
     failures_max: int
-    """Answers that may stay out one after the other, 5 by default; then the circuit opens."""
+    """The consecutive unanswered calls that open the circuit breaker, 5 by default."""
     open_s: float
-    """How long nothing is tried then, 10 by default."""
+    """The seconds for which an open circuit breaker rejects calls, 10 by default."""
     tracing: bool
     """Whether records carry the context of OpenTelemetry."""
 
 
 class ResilientOptions(ResilienceOptions, ProducerOptions, total=False):
-    """The same with `values`."""
+    """`ResilienceOptions` together with the producer's `values`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,13 +61,13 @@ class Stats:
     sent: int = 0
     failed: int = 0
     unknown: int = 0
-    """Sends of which nobody knows whether they were written."""
+    """The number of sends that ended with OutcomeUnknown."""
     unanswered: int = 0
     """Calls of `send` that wait for their answer."""
     repeats: int = 0
-    """Calls that were made again."""
+    """The number of retries."""
     circuit: str = "closed"
-    """closed; open while nothing is tried; half-open while one call finds out."""
+    """The circuit breaker's state: closed, open (calls are rejected) or half-open (one call probes)."""
 
 
 class ResilientAdmin(BlockingAdmin):
@@ -79,18 +79,18 @@ class ResilientAdmin(BlockingAdmin):
         self._deadline_s = deadline_s
 
     def read(self, call: Callable[[], Result]) -> Result:
-        """Made again while that is worth it."""
+        """Runs a read-only call, with retries within the retry budget and the deadline."""
         with within(self._deadline_s):
             return self._resilience.repeated(call, self._deadline_s)
 
     def change(self, call: Callable[[], Result]) -> Result:
-        """Made once."""
+        """Runs a write once, through the circuit breaker and within the deadline."""
         with within(self._deadline_s), self._resilience.attempt():
             return call()
 
 
 class Core:
-    """What the client with an event loop and the one without have in common."""
+    """The state that the asyncio and the blocking `ResilientClient` share."""
 
     def __init__(self, options: ResilientOptions) -> None:
         check_options(options, ResilientOptions)
@@ -108,7 +108,7 @@ class Core:
         self._lock = threading.Lock()
 
     def consumer_options(self, options: ReadingOptions) -> ConsumerOptions:
-        """A consumer logs in as the client does, and opens what the client seals."""
+        """Returns consumer options with this client's login, payload keys and outage timeout."""
         found: ConsumerOptions = {**self.login, **options}
         if "payloads" in self.producer_options:
             found.setdefault("payloads", self.producer_options["payloads"])
@@ -118,7 +118,7 @@ class Core:
 
     @contextmanager
     def sending(self, topic: str, headers: Headers | None) -> Iterator[Headers | None]:
-        """Around one send: the circuit, the trace, the count."""
+        """Wraps one send in the circuit breaker, a trace span and the counters. Yields its headers."""
         self._count("unanswered")  # the length of librdkafka's queue would include its log lines
         try:
             with self._resilience.attempt():
@@ -146,7 +146,7 @@ class Core:
         return nullcontext() if self._tracing is None else self._tracing.processing(record)
 
     def stats(self) -> Stats:
-        """What has been done so far."""
+        """Returns the counters of sends and retries, and the circuit breaker's state."""
         return Stats(repeats=self._resilience.repeats, circuit=self._resilience.state, **self._counts)
 
 
@@ -183,7 +183,7 @@ class ResilientClient(Generic[Sendable]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
     ) -> Sent:
-        """Send a record; where it was written, once it is. Raises CircuitOpen before anything is sent."""
+        """Sends a record and returns where it was written. May raise CircuitOpen before sending."""
         with self._core.sending(topic, headers) as traced:
             return await self._producer.send(
                 topic, value, key=key, headers=traced, partition=partition, timestamp_ms=timestamp_ms
@@ -230,15 +230,14 @@ class ResilientClient(Generic[Sendable]):
         )
 
     def processing(self, record: Record[Any]) -> AbstractContextManager[None]:
-        """Around what is done with a record, where `tracing` is on: part of the trace in which it was
-        sent."""
+        """Returns a span for processing a record, in the trace of its send. A no-op without `tracing`."""
         return self._core.processing(record)
 
     def stats(self) -> Stats:
-        """What has been done so far."""
+        """Returns the counters of sends and retries, and the circuit breaker's state."""
         return self._core.stats()
 
     async def close(self) -> None:
-        """Wait for what was sent, and let go of everything."""
+        """Flushes the producer, and closes all connections."""
         await self._producer.close()
         await self.admin.close()

@@ -30,7 +30,7 @@ Document = str | Mapping[str, Any] | Sequence[Any]
 """A schema in JSON: its text, or what `json.loads` makes of that."""
 
 SCHEMAS_KEPT = 256
-"""How many schemas of writers a client keeps ready for reading."""
+"""The number of writer schemas whose decoders a client caches."""
 
 SUBJECTS_KEPT = 10_000
 """For how many topics a client remembers the id of its schema."""
@@ -45,7 +45,7 @@ class SchemaOptions(TypedDict, total=False):
     """With False, the subject must have the schema already."""
     normalize: bool
     id_in: Literal["prefix", "header"]
-    """Where records get the id; the prefix by default. Reading takes both."""
+    """Where the schema id is written: in the prefix, by default, or a header. Reading accepts both."""
 
 
 class OwnSchema(NamedTuple):
@@ -74,11 +74,11 @@ class RegistryFormat(ABC, Generic[Value]):
             raise WrongArgument("the subject has {record}, and the schema has no name or title")
         self.own, self.record_name, self.options = own, record_name, options
         self.indexes = b""
-        """What follows the id: Protobuf says there which message of the schema a record holds."""
+        """The bytes after the schema id: Protobuf's message indexes, and empty for other formats."""
 
     @abstractmethod
     def encode(self, value: Value) -> bytes:
-        """The payload alone. Raises WrongArgument."""
+        """Serializes a value, without the schema id. Raises WrongArgument."""
 
     @abstractmethod
     def reader(self, text: str, references: Callable[[], list[tuple[str, str]]]) -> Callable[[bytes], Value]:
@@ -100,11 +100,11 @@ class RegistryFormat(ABC, Generic[Value]):
         return SchemaCodec(self, profile)
 
     def dump(self, value: Value) -> bytes:
-        """The id depends on a topic and a login, so this is always refused."""
+        """Always raises WrongArgument: the schema id needs a topic and a login. See `for_topic`."""
         raise WrongArgument(_ALONE)
 
     def load(self, content: bytes) -> Value:
-        """The id depends on a topic and a login, so this is always refused."""
+        """Always raises WrongArgument: the schema id needs a topic and a login. See `for_topic`."""
         raise WrongArgument(_ALONE)
 
 
@@ -133,7 +133,7 @@ class SchemaCodec(Generic[Value]):
         self._reader = lru_cache(SCHEMAS_KEPT)(partial(_fetch_reader, of, self._registry))
 
     def encode(self, value: Value) -> bytes:
-        """The payload without its id. It waits for nobody."""
+        """Serializes a value, without the schema id. Never calls the registry."""
         if self._format.own is None:
             raise WrongArgument(f"{type(self._format).__name__}() without a schema only reads: give it one")
         return self._format.encode(value)
@@ -142,7 +142,7 @@ class SchemaCodec(Generic[Value]):
         return self._marks.get(topic)
 
     def mark(self, topic: str) -> bytes:
-        """What names the schema in the records of a topic. May wait for the registry; raises ClientFailed."""
+        """Returns the encoded schema id for a topic. May block on the registry; raises ClientFailed."""
         if (found := self._marks.get(topic)) is not None:
             return found
         assert self._format.own is not None
@@ -161,8 +161,9 @@ class SchemaCodec(Generic[Value]):
     def marked(
         self, mark: bytes, payload: bytes, options: Mapping[str, Any]
     ) -> tuple[bytes, Mapping[str, Any]]:
-        """The value and the options of a record. An id in a header that was copied from another record goes,
-        because readers would believe it."""
+        """Adds the schema id to a record, and returns its value and options. An id header copied from another
+        record is removed, because readers would prefer it.
+        """
         name = id_header(self._part)
         if self._in_header or "headers" in options:
             headers = [header for header in options.get("headers", ()) if header[0] != name]
@@ -176,7 +177,7 @@ class SchemaCodec(Generic[Value]):
         headers: Iterable[tuple[str, bytes | None]] = (),
         unknown: set[tuple[str, SchemaId]] | None = None,
     ) -> Value:
-        """The value. Raises ValueError for a bad record, and ClientFailed if the registry does not tell.
+        """Deserializes a value. Raises ValueError for a bad record, and ClientFailed if the registry fails.
 
         `unknown` remembers the ids that the registry lacks, so that one batch asks for each only once.
         """
@@ -247,7 +248,7 @@ def _refuse(reason: str, _payload: bytes) -> Any:
 
 @contextmanager
 def _asking(about: str) -> Iterator[None]:
-    """Every question to the registry may be asked again, so what is no refusal is `Unavailable`."""
+    """Reports registry failures other than refusals as Unavailable, since all its calls may be retried."""
     try:
         yield
     except (Refused, NotAllowed) as failure:
@@ -286,7 +287,7 @@ def misfit(reason: str) -> WrongArgument:
 def own_document(
     schema: Document, references: Mapping[str, Document], subjects: Mapping[str, str]
 ) -> tuple[OwnSchema, Any, dict[str, Any]]:
-    """A schema in JSON as it is registered, then parsed, and its parsed references by name."""
+    """Returns a JSON schema document as an `OwnSchema`, in parsed form, and its parsed references."""
     parsed = {name: _parsed(each, f"the reference {name}") for name, each in references.items()}
     made: dict[str, OwnSchema] = {}
 

@@ -26,7 +26,7 @@ def mark_of(schema_id: SchemaId) -> bytes:
 def split_id(
     content: bytes, headers: Iterable[tuple[str, bytes | None]] = (), part: str = "value"
 ) -> tuple[SchemaId, bytes] | None:
-    """The id and the payload, or None without a mark. Of several headers the last counts."""
+    """Returns the schema id and the payload, or None if there is no id. The last id header counts."""
     header = dict(headers).get(id_header(part))
     marked = content if header is None else header
     size = _MARK_BYTES.get(marked[:1])

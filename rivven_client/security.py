@@ -1,4 +1,4 @@
-"""Users and access rules through the administration API: plain values in and out.
+"""Manages SCRAM users and ACLs through Kafka's admin API, with plain values as arguments and results.
 
 Passwords go to librdkafka, which sends only the salted hash (KIP-554); nothing here keeps or shows them.
 """
@@ -18,13 +18,14 @@ from rivven_client.quorum import changed, current_admin
 
 MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 DEFAULT_ITERATIONS = 8192  # Kafka's servers accept 4,096 to 16,384 through this API
-SALT_BYTES = 32  # as the broker makes them: a login shows the length of the salt to everybody
+SALT_BYTES = 32  # Like the broker's own salts, because a login reveals the salt's length to anybody.
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One access rule in Kafka's words. `resource_type` is topic, group, cluster or transactional-id;
-    `pattern` is literal or prefixed; `operation` and `permission` are lower case."""
+    """One ACL binding. `resource_type` is topic, group, cluster or transactional-id; `pattern` is literal or
+    prefixed; `operation` and `permission` are lower case.
+    """
 
     principal: str
     host: str
@@ -45,14 +46,14 @@ class UserInfo:
 
 @checked
 def create_rules(connection: Connection, rules: Sequence[Rule]) -> None:
-    """Store rules; one that exists already is no error."""
+    """Creates ACLs. An ACL that already exists is no error."""
     bindings = [_binding(rule) for rule in rules]
     changed(connection, lambda admin: admin.create_acls(bindings))
 
 
 @checked
 def list_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> list[Rule]:
-    """The rules that match any of the filters (keys as the fields of Rule, each optional)."""
+    """Returns the ACLs that match any filter. A filter's keys are optional fields of `Rule`."""
     _require_describe(connection)
     wanted = [_filter(acl_filter) for acl_filter in filters]
     futures = connection.read_each(lambda admin: dict(enumerate(map(admin.describe_acls, wanted))))
@@ -62,7 +63,7 @@ def list_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> lis
 
 @checked
 def delete_rules(connection: Connection, filters: Sequence[dict[str, str]]) -> list[Rule]:
-    """Remove the rules that match any of the filters and return them."""
+    """Deletes the ACLs that match any of the filters, and returns them."""
     wanted = [_filter(acl_filter) for acl_filter in filters]
     removed = changed(connection, lambda admin: admin.delete_acls(wanted))
     return sorted({_rule(binding) for some in removed for binding in some}, key=_order)
@@ -167,13 +168,14 @@ def _binding(rule: Rule) -> Any:
 
 
 def _filter(wanted: dict[str, str]) -> Any:
-    """What librdkafka has no name for (rules about users and tokens) it reports as unknown, and can only look
-    for among everything."""
+    """Builds an ACL filter. librdkafka reports user and token ACLs as "unknown", and finds them only as
+    "any".
+    """
     from confluent_kafka.admin import AclBindingFilter
 
     if unknown := wanted.keys() - Rule.__annotations__.keys():  # Ignored, it would match every rule.
         raise WrongArgument(f"a rule has no field {min(unknown)!r}, only {', '.join(Rule.__annotations__)}")
-    make: Any = AclBindingFilter  # its annotations deny that None matches anything
+    make: Any = AclBindingFilter  # Its type annotations wrongly forbid None, the wildcard.
     return make(
         _resource_type(_named(wanted, "resource_type")),
         wanted.get("resource"),

@@ -1,7 +1,7 @@
-"""What every producer here stands on: a librdkafka producer that is made anew when its certificate changes.
+"""The core of all producers: a librdkafka producer that is replaced when its certificate changes.
 
-It waits for nothing: records are handed over, and `turn` serves the answers. Records for which there is no
-room yet, or that come while the client changes, wait here in their order. One thread at a time may use it.
+It never blocks: `begin` queues a record, and `turn` serves delivery reports. Records wait here, in order,
+while librdkafka's queue is full or the client is being replaced. One thread at a time may use it.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from rivven_client.schema_formats import SchemaCodec
 
 Answer = Callable[[Any, Any], None]
-"""Called once for each record, with the message, and before it None or the error that `failure` explains."""
+"""A record's delivery callback. It is called once, with None or an error for `failure`, and the message."""
 
 ANY_PARTITION = -1
 
@@ -57,16 +57,16 @@ LOOK_EVERY_S = 1.0
 """How often refused logins and changed certificates are looked for."""
 
 TURN_EVERY = 256
-"""A pipeline looks for answers after so many records: until it is full it waits for none."""
+"""A pipeline polls delivery reports after this many records, since it waits for none until it is full."""
 
 REFUSED_LOOKS = 3
-"""Looks in a row at a refused login and no answer, after which records are given up."""
+"""After this many consecutive checks with a refused login and no delivery, pending records fail."""
 
 CHANGE_S_MAX = 30.0
 """How long an old client may take to send what it has, when its certificate has been replaced."""
 
 DROP_S = 1.0
-"""How long the answers to records that are given up may take."""
+"""How long `drop` waits for the delivery reports of purged records."""
 
 EXIT_S = 10.0
 """How long a program that ends without `close` waits for its records."""
@@ -103,39 +103,40 @@ class SendingOptions(Login, total=False):
     compression: str
     """none, gzip, snappy, lz4 or zstd."""
     delivery_timeout_s: float
-    """After so long without an answer a record has failed; 120 by default."""
+    """A record fails if it is not acknowledged within this many seconds; 120 by default."""
     unreachable_after_s: float
-    """After so long without a connection to any broker, records fail. By default 5 until a broker has been
-    reached; then `delivery_timeout_s` if that is given, and else 10."""
+    """Records fail after this many seconds without any broker connection. The default is 5 until a broker has
+    been reached; then `delivery_timeout_s` if given, and else 10.
+    """
     settings: Mapping[str, Any]
-    """More settings of librdkafka; they win."""
+    """Further librdkafka settings. They override the other options."""
 
 
 class ProducerOptions(SendingOptions, total=False):
-    """The same with `values`."""
+    """`SendingOptions` together with the format of the values."""
 
     values: Format[Any]
     """What values are: bytes if nothing is said, `TEXT`, `JSON`, `Model(...)`, `Avro(...)` and so on."""
 
 
 def producer_settings(options: ProducerOptions, transactional_id: str | None) -> dict[str, Any]:
-    """The same as settings of librdkafka."""
+    """Translates producer options into librdkafka settings."""
     timeout_ms = round(min(1000 * options.get("delivery_timeout_s", 120), 2**31 - 1))
     found = {
         "linger.ms": options.get("linger_ms", 1),
         "compression.type": options.get("compression", "none"),
         "message.timeout.ms": timeout_ms,
     }
-    if transactional_id is not None:  # a transaction may not end before its records
+    if transactional_id is not None:  # A transaction must not time out before its records do.
         found |= {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms}
-        # To begin anew at `servers`, librdkafka gives up all brokers, and then waits for ever for the one
-        # that coordinated a group. Every restart of a single broker would cost a transaction.
+        # When librdkafka re-bootstraps, it drops all brokers and then waits for ever for the old group
+        # coordinator. Every restart of a single broker would cost a transaction.
         found["metadata.recovery.strategy"] = "none"
     return found | dict(options.get("settings", {}))
 
 
 class Sender:
-    """Hands records to librdkafka and serves its answers."""
+    """Passes records to librdkafka without blocking, and serves their delivery reports."""
 
     def __init__(self, options: ProducerOptions, transactional_id: str | None = None) -> None:
         check_options(options, ProducerOptions)
@@ -155,17 +156,17 @@ class Sender:
         self._codec = codec_of(values, self._connection.profile)
         self._dump = None if values is BYTES else self._codec.encode if self._codec else values.dump
         self._registering: tuple[str, Future[bytes]] | None = None
-        """The topic for which a thread gets the schema's id."""
+        """The topic whose schema id a background thread is fetching, and the future of that id."""
         self._unregistered: dict[str, ClientFailed] = {}
-        """Why that failed. It answers all records that waited, so that each need not wait as long again."""
+        """Schema look-up failures by topic. One fails all waiting records, so none waits again."""
         self._payloads = options.get("payloads")
         self._asked: tuple[str, Future[None]] | None = None
-        """The topic for which a thread gets a data key."""
+        """The topic whose data key a background thread is preparing, and its future."""
         self._files = Watched(self._connection.files())
         self._handed_over = self._answered = 0
         self._use(self._connection.producer(self._settings))
         self.ended = False
-        """Whether librdkafka's producer has met an error after which it does nothing more."""
+        """Whether librdkafka's producer is unusable, as after a fatal error, and must be replaced."""
         self._next: Producer | None = None
         self._next_since = 0.0
         self._waiting: deque[tuple[str, bytes | None, bytes | str | None, Mapping[str, Any], Answer]] = (
@@ -180,20 +181,21 @@ class Sender:
         self._admits = not self.transactional
         self.sent_in_block = False
         self.gap = False
-        """Whether a broker has refused a record of a transaction. librdkafka goes on behind its sequence
-        number, and the next transaction would fail for that."""
+        """Whether a broker refused a transactional record. That leaves a gap in the sequence numbers, which
+        would fail the next transaction.
+        """
         self.first_failure: ClientFailed | None = None
-        """Of the records of the last transaction, or since `report_losses`."""
+        """The first record failure of the last transaction, or since `report_losses`."""
         self._failures = 0
         self.untold = 0
-        """Failures of a pipeline that the program has not heard of."""
+        """The number of pipeline failures that have not been reported to the application."""
         self.closed = self.forked = False
         self._topic: str | None = None
-        """The first one that a record went to, which the user may therefore ask about."""
+        """The first topic that was sent to. Probes use it, since the user may describe it."""
         self._asking: Future[None] | None = None
         self._idle_at = time.monotonic()
         self._unsent: tuple[float | None, float] = None, math.inf
-        """The start of an outage, and the time after which records met with it before they could leave."""
+        """An outage's start, and the time after which queued records are known to be unsent."""
         tell_of_fork(self)
         tell_of_exit(self)
 
@@ -210,7 +212,7 @@ class Sender:
             raise Refused("the producer is closed", FailureKind.INVALID)
 
     def after_fork(self) -> None:
-        """The records that wait are the parent's to send."""
+        """Closes the sender in a forked child. The parent sends the waiting records."""
         self.forked = self.closed = True
         self._free = False
 
@@ -233,17 +235,17 @@ class Sender:
     def check_reachable(self, waiting_since: float) -> None:
         """Raise ClientFailed if it is of no use to wait longer for a broker."""
         if (refusal := self.refusal) is not None and time.monotonic() - waiting_since > LOOK_EVERY_S:
-            self._connection.accepted()  # If it still holds, librdkafka's next attempt brings it back.
+            self._connection.accepted()  # If the refusal persists, librdkafka reports it again.
             raise refusal
         if self._outage.too_long(waiting_since):
             raise self._connection.unreachable()
 
     def open_block(self) -> None:
-        """Take the records of a transaction."""
+        """Starts accepting the records of a new transaction."""
         self._admits, self.sent_in_block, self.first_failure = True, False, None
 
     def close_block(self) -> None:
-        """Take no records until the next transaction, and answer those that librdkafka does not have."""
+        """Refuses records until the next transaction, and fails those not yet passed to librdkafka."""
         self._admits = self._free = False
         self._fail_waiting(Unavailable("not sent: the transaction was aborted", FailureKind.BUSY))
 
@@ -253,7 +255,7 @@ class Sender:
         return self._connection.refusal()
 
     def __len__(self) -> int:
-        """How many records have no answer yet."""
+        """Returns the number of records without a delivery report."""
         return 0 if self.closed else len(self._client) + len(self._waiting)
 
     def begin(
@@ -273,7 +275,7 @@ class Sender:
                     # Positional arguments take half the time.
                     self._produce(topic, content, key, ANY_PARTITION, answer)
             except (BufferError, self._broken, *_WRONG):
-                pass  # it is looked at more closely below
+                pass  # The slow path below handles it.
             else:
                 self._handed_over += 1
                 return
@@ -309,8 +311,9 @@ class Sender:
             self._unregistered = {}
 
     def turn(self, wait_s: float = 0.0) -> int:
-        """Serve answers, waiting for one at most so long, and let go on what waited. How many records have
-        no answer yet."""
+        """Serves delivery reports, waiting up to `wait_s`, and passes waiting records to librdkafka. Returns
+        the number of records without a report.
+        """
         if self.closed:
             return 0
         self._poll(wait_s)
@@ -328,7 +331,7 @@ class Sender:
             self._use(self._next)
             self._next = None
         while self._waiting and self._next is None:
-            record = self._waiting.popleft()  # Its answer may send or fail others.
+            record = self._waiting.popleft()  # Its callback may send or fail other records.
             if not self._hand_over(*record):
                 self._waiting.appendleft(record)
                 break
@@ -338,7 +341,7 @@ class Sender:
         return len(self)
 
     def _watch(self, now: float) -> None:
-        """Have a thread wait for a connection. As long as it sees none, no record can leave."""
+        """Starts a thread that probes for a connection, and notes which records cannot have been sent."""
         since = self._outage.since
         if self._all_answered == self._handed_over:
             self._unsent = since, -math.inf
@@ -349,7 +352,7 @@ class Sender:
                 self._asking = in_thread(partial(_wait_for_a_broker, weakref.ref(self), self._outage))
 
     def ask(self) -> bool:
-        """Wait a moment for a connection. False while there is none."""
+        """Probes briefly for a broker connection. Returns False if there is none."""
         client = getattr(self, "_client", None)  # Another thread may close it.
         return client is None or self._outage.ask(client, self._topic)
 
@@ -360,7 +363,7 @@ class Sender:
             self.ended = True
 
     def drop(self) -> None:
-        """Give up what has no answer yet."""
+        """Purges and fails all records that have no delivery report yet."""
         self._client.purge()
         self._fail_waiting(self._refusal or Unavailable("not sent: the producer was closed"))
         self._poll(0)
@@ -377,7 +380,7 @@ class Sender:
 
     @contextmanager
     def report_losses(self, when: str) -> Iterator[None]:
-        """Around the last wait for answers: give up the rest, and log how many records have failed."""
+        """Wraps the final flush. Afterwards drops the remaining records, and logs how many failed."""
         before = self._failures - self.untold
         if not self.transactional and not self.untold:
             self.first_failure = None
@@ -391,7 +394,7 @@ class Sender:
                 _log.warning("%d records were not acknowledged %s: %s", lost, when, self.first_failure)
 
     def at_exit(self) -> None:
-        """Send what a program has left behind. The records of an open transaction would never be seen."""
+        """Flushes at process exit, unless transactional: uncommitted records would never be visible."""
         if self.closed or self.transactional:
             return
         with self.report_losses("when the program ended"):
@@ -407,8 +410,9 @@ class Sender:
         del self._client, self._produce
 
     def renew(self) -> bool:
-        """Make a new client when certificate files have changed or the old one is spent; nothing may be
-        unanswered. Whether it did."""
+        """Replaces the client after a certificate change, a fatal error or a sequence gap, and returns
+        whether it did. No record may be in flight.
+        """
         if not (self._files.changed() or self.ended or self.gap):
             return False
         self._use(self._connection.producer(self._settings))
@@ -420,8 +424,9 @@ class Sender:
     def failure(
         self, error: KafkaError | ClientFailed, topic: str, message: Message | None = None
     ) -> ClientFailed:
-        """The exception for what an answer was called with. Every answer with an error has to ask, since a
-        transaction and the end of a program go by it."""
+        """Returns the exception for a delivery error, and records it. Every delivery callback must call this
+        on an error, because transactions and the exit report depend on it.
+        """
         failure = error if isinstance(error, ClientFailed) else self._explained(error, topic, message)
         if self.transactional and not isinstance(failure, (Unavailable, NotAllowed, Refused)):
             failure = self.first_failure or self._why_aborted(failure, topic)
@@ -430,8 +435,9 @@ class Sender:
         return failure
 
     def _why_aborted(self, failure: ClientFailed, topic: str) -> ClientFailed:
-        """Written or not, nobody will see the record. Where librdkafka has dropped it for an error of the
-        transaction, it names that error to whoever tries to begin another."""
+        """Returns the failure of a record whose transaction must abort. If librdkafka purged the record,
+        `begin_transaction` reveals the cause.
+        """
         if self._admits and failure.kind is FailureKind.OTHER:
             try:
                 self._client.begin_transaction()
@@ -471,7 +477,7 @@ class Sender:
         options: Mapping[str, Any],
         answer: Answer,
     ) -> bool:
-        """False when there is no room, or no key or schema id yet."""
+        """Passes a record to librdkafka. Returns False if it must wait for room, a key or a schema id."""
         try:
             _check_record(topic, value, key, options)
             if self._codec is not None and value is not None:
@@ -496,7 +502,7 @@ class Sender:
         return True
 
     def _mark(self, codec: SchemaCodec[Any], topic: str) -> bytes | None:
-        """What names the schema, or None while a thread asks the registry. Raises ClientFailed."""
+        """Returns the encoded schema id, or None while a thread fetches it. Raises ClientFailed."""
         if (known := codec.known_mark(topic)) is not None:
             return known
         if topic not in self._unregistered:
@@ -514,8 +520,9 @@ class Sender:
         raise type(failure)(f"{topic}: not sent: {failure.reason}", failure.kind)
 
     def _has_key(self, payloads: Payloads, topic: str) -> bool:
-        """Whether a value can be sealed without waiting; a thread asks for what is missing. Raises what it
-        met with, for one record; the next one has it ask again."""
+        """Whether the topic's data key is ready. If not, a thread fetches it. Its failure is raised for one
+        record, and the next record retries.
+        """
         if payloads.can_seal(topic):
             return True
         if self._asked is None or self._asked[0] != topic:
@@ -528,8 +535,9 @@ class Sender:
         return True
 
     def _look(self, now: float) -> None:
-        """A login that every broker refuses is an answer, and so is a long outage. Changed certificates need
-        another client."""
+        """The periodic check: fails pending records after a refused login or a long outage, and prepares a
+        new client after a certificate change.
+        """
         answered = self._handed_over - len(self._client)
         refusal = self._connection.refusal()
         if answered > self._answered:
@@ -537,7 +545,7 @@ class Sender:
             self._refusal, self._refused = None, 0
         elif refusal is not None and len(self):
             self._refused += 1
-            # Sooner, another try may do: a renewal that came too early, for example.
+            # Not at once: a retry may succeed, as after a credential renewal that came too early.
             if self._refused >= REFUSED_LOOKS:
                 self._give_up(refusal)
         elif self._outage.too_long(self._idle_at):
@@ -550,7 +558,7 @@ class Sender:
             try:
                 self._next, self._free = self._connection.producer(self._settings), False
             except ClientFailed:
-                return  # half of the files are new: look again
+                return  # The files are half replaced; retry at the next check.
             self._next_since = now
             self._files.taken()
             self.ended = False
@@ -565,7 +573,7 @@ class Sender:
 
 def _wait_for_a_broker(sender: Callable[[], Sender | None], outage: Outage) -> None:
     while outage.since is not None and (alive := sender()) is not None and not alive.ask():
-        del alive  # A producer that nobody has any more ends this.
+        del alive  # Let an unreferenced producer be collected, which ends the loop.
 
 
 def _check_record(topic: str, value: object, key: object, options: Mapping[str, Any]) -> None:
@@ -613,9 +621,9 @@ def check_pipeline(in_flight: int, on_failure: OnFailure | None) -> None:
 
 
 class Pipeline:
-    """Answers to records for which nobody waits one by one: how many there are to come, and what failed.
+    """Counts the in-flight records of a pipelined producer, and keeps their first failure.
 
-    It is itself the `Answer` of each.
+    The instance itself is the delivery callback of each record.
     """
 
     def __init__(self, sender: Sender, on_failure: OnFailure | None) -> None:
@@ -635,7 +643,7 @@ class Pipeline:
             raise
 
     def due(self) -> bool:
-        """Whether to look for answers though nobody waits for them."""
+        """Counts a record, and returns whether it is time to poll delivery reports."""
         self._until_turn -= 1
         if self._until_turn:
             return False
@@ -657,7 +665,7 @@ class Pipeline:
                 self._failure = raised
 
     def check(self) -> None:
-        """Raise the first failure that nobody has been told of."""
+        """Raises the first failure that has not been raised yet."""
         failure, self._failure = self._failure, None
         if failure is not None:
             self._sender.untold, self._sender.first_failure = 0, None

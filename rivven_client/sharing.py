@@ -28,7 +28,7 @@ class SharingCalls(Calls):
 
     @changes
     def withdraw_export(self, topic: str, *, to: str) -> None:
-        """That namespace can read the topic no more."""
+        """Withdraws a topic's export, so that the namespace `to` can no longer read it."""
         self.api.delete(export_path(topic, to))
 
     @reads
@@ -43,7 +43,7 @@ class SharingCalls(Calls):
 
     @changes
     def withdraw_import(self, alias: str) -> None:
-        """Free the name. The topic stays with its owner."""
+        """Removes an import and frees its alias. The source topic is not affected."""
         self.api.delete(path("imports", alias))
 
 

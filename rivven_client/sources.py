@@ -9,7 +9,7 @@ from rivven_client.admin import AdminApi, path
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 
 _CHARACTERS = 1_000
-"""What the broker takes of each text in a report."""
+"""The longest text, in characters, that the broker accepts in a source's report."""
 
 
 def list_sources(api: AdminApi) -> list[Item]:

@@ -43,7 +43,7 @@ def stored_profiles(path: Path) -> list[StoredProfile]:
 
 
 def require_name(name: str) -> None:
-    """Raise ProfileError for a name that could not be a file's too."""
+    """Raises ProfileError unless the profile name is also usable as a file name."""
     if not _NAME.fullmatch(name):
         raise ProfileError(f"A profile's name is made of letters, digits and . _ @ -, not {name!r}")
 
@@ -123,7 +123,7 @@ def _text(path: Path) -> str:
 
 
 def _checked(path: Path, changed: str, expected: Mapping[str, Any]) -> str:
-    """The changed text if it says what is expected; otherwise, as for a file in braces, one written anew."""
+    """Returns `changed` if it parses to `expected`, or else, as for flow style, a fresh YAML dump."""
     import yaml
 
     try:
@@ -159,7 +159,7 @@ def _with_default(text: str, name: str) -> str:
 
 
 def _spliced(text: str, first: Any, last: Any, block: str, *, keep: bool) -> str:
-    """`block` in place of the lines from one node to another, or after them."""
+    """Replaces the lines from node `first` to `last` with `block`, or with `keep` inserts it after."""
     end = text.find("\n", last.end_mark.index)
     end = len(text) if end < 0 else end + 1
     begin = end if keep else first.start_mark.index - first.start_mark.column
@@ -175,17 +175,17 @@ def _composed(text: str) -> Any:
 
     try:
         return yaml.compose(text, yaml.BaseLoader)
-    except yaml.YAMLError:  # a change before this one did not fit; `_checked` finds out
+    except yaml.YAMLError:  # An earlier edit broke the text; `_checked` handles that.
         return None
 
 
 def _pairs(node: Any) -> list[Any]:
-    """Keys and values of a mapping, as nodes that know their places; none of anything else."""
+    """Returns the key and value nodes of a YAML mapping node, or `[]` for any other node."""
     return list(node.value) if getattr(node, "id", "") == "mapping" else []
 
 
 def _last(node: Any) -> Any:
-    """The last node with text of its own: a block ends where the next begins, behind comments."""
+    """Returns a YAML node's last leaf. A block node's own end mark would include trailing comments."""
     while node.id != "scalar" and node.value and not node.flow_style:
         node = node.value[-1][1] if node.id == "mapping" else node.value[-1]
     return node
@@ -209,8 +209,8 @@ def _mode(path: Path) -> int:
 
 
 def _replace(path: Path, text: str, mode: int) -> None:
-    """The whole file at once."""
-    path = path.resolve()  # the file, where the name is a link to it
+    """Replaces a file atomically, with the permissions `mode`."""
+    path = path.resolve()  # Replace a symlink's target, not the link.
     try:
         make_ignored_directory(path.parent)
         with tempfile.NamedTemporaryFile(dir=path.parent, prefix=f".{path.name}.", delete=False) as new:

@@ -48,7 +48,7 @@ SLICE_S = 0.1
 
 
 class _BlockingProducing:
-    """A sender whose answers are served by whoever waits; threads may share it."""
+    """The base of the blocking producers. Any waiting thread serves delivery reports for all."""
 
     def __init__(self, options: ProducerOptions, transactional_id: str | None = None) -> None:
         self._sender = Sender(options, transactional_id)
@@ -63,21 +63,20 @@ class _BlockingProducing:
         self.close()
 
     def __len__(self) -> int:
-        """How many records have no answer yet."""
+        """Returns the number of records without a delivery report."""
         try:
             return len(self._sender)
         except AttributeError:  # Another thread is closing it.
             return 0
 
     def flush(self) -> None:
-        """Return when every record has its answer."""
+        """Blocks until every record is acknowledged or has failed."""
         if self._sender.forked:
             self._sender.check_open()
         self._wait(lambda: not len(self))
 
     def close(self, timeout_s: float = 30) -> None:
-        """Send what there is, for so long at most, and let go of everything. What was not sent by then
-        fails."""
+        """Flushes for up to `timeout_s`, and then closes the producer. Records still unsent fail."""
         check("timeout_s", timeout_s, float)
         if self._sender.closed:
             return
@@ -93,14 +92,14 @@ class _BlockingProducing:
                 self._sender.close()
 
     def _finish(self) -> None:
-        """What is left to do when every record has its answer."""
+        """A hook for subclasses, which `close` calls after the final flush."""
 
     def _serve(self, wait_s: float) -> None:
         with self._lock:
             self._sender.turn(wait_s)
 
     def _wait(self, enough: Callable[[], bool]) -> None:
-        """Serve answers until it is `enough`: one thread at a time, for all that wait."""
+        """Serves delivery reports until `enough()` is true. One thread at a time polls for all."""
         while not enough():
             if self._lock.acquire(timeout=SLICE_S):
                 try:
@@ -111,7 +110,7 @@ class _BlockingProducing:
 
 
 class _Answer:
-    """What became of one record."""
+    """The delivery callback of one record, which stores its result."""
 
     __slots__ = ("_sender", "result")
 
@@ -167,7 +166,7 @@ class Producer(_BlockingProducing, Generic[Sendable]):
         answer = _Answer(self._sender)
         self._sender.check_open()  # A child may have inherited the lock while it was held.
         with self._lock:
-            self._sender.turn()  # An outage that is known first shows that the record never left.
+            self._sender.turn()  # Notice an outage first, to know that the record was never sent.
             self._sender.begin(topic, value, key, record_options(headers, partition, timestamp_ms), answer)
         self._wait(lambda: answer.result is not None or self._sender.closed)
         if isinstance(answer.result, Sent):
@@ -176,8 +175,9 @@ class Producer(_BlockingProducing, Generic[Sendable]):
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """What is sent inside becomes visible together at the end, or never, where an exception leaves it or
-        a send fails. Raises OutcomeUnknown when the commit has no answer."""
+        """Commits the records sent in the block atomically. An exception or a failed send aborts them. Raises
+        OutcomeUnknown if the commit gets no response.
+        """
         steps = self._transactions
         self._sender.check_open()
         with self._lock:
@@ -215,11 +215,10 @@ class Producer(_BlockingProducing, Generic[Sendable]):
 
 
 class PipelinedClient(_BlockingProducing, Generic[Sendable]):
-    """Sends many records, at most `in_flight` of them unanswered: `submit` waits while it is full, `drain`
-    for all.
+    """A high-throughput blocking producer with at most `in_flight` unacknowledged records.
 
-    The first failure is raised by whichever of them comes next; `on_failure` is called with each, and its
-    record.
+    `submit` waits while the pipeline is full, and `drain` waits for all records. The next of these calls
+    raises the first failure. `on_failure` is called with each failure and its record.
     """
 
     @overload
@@ -291,10 +290,10 @@ class PipelinedClient(_BlockingProducing, Generic[Sendable]):
 
 
 class Consumer(Generic[Value]):
-    """Reads topics; belongs to one thread.
+    """A blocking consumer of topics, for use by one thread.
 
-    A record counts as processed when the next one is asked for, and the last one when `with` is left without
-    an exception. `on_assigned` and `on_revoked` hear which partitions came and are about to go.
+    A record counts as processed when the next is requested, and the last one when `with` exits without an
+    exception. `on_assigned` and `on_revoked` get the partitions just assigned or about to be revoked.
     """
 
     @overload
@@ -339,7 +338,7 @@ class Consumer(Generic[Value]):
         self.places = self._reading.places
         self.close = self._reading.close
         self.input = self._reading.input
-        """For transactions."""
+        """The uncommitted records and offsets, which transactions track."""
 
     def __enter__(self) -> Self:
         try:
@@ -367,8 +366,9 @@ class Consumer(Generic[Value]):
         return record_of(message, self._load)
 
     def batches(self, max_records: int = 500) -> Iterator[list[Record[Value]]]:
-        """Whatever there is, at most so many records at a time; a batch is processed when the next is asked
-        for."""
+        """Yields the available records in batches of up to `max_records`. A batch counts as processed when
+        the next is requested.
+        """
         check_batch_size(max_records)
         for first in self:
             yield self._reading.batch(first, max_records, self._load)
@@ -408,7 +408,7 @@ class ResilientClient(Generic[Sendable]):
         partition: int | None = None,
         timestamp_ms: int | None = None,
     ) -> Sent:
-        """Send a record; where it was written, once it is. Raises CircuitOpen before anything is sent."""
+        """Sends a record and returns where it was written. May raise CircuitOpen before sending."""
         with self._core.sending(topic, headers) as traced:
             return self._producer.send(
                 topic, value, key=key, headers=traced, partition=partition, timestamp_ms=timestamp_ms
@@ -455,10 +455,10 @@ class ResilientClient(Generic[Sendable]):
         )
 
     def stats(self) -> Stats:
-        """What has been done so far."""
+        """Returns the counters of sends and retries, and the circuit breaker's state."""
         return self._core.stats()
 
     def close(self) -> None:
-        """Wait for what was sent, and let go of everything."""
+        """Flushes the producer, and closes all connections."""
         self._producer.close()
         self.admin.close()

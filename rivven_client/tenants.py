@@ -16,7 +16,7 @@ GivenQuotas = Mapping[str, float | str | None]
 
 
 END_SECONDS = 130.0
-"""How long to wait for the end of a tenant or namespace. The broker answers within 120 s."""
+"""The timeout for deleting a tenant or namespace. The broker answers within 120 s."""
 
 
 def namespace_path(name: str) -> str:

@@ -47,7 +47,7 @@ class TopicInfo:
 
 @dataclass(frozen=True, slots=True)
 class ClusterInfo:
-    """Who serves: cluster id, controller and nodes as (id, host:port)."""
+    """A cluster's id, its controller, and its nodes as (id, host:port)."""
 
     cluster_id: str
     controller: int
@@ -173,7 +173,7 @@ def led_partitions(connection: Connection, name: str) -> list[int]:
 
 
 def _described(connection: Connection, name: str) -> Any:
-    """A node that is cut off does not know new topics, so its "no" is checked."""
+    """Describes a topic. NOT_FOUND is checked again, because a cut-off node lacks new topics."""
     from confluent_kafka import TopicCollection
 
     def read() -> Any:

@@ -29,7 +29,7 @@ class ClientTracing:
 
     @contextmanager
     def sending(self, topic: str, headers: Headers | None) -> Iterator[Headers]:
-        """Around one send; gives the headers to send."""
+        """Opens a span for one send, and yields the headers with the trace context added."""
         with self._span(f"send {topic}", self._trace.SpanKind.PRODUCER, topic, "send"):
             context: dict[str, str] = {}
             self._propagate.inject(context)
@@ -38,7 +38,7 @@ class ClientTracing:
 
     @contextmanager
     def processing(self, record: Record[Any]) -> Iterator[None]:
-        """Around what a program does with a record: part of the trace in which it was sent."""
+        """Opens a span for processing a record, in the trace in which the record was sent."""
         context = {name: (value or b"").decode("utf-8", "replace") for name, value in record.headers}
         kind = self._trace.SpanKind.CONSUMER
         with self._span(

@@ -37,10 +37,10 @@ OFFSETS_SLICE_S = 5.0
 """Offsets are sent anew in each slice, so a slice must be long enough for a slow broker's answer."""
 
 TRANSACTION_S_MAX = 60.0
-"""How long one step may be repeated, as the transactions of librdkafka last."""
+"""How long one transaction step is retried. This is librdkafka's default transaction timeout."""
 
 SETTLE_S = 5.0
-"""How long an abort waits for the answers to its records, and then for its own."""
+"""How long an abort waits for outstanding delivery reports, and then for its own response."""
 
 _NOT_YET = frozenset(
     {
@@ -53,10 +53,10 @@ _NOT_YET = frozenset(
 
 
 class Reader(Protocol):
-    """A consumer whose places a transaction can commit."""
+    """A consumer whose offsets a transaction can commit."""
 
     def places(self) -> tuple[list[TopicPartition], Any]:
-        """Where to go on in each partition, and the group as librdkafka describes it."""
+        """Returns the offsets to commit, and librdkafka's consumer group metadata."""
 
 
 class Transaction:
@@ -69,8 +69,9 @@ class Transaction:
         self.left = False
 
     def consumed(self, reader: Reader) -> None:
-        """Commit with the transaction what the consumer has handed out by its end. An abort sets the consumer
-        back, so that those records come again."""
+        """Commits the consumer's offsets, as of the block's end, with this transaction. An abort rewinds the
+        consumer, so that those records are delivered again.
+        """
         if self.left:
             raise Refused("the transaction has ended: call consumed() inside its block", FailureKind.INVALID)
         if not callable(getattr(reader, "places", None)):
@@ -83,7 +84,7 @@ class Transaction:
             self.inputs.append(found)
 
     def offsets(self) -> list[tuple[list[TopicPartition], Any]]:
-        """What each consumer has read."""
+        """Returns each added consumer's offsets to commit, with its group metadata."""
         return [reader.places() for reader in self._readers]
 
 
@@ -103,17 +104,17 @@ class ProducerTransactions:
         self._ready = False
         self._fenced: str | None = None
         self._owed: Literal["commit", "abort"] | None = None
-        """How the last transaction still has to end. librdkafka takes no other call until then."""
+        """The commit or abort that is still pending. librdkafka accepts no other call until then."""
         self._adding: Future[None] | None = None
-        """The call that sends offsets, until it has returned."""
+        """The running `send_offsets_to_transaction` call, if any."""
         self._block: Transaction | None = None
         self._known: WeakSet[ConsumerInput] = WeakSet()
         self._failed_alone = 0.0
-        """When a block last failed before it had named a consumer."""
+        """When a transaction last failed before it had added a consumer."""
         self.closing = False
 
     def enter(self) -> Transaction:
-        """Take the producer for one block."""
+        """Reserves the producer for a new transaction. Raises Refused if one is already open."""
         self._sender.check_open()
         if not self._sender.transactional:
             raise Refused("a transaction needs a producer with a transactional_id", FailureKind.SETTINGS)
@@ -136,11 +137,11 @@ class ProducerTransactions:
         self._call(lambda _: self._sender.client.begin_transaction(), TRANSACTION_S_MAX)
 
     def open(self) -> None:
-        """Let records in."""
+        """Lets the sender accept the transaction's records."""
         self._sender.open_block()
 
     def seal(self, transaction: Transaction) -> None:
-        """Let no more records in, and raise the first failure of one. All have their answers."""
+        """Stops accepting records, and raises the first record failure. Call it after a flush."""
         self._sender.close_block()
         if self._sender.first_failure is not None:
             raise self._sender.first_failure
@@ -148,7 +149,7 @@ class ProducerTransactions:
             found.used = self._sender.sent_in_block
 
     def prepare(self, transaction: Transaction) -> None:
-        """Add the places of the consumers, and make sure that a broker is there for the commit."""
+        """Sends the consumers' offsets to the transaction, once a broker is reachable for the commit."""
         offsets = transaction.offsets()
         for found in transaction.inputs:
             found.check(transaction.began, self._failed_alone)
@@ -163,7 +164,7 @@ class ProducerTransactions:
                 self._call(step, TRANSACTION_S_MAX, transaction, OFFSETS_SLICE_S)
 
     def commit(self) -> None:
-        """Make everything visible. Raises OutcomeUnknown unless a broker has said what became of it."""
+        """Commits the transaction. Raises OutcomeUnknown if no broker reports the outcome."""
         self._owed = "commit"
         try:
             self._call(self._sender.client.commit_transaction, TRANSACTION_S_MAX)
@@ -190,7 +191,7 @@ class ProducerTransactions:
         self._sender.close_block()
         transaction.left, self._block = True, None
         if outcome is BlockOutcome.ABORTED and not transaction.inputs:
-            # The block may have failed before it could name the consumer whose record it had in hand.
+            # The block may have failed before `consumed()`, while processing a consumer's record.
             self._failed_alone = time.monotonic()
             if len(known := [found for found in self._known if not found.closed]) == 1:
                 known[0].ended(BlockOutcome.INTERRUPTED)
@@ -199,10 +200,10 @@ class ProducerTransactions:
         self._known.update(transaction.inputs)
 
     def abort(self) -> None:
-        """Undo everything. Where that fails, the next `begin` does it, or the broker after its timeout."""
+        """Aborts the transaction. If that fails, the next `begin` or the broker's timeout aborts it."""
         if self._owed != "abort" or self._adding is not None:
             return
-        deadline = time.monotonic() + SETTLE_S  # Brokers may refuse to abort what they have not heard of.
+        deadline = time.monotonic() + SETTLE_S  # Brokers may refuse to abort an unknown transaction.
         while len(self._sender) and time.monotonic() < deadline:
             self._serve(0.005)
         with suppress(ClientFailed):
@@ -211,7 +212,7 @@ class ProducerTransactions:
                 self._take_the_id(SETTLE_S)
 
     def finish(self) -> None:
-        """Before the producer closes: a transaction that stays open holds up every reader of its topics."""
+        """Ends a pending transaction before closing, since it would block read_committed consumers."""
         if self._owed is not None and self._adding is None:
             with suppress(ClientFailed):
                 self._settle(0 if self._sender.cut_off else SETTLE_S)
@@ -235,8 +236,9 @@ class ProducerTransactions:
         self._wait_for_offsets(self._adding)
 
     def _wait_for_offsets(self, adding: Future[None]) -> None:
-        """librdkafka ignores this call's timeout while the group's coordinator is down, and never returns if
-        that broker has left the cluster. Only a new client helps then, whose start aborts the transaction."""
+        """Waits for `send_offsets_to_transaction`, which ignores its timeout while the group coordinator is
+        down, and hangs if that broker has left. Then a new client is started, which aborts the transaction.
+        """
         began = connected = looked = time.monotonic()
         while not wait([adding], 0.05).done:
             self._serve(0)
@@ -244,7 +246,7 @@ class ProducerTransactions:
             if self.closing:
                 raise Refused("the producer is closed", FailureKind.INVALID)
             before, looked = looked, time.monotonic()
-            # A process that stood still may have a successor by now, which a new client would fence.
+            # A process that was paused may have a successor by now, which a new client would fence.
             if self._sender.cut_off or self._sender.throttled or looked - before > SLICE_S:
                 connected = looked
             elif looked - connected > OFFSETS_SLICE_S + SLICE_S:
@@ -290,7 +292,7 @@ class ProducerTransactions:
                 # The broker knew of nothing to abort. That ends the client, but nobody has fenced it.
                 self._sender.ended = True
                 self._renew()
-            elif "state Ready" not in error.str():  # Ctrl-C can come between a call and its note.
+            elif "state Ready" not in error.str():  # Ctrl-C can come between an abort and updating `_owed`.
                 raise
 
     def _call(
@@ -300,7 +302,7 @@ class ProducerTransactions:
         asker: Transaction | None = None,
         slice_s: float = SLICE_S,
     ) -> None:
-        """Repeat what may be repeated, in slices, for so long or until the block that asks has been left."""
+        """Retries a step on transient errors for `seconds`, or until the transaction `asker` has ended."""
         from confluent_kafka import KafkaException
 
         began = time.monotonic()
@@ -318,7 +320,7 @@ class ProducerTransactions:
             self._sender.check_reachable(began)
             if not _passes(error):
                 if "state Ready" in error.str() and self._owed == "commit":
-                    return  # Ctrl-C came between the commit's success and its note.
+                    return  # Ctrl-C came between a successful commit and updating `_owed`.
                 raise _failure(error)
             waited_s = time.monotonic() - began
             if waited_s > seconds or (self.closing and waited_s > SETTLE_S) or (asker and asker.left):
@@ -332,7 +334,7 @@ class ProducerTransactions:
         return _MustAbort(f"the transaction is aborted and may be run again: {error.str()}", FailureKind.BUSY)
 
     def _fatal(self, error: KafkaError) -> ClientFailed:
-        """A client that has held the id gets no successor, which would fence whoever holds the id by now."""
+        """Handles a fatal error. An initialized client is not replaced: that would fence its successor."""
         self._sender.ended = True
         if self._ready:
             self._fenced, self._owed = error.str(), None
@@ -354,12 +356,12 @@ def outcome_of(failure: BaseException) -> BlockOutcome:
 
 
 def _passes(error: KafkaError) -> bool:
-    """A start that times out has the code of the last answer, such as that of a coordinator that loads."""
+    """Whether an error is transient. A timed-out init has the last response's code, such as loading."""
     return bool(error.retriable()) or error.name() in _NOT_YET
 
 
 def _failure(error: KafkaError) -> ClientFailed:
-    """Whatever else fails before a commit, nothing has become visible."""
+    """Classifies an error before the commit. Nothing is visible yet, so the outcome is never unknown."""
     failure = from_kafka_error(error, "transaction")
     if _passes(error) and isinstance(failure, Refused):
         return Unavailable(failure.reason, FailureKind.BUSY)

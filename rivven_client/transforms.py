@@ -9,7 +9,7 @@ from rivven_client.admin import path
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 
 _LINES, _CHARACTERS = 200, 1_000
-"""What the broker takes of a transform's logs at once."""
+"""The most log lines, and the longest line, that the broker accepts at once for a transform."""
 
 
 class TransformCalls(Calls):
@@ -56,7 +56,7 @@ class TransformCalls(Calls):
 
     @changes
     def delete_transform(self, name: str) -> list[int]:
-        """Returns the nodes that have not heard of it yet."""
+        """Deletes a transform. Returns the nodes that have not confirmed this yet."""
         return self._revoked(path("transforms", name))
 
     @reads

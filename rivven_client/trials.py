@@ -1,4 +1,4 @@
-"""What changes would do, asked of the cluster without making them; raises ClientFailed as they would."""
+"""Dry runs of admin changes: each validates a change, and raises ClientFailed as the change would."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class SettingChange:
 def alter_topic(
     connection: Connection, name: str, settings: Mapping[str, str], removed: Sequence[str]
 ) -> list[SettingChange]:
-    """What settings of a topic would change."""
+    """Validates a change of a topic's settings, and returns each setting's old and new value."""
     from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 
     wanted: dict[str, str | None] = {**settings, **dict.fromkeys(removed)}
@@ -48,7 +48,7 @@ def alter_topic(
 
 
 def add_partitions(connection: Connection, name: str, total: int) -> int:
-    """How many partitions the topic has now."""
+    """Validates raising the partition count to `total`, and returns the current count."""
     from confluent_kafka.admin import NewPartitions
 
     wanted = [NewPartitions(name, total)]
@@ -61,7 +61,7 @@ def add_partitions(connection: Connection, name: str, total: int) -> int:
 
 
 def delete_topic(connection: Connection, name: str) -> tuple[int, int]:
-    """How many partitions and, by their offsets, records would go. It does not look for readers."""
+    """Validates a deletion, and returns the partition and record counts. Does not check for readers."""
     found = _deletable(connection, name)
     with suppress(NotAllowed):  # The right to delete does not include the right to see the settings.
         if topic_settings(connection, name)[0].get("deletion.protection") == "always":
@@ -84,14 +84,14 @@ def _deletable(connection: Connection, name: str) -> tuple[int, int]:
 
 
 def trim_topic(connection: Connection, name: str) -> None:
-    """Whether records may be deleted, which takes the same right as deleting their topic."""
+    """Raises ClientFailed unless the topic's records may be deleted, which needs DELETE on the topic."""
     _deletable(connection, name)
     if topic_settings(connection, name)[1]["cleanup.policy"] == "compact":
         raise ClientFailed(f"{name}: records of a topic that is only compacted stay", FailureKind.INVALID)
 
 
 def delete_group(connection: Connection, name: str) -> int:
-    """How many committed offsets would go; a group with members cannot be deleted."""
+    """Validates deleting a group, which must be empty, and returns its number of committed offsets."""
     asked = connection.read_each(
         lambda admin: admin.describe_consumer_groups([name], include_authorized_operations=True)
     )
@@ -103,7 +103,7 @@ def delete_group(connection: Connection, name: str) -> int:
 
 
 def change_rules(connection: Connection) -> None:
-    """Whether access rules may be changed."""
+    """Raises ClientFailed unless the user may change ACLs, which needs ALTER on the cluster."""
     from confluent_kafka.admin import AclOperation
 
     if AclOperation.ALTER not in allowed_on_cluster(connection):

@@ -13,7 +13,7 @@ from rivven_client.topics import offsets_at, partition_numbers
 
 @dataclass(frozen=True, slots=True)
 class Trim:
-    """The first offset of a partition before and after."""
+    """A partition's log start offset before and after a trim."""
 
     partition: int
     before: int
@@ -23,7 +23,7 @@ class Trim:
 def plan_trim(
     connection: Connection, name: str, partitions: Sequence[int], offset: int | None, time_ms: int | None
 ) -> list[Trim]:
-    """What lies before an offset, before a time, or without either before the end. No partitions mean all."""
+    """Plans deleting the records before `offset`, `time_ms` or else the end. No `partitions` means all."""
     from confluent_kafka.admin import OffsetSpec
 
     known = partition_numbers(connection, name)
@@ -45,7 +45,7 @@ def plan_trim(
 
 
 def trim(connection: Connection, name: str, plan: Sequence[Trim]) -> None:
-    """Records that have come since the plan was made stay."""
+    """Deletes the records in the plan. Records written since it was made are kept."""
     from confluent_kafka import TopicPartition
 
     places = [TopicPartition(name, each.partition, each.after) for each in plan]

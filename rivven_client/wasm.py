@@ -16,7 +16,7 @@ IMPORT_SECONDS = 60.0
 
 
 class WasmKey(NamedTuple):
-    """The key that the cluster says it has. A runner believes only the key in its own file."""
+    """The module-signing key that the cluster reports. A runner trusts only the key pinned in its file."""
 
     key_id: str
     pem: str
@@ -58,7 +58,7 @@ class WasmCalls(Calls):
 
     @changes
     def distrust_wasm_vendor(self, key_id: str) -> list[int]:
-        """The vendor's modules stop running. Returns the nodes that have not heard of it."""
+        """Distrusts a vendor, which stops its modules. Returns the nodes that have not confirmed this."""
         return self._revoked(path("wasm", "vendors", key_id))
 
     @reads
@@ -85,7 +85,7 @@ class WasmCalls(Calls):
 
     @changes
     def remove_wasm_module(self, name: str, version: int) -> None:
-        """Free the room of a module that no transform uses. It can be imported again."""
+        """Removes a module that no transform uses, which frees its storage. It can be imported again."""
         self.api.delete(path("wasm", "modules", name, str(version)))
 
     @reads

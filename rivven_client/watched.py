@@ -7,14 +7,14 @@ from collections.abc import Sequence
 
 
 class Watched:
-    """Some files, compared by what the file system says of them."""
+    """Detects changes of files by their inode, size and modification time."""
 
     def __init__(self, paths: Sequence[str]) -> None:
         self._paths = paths
         self._seen = self._found = self._now()
 
     def changed(self) -> bool:
-        """Whether one is another than those that were `taken`, and all are there."""
+        """Whether all files exist and any has changed since the last `taken`."""
         self._found = self._now()
         return self._found != self._seen and None not in self._found
 

@@ -1,4 +1,4 @@
-"""One thread for a client that only one thread may use, and for what it calls back while it works."""
+"""A worker thread for a client that is not thread-safe, which also serves calls from the client's hooks."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class ClientWorker:
         self._thread.start()
 
     def run(self, function: Callable[[], Result]) -> asyncio.Future[Result]:
-        """The function's result. Where the caller is cancelled, the function still runs to its end."""
+        """Queues `function` on the worker, and returns its future. Cancellation does not stop it."""
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[Result] = loop.create_future()
 
@@ -59,7 +59,7 @@ class ClientWorker:
         return answer
 
     def call(self, function: Callable[[], Result]) -> Result:
-        """The function's result, for a thread that is not the event loop's."""
+        """Runs `function` on the worker and blocks for its result. Not for the event loop's thread."""
         answer: Future[Result] = Future()
         with self._stopping:
             if self._stopped:
@@ -68,15 +68,14 @@ class ClientWorker:
         return answer.result()
 
     def wait_for(self, hook: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
-        """Called by a function that runs here: have the loop run `hook`, and meanwhile serve what it asks
-        for."""
+        """Runs `hook` on the event loop, and serves its calls meanwhile. Call it on the worker thread."""
         done = asyncio.run_coroutine_threadsafe(hook, loop)
         done.add_done_callback(lambda _: self._calls.put(None))
         self._serve()
         done.result()
 
     def stop(self) -> None:
-        """End the thread after what was asked for."""
+        """Ends the worker thread once the queued calls have run."""
         with self._stopping:
             self._stopped = True
             self._calls.put(None)
