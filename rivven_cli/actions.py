@@ -22,7 +22,7 @@ PRINCIPAL_TYPES = {"user": "User", "group": "Group", "role": "Role"}
 
 
 def operations_for(action: str, resource_type: str) -> tuple[str, ...]:
-    """Returns the Kafka operations of an action on a resource type, in librdkafka's names. Raises UsageError."""
+    """Returns an action's Kafka operations on a resource type, spelled as in `Rule`. Raises UsageError."""
     try:
         found = operations_of_words(action, resource_type)
     except WordError as error:

@@ -214,8 +214,7 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
 
 def _without_quorum(found: Status, others: NodeFinder | None) -> tuple[str, str]:
     """Returns the problem and advice for a lost quorum. Recovery beside a live majority would split the
-    cluster, so it is advised only if most voters do not answer.
-    """
+    cluster, so it is advised only if most voters do not answer."""
     own, by_id = found["node_id"], {node["id"]: node for node in found["nodes"]}
     problem = f"node {own} has no quorum: nothing can be changed, and its view may be outdated"
     if others is None:

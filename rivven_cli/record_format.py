@@ -36,8 +36,7 @@ _ESCAPES = {"n": b"\n", "r": b"\r", "t": b"\t"}
 
 class RecordFormat:
     """A parsed kcat format string. With `escaped`, control characters in records are escaped for a terminal.
-    Raises UsageError.
-    """
+    Raises UsageError."""
 
     def __init__(self, text: str, *, escaped: bool) -> None:
         self._parts = [self._part(found, escaped) for found in _TOKEN.finditer(text)]

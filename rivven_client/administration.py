@@ -149,8 +149,7 @@ class Admin(
     @changes
     def reset_group(self, name: str, topic: str, to: str | int | datetime = "earliest") -> dict[int, int]:
         """Resets an empty group's offsets in a topic to "earliest", "latest", an offset or a time. Returns
-        the new offsets by partition.
-        """
+        the new offsets by partition."""
         where, value = (to, None) if isinstance(to, str) else ("offset", to)
         if isinstance(to, datetime):
             where, value = "time", round(1000 * to.timestamp())

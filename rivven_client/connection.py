@@ -33,8 +33,7 @@ UNREACHABLE_AFTER_S = 4.0  # Fail after all brokers are down this long. A restar
 POLL_S = 0.1
 FIRST_SLICE_S, SLICE_S_MAX = 0.2, 1.0
 """The first and the largest timeout slice of a blocking call, which cannot itself see a refused login. Most
-refusals come at once, so slices start short. They exceed the maximum only while a broker is connected.
-"""
+refusals come at once, so slices start short. They exceed the maximum only while a broker is connected."""
 
 _FILES = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location")
 _NAMED_BROKER = re.compile(r"(?:\w+://)?(\S+:\d+)/\d+: ")
@@ -273,8 +272,7 @@ class Connection:
 
     def _logged(self, level: int, form: str, facility: str, client: str, line: str) -> None:
         """Records failures from librdkafka's log, which alone reports a connection closed by the peer, as
-        when a TLS listener gets plaintext.
-        """
+        when a TLS listener gets plaintext."""
         _silent.log(level, form, facility, client, line)
         if facility != "FAIL":
             return

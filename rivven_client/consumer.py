@@ -126,8 +126,7 @@ class Consumer(Generic[Value]):
 
     async def batches(self, max_records: int = 500) -> AsyncIterator[list[Record[Value]]]:
         """Yields the available records in batches of up to `max_records`. A batch counts as processed when
-        the next is requested.
-        """
+        the next is requested."""
         check_batch_size(max_records)
         async for first in self:
             yield self._reading.batch(first, max_records, self._load)

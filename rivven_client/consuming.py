@@ -190,8 +190,7 @@ class RecordReader:
 
     def _irrelevant(self, error: KafkaError) -> bool:
         """Whether the error can be ignored: even without a group librdkafka looks up a group coordinator,
-        which the user's ACLs may deny.
-        """
+        which the user's ACLs may deny."""
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
 
     def _finished(self) -> bool:

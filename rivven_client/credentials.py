@@ -16,8 +16,7 @@ from rivven_client.profile import Profile, ProfileError, find_profile, stored_pr
 
 JwtSource = Callable[[], tuple[str, float]]
 """Returns a JWT and its expiry in seconds since 1970. It is called again before the expiry, on any thread
-that runs the client.
-"""
+that runs the client."""
 
 
 @dataclass(frozen=True, slots=True)

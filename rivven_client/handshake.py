@@ -28,8 +28,7 @@ class Shown:
 
 def tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
     """Builds an SSL context with the CA and client certificate of librdkafka settings. Raises OSError, which
-    includes ssl.SSLError.
-    """
+    includes ssl.SSLError."""
     context = ssl.create_default_context(
         cafile=settings.get("ssl.ca.location"), cadata=settings.get("ssl.ca.pem")
     )

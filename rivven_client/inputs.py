@@ -100,8 +100,7 @@ class ConsumerInput:
 
     def lost(self, places: set[Place], count: int) -> None:
         """Notes revoked partitions, after `count` delivered records. Their new owner reads from the last
-        commit, so no output derived from their uncommitted records may be committed.
-        """
+        commit, so no output derived from their uncommitted records may be committed."""
         for place in places:
             self.begins.pop(place, None)
             self.doubtful.pop(place, None)

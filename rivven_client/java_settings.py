@@ -65,8 +65,7 @@ _STORE_TYPES = ("PEM", "PKCS12", "JKS")
 
 _ONLY_TLS_1_3 = "PSK-AES256-GCM-SHA384"
 """A cipher list that disables TLS 1.2, as librdkafka has no version setting. The list applies only to TLS
-1.2, and OpenSSL offers this cipher only with a pre-shared key.
-"""
+1.2, and OpenSSL offers this cipher only with a pre-shared key."""
 
 _OAUTH_OPTIONS = {
     "sasl.oauthbearer.client.id": ("clientId", "oauth.client.id"),

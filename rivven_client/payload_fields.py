@@ -61,8 +61,7 @@ class Fields:
 
     def find(self, text: str) -> list[FoundField]:
         """Returns the chosen fields in text order. Raises FieldsRefused if a required field is missing, or if
-        its path runs through a value of the wrong type.
-        """
+        its path runs through a value of the wrong type."""
         walk = _Walk(text)
         try:
             end = walk.space(walk.value(walk.space(0), self._chosen, "", ""))

@@ -226,6 +226,5 @@ def _context(topic: str) -> dict[str, str]:
 
 def _owner(kek_id: str) -> str:
     """Returns the owner prefix of a KEK id: partition, region and account in AWS KMS, and elsewhere the key's
-    name. It is empty for a keyring's default key.
-    """
+    name. It is empty for a keyring's default key."""
     return kek_id.rpartition(GCP_VERSIONS if kek_id.startswith("projects/") else ":")[0]

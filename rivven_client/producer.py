@@ -230,8 +230,7 @@ class Producer(_Producing, Generic[Sendable]):
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[Transaction]:
         """Commits the records sent in the block atomically. An exception or a failed send aborts them. Raises
-        OutcomeUnknown if the commit gets no response.
-        """
+        OutcomeUnknown if the commit gets no response."""
         self._running_loop()
         steps = self._transactions
         transaction = steps.enter()

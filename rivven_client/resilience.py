@@ -51,8 +51,7 @@ class Resilience:
     @contextmanager
     def attempt(self) -> Iterator[None]:
         """Wraps one call. While the circuit is open, raises CircuitOpen, except for one probing call. Only
-        Unavailable and OutcomeUnknown count as failures of the cluster.
-        """
+        Unavailable and OutcomeUnknown count as failures of the cluster."""
         self._admit()
         try:
             yield

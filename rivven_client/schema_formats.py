@@ -162,8 +162,7 @@ class SchemaCodec(Generic[Value]):
         self, mark: bytes, payload: bytes, options: Mapping[str, Any]
     ) -> tuple[bytes, Mapping[str, Any]]:
         """Adds the schema id to a record, and returns its value and options. An id header copied from another
-        record is removed, because readers would prefer it.
-        """
+        record is removed, because readers would prefer it."""
         name = id_header(self._part)
         if self._in_header or "headers" in options:
             headers = [header for header in options.get("headers", ()) if header[0] != name]

@@ -24,8 +24,7 @@ SALT_BYTES = 32  # Like the broker's own salts, because a login reveals the salt
 @dataclass(frozen=True, slots=True)
 class Rule:
     """One ACL binding. `resource_type` is topic, group, cluster or transactional-id; `pattern` is literal or
-    prefixed; `operation` and `permission` are lower case.
-    """
+    prefixed; `operation` and `permission` are lower case."""
 
     principal: str
     host: str
@@ -169,8 +168,7 @@ def _binding(rule: Rule) -> Any:
 
 def _filter(wanted: dict[str, str]) -> Any:
     """Builds an ACL filter. librdkafka reports user and token ACLs as "unknown", and finds them only as
-    "any".
-    """
+    "any"."""
     from confluent_kafka.admin import AclBindingFilter
 
     if unknown := wanted.keys() - Rule.__annotations__.keys():  # Ignored, it would match every rule.

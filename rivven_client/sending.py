@@ -106,8 +106,7 @@ class SendingOptions(Login, total=False):
     """A record fails if it is not acknowledged within this many seconds; 120 by default."""
     unreachable_after_s: float
     """Records fail after this many seconds without any broker connection. The default is 5 until a broker has
-    been reached; then `delivery_timeout_s` if given, and else 10.
-    """
+    been reached; then `delivery_timeout_s` if given, and else 10."""
     settings: Mapping[str, Any]
     """Further librdkafka settings. They override the other options."""
 
@@ -182,8 +181,7 @@ class Sender:
         self.sent_in_block = False
         self.gap = False
         """Whether a broker refused a transactional record. That leaves a gap in the sequence numbers, which
-        would fail the next transaction.
-        """
+        would fail the next transaction."""
         self.first_failure: ClientFailed | None = None
         """The first record failure of the last transaction, or since `report_losses`."""
         self._failures = 0
@@ -312,8 +310,7 @@ class Sender:
 
     def turn(self, wait_s: float = 0.0) -> int:
         """Serves delivery reports, waiting up to `wait_s`, and passes waiting records to librdkafka. Returns
-        the number of records without a report.
-        """
+        the number of records without a report."""
         if self.closed:
             return 0
         self._poll(wait_s)
@@ -411,8 +408,7 @@ class Sender:
 
     def renew(self) -> bool:
         """Replaces the client after a certificate change, a fatal error or a sequence gap, and returns
-        whether it did. No record may be in flight.
-        """
+        whether it did. No record may be in flight."""
         if not (self._files.changed() or self.ended or self.gap):
             return False
         self._use(self._connection.producer(self._settings))
@@ -425,8 +421,7 @@ class Sender:
         self, error: KafkaError | ClientFailed, topic: str, message: Message | None = None
     ) -> ClientFailed:
         """Returns the exception for a delivery error, and records it. Every delivery callback must call this
-        on an error, because transactions and the exit report depend on it.
-        """
+        on an error, because transactions and the exit report depend on it."""
         failure = error if isinstance(error, ClientFailed) else self._explained(error, topic, message)
         if self.transactional and not isinstance(failure, (Unavailable, NotAllowed, Refused)):
             failure = self.first_failure or self._why_aborted(failure, topic)
@@ -436,8 +431,7 @@ class Sender:
 
     def _why_aborted(self, failure: ClientFailed, topic: str) -> ClientFailed:
         """Returns the failure of a record whose transaction must abort. If librdkafka purged the record,
-        `begin_transaction` reveals the cause.
-        """
+        `begin_transaction` reveals the cause."""
         if self._admits and failure.kind is FailureKind.OTHER:
             try:
                 self._client.begin_transaction()
@@ -521,8 +515,7 @@ class Sender:
 
     def _has_key(self, payloads: Payloads, topic: str) -> bool:
         """Whether the topic's data key is ready. If not, a thread fetches it. Its failure is raised for one
-        record, and the next record retries.
-        """
+        record, and the next record retries."""
         if payloads.can_seal(topic):
             return True
         if self._asked is None or self._asked[0] != topic:
@@ -536,8 +529,7 @@ class Sender:
 
     def _look(self, now: float) -> None:
         """The periodic check: fails pending records after a refused login or a long outage, and prepares a
-        new client after a certificate change.
-        """
+        new client after a certificate change."""
         answered = self._handed_over - len(self._client)
         refusal = self._connection.refusal()
         if answered > self._answered:

@@ -176,8 +176,7 @@ class Producer(_BlockingProducing, Generic[Sendable]):
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
         """Commits the records sent in the block atomically. An exception or a failed send aborts them. Raises
-        OutcomeUnknown if the commit gets no response.
-        """
+        OutcomeUnknown if the commit gets no response."""
         steps = self._transactions
         self._sender.check_open()
         with self._lock:
@@ -367,8 +366,7 @@ class Consumer(Generic[Value]):
 
     def batches(self, max_records: int = 500) -> Iterator[list[Record[Value]]]:
         """Yields the available records in batches of up to `max_records`. A batch counts as processed when
-        the next is requested.
-        """
+        the next is requested."""
         check_batch_size(max_records)
         for first in self:
             yield self._reading.batch(first, max_records, self._load)

@@ -70,8 +70,7 @@ class Transaction:
 
     def consumed(self, reader: Reader) -> None:
         """Commits the consumer's offsets, as of the block's end, with this transaction. An abort rewinds the
-        consumer, so that those records are delivered again.
-        """
+        consumer, so that those records are delivered again."""
         if self.left:
             raise Refused("the transaction has ended: call consumed() inside its block", FailureKind.INVALID)
         if not callable(getattr(reader, "places", None)):

@@ -22,7 +22,6 @@ HANDLERS: tuple[type[Handler], ...] = (
     BridgeHandler,
 )
 """Resources are created in this order and deleted in reverse. So a topic never exists without its masks and
-deny ACLs, nor a user without its quotas.
-"""
+deny ACLs, nor a user without its quotas."""
 
 SECTIONS = {handler.section: handler for handler in HANDLERS if handler.section}
