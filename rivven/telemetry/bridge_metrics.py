@@ -8,7 +8,7 @@ from rivven.telemetry.registry import Registry
 
 
 class BridgeMetrics(Registry):
-    """The controller shows the gauges, for the whole cluster."""
+    """Metrics by bridge. Only the controller exposes the gauges, which cover the whole cluster."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -37,7 +37,7 @@ class BridgeMetrics(Registry):
         self._bytes.labelled(bridge).inc(size)
 
     def keep(self, followed: Collection[str], existing: Collection[str]) -> None:
-        """Drop the series of all other bridges."""
+        """Drop the gauges of bridges not in `followed`, and the byte counters of those not in `existing`."""
         for family in self.families():
             kept = existing if family is self._bytes else followed
             for labels, _ in list(family.children()):

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from rivven_keys.tls import client_context
 
 RESOURCES_MAX = 8
-"""Different resources in one push. Clients have one, and each gets a copy of the sender's attributes."""
+"""The most distinct OTLP resources in a push. Each gets the sender's attributes; clients send only one."""
 
 SILENT_SECONDS_MAX = 10.0
 
@@ -71,12 +71,12 @@ def _marked(sender: Mapping[str, str], payload: bytes) -> bytes | None:
 
 
 def _letters(key: str) -> str:
-    """Databases change the punctuation and the case of keys, so `Client.Id` could pass for `client_id`."""
+    """Normalize an attribute key as metric stores do, so that `Client.Id` cannot spoof `client_id`."""
     return re.sub("[^a-z0-9]", "", key.lower())
 
 
 def _attribute_lists(entry: Any) -> Iterator[Any]:
-    """Databases merge all these into one set of labels."""
+    """Yield the resource, scope and data point attributes, which metric stores merge into one label set."""
     yield entry.resource.attributes
     for scope in entry.scope_metrics:
         yield scope.scope.attributes

@@ -16,14 +16,14 @@ STEP_MS = 30_000
 STEPS = 120
 
 RATES = ("produced_records", "produced_bytes", "fetched_bytes", "requests")
-"""They are given as counters, and charted per second."""
+"""The figures that are recorded as counters and charted as rates per second."""
 FIGURES = (*RATES, "connections", "storage")
 
 NODE = -1
 """The key of the whole node. A namespace has its number as its key."""
 
 Charts = dict[str, list[float | None]]
-"""For each figure a value for each step, the oldest first. It is None before the start."""
+"""Each figure's value per step, oldest first. Steps before the broker's start are None."""
 
 _WIDTH = 1 + len(FIGURES)
 
@@ -35,7 +35,7 @@ class History:
         """By key, the time and the figures of each row."""
 
     def note(self, key: int, now_ms: int, figures: Mapping[str, float]) -> None:
-        """Call it right after each step has begun."""
+        """Record the figures of a node or namespace. Call this right after each step begins."""
         rows, at = self._rows.setdefault(key, array("d")), now_ms - now_ms % STEP_MS
         while rows and rows[-_WIDTH] >= at:  # The clock was set back.
             del rows[-_WIDTH:]
@@ -49,7 +49,7 @@ class History:
         self._rows = {key: rows for key, rows in self._rows.items() if key in keys}
 
     def charts(self, key: int, from_ms: int, now_ms: int, figures: Mapping[str, float]) -> Charts:
-        """The steps from `from_ms` on. The last one reaches until now, which has these `figures`."""
+        """Returns each figure's values from `from_ms` on. The last step ends now, with `figures`."""
         rows = self._rows.get(key) or array("d")
         times = rows[::_WIDTH]
 
@@ -69,5 +69,5 @@ class History:
 
 
 def first_step(now_ms: int) -> int:
-    """Where the charts begin. Their last step has at least the usual length, so that its rates are steady."""
+    """Returns the start time of the charts. The last step is at least `STEP_MS` long, for steady rates."""
     return now_ms - now_ms % STEP_MS - STEPS * STEP_MS

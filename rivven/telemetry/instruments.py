@@ -16,7 +16,7 @@ LABEL_VALUES_MAX = 1000  # per instrument; label values come from tables and con
 LATENCY_BUCKETS = (
     0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0,
 )  # fmt: skip
-"""Seconds: a produce without fsync takes 75 µs, a Fetch may wait for seconds."""
+"""Latency histogram bounds in seconds. A Produce without fsync takes 75 µs, and a Fetch may wait seconds."""
 
 
 class Counter:
@@ -96,7 +96,7 @@ class MetricFamily(Generic[Instrument]):
         self.name = name
         self.doc = doc
         self.kind = kind
-        """counter, gauge or histogram."""
+        """The metric's type: counter, gauge or histogram."""
         self.labels = labels
         self._make: Callable[[], Instrument] = make
         self._children: dict[tuple[str, ...], Instrument] = {}

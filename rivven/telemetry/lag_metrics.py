@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from rivven.telemetry.registry import Registry
 
 LAG_SERIES_MAX = 500
-"""Series of a node for the root, and as many for all tenants together."""
+"""The most lag series on a node for the root. All tenants together get as many again."""
 
 
 class LagMetrics(Registry):
-    """The tenants have metrics of their own, because not every reader may see those."""
+    """Consumer lag gauges. Tenants' lag has separate metrics, which not every reader may see."""
 
     def __init__(self, *, of_tenants: bool = False) -> None:
         super().__init__()

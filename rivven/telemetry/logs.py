@@ -97,7 +97,7 @@ class HumanFormatter(logging.Formatter):
 
 
 class ThreadedHandler(logging.Handler):
-    """Formats where the event happens, writes on a thread of its own."""
+    """A log handler that formats on the calling thread and writes on its own thread."""
 
     def __init__(self, stream: IO[str]) -> None:
         super().__init__()
@@ -111,7 +111,7 @@ class ThreadedHandler(logging.Handler):
         self._thread.start()
 
     def share_stream(self, **fields: object) -> None:
-        """Other processes write to the same stream. These fields tell the lines of this one from theirs."""
+        """Add `fields` to every line, to tell this process from others that write to the same stream."""
         self._shared = fields
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -148,7 +148,7 @@ class ThreadedHandler(logging.Handler):
             if dropped:
                 lines.append(self.format(_dropped(dropped)))
             try:
-                # A pipe keeps only short writes of several processes apart.
+                # On a shared pipe only short writes are atomic, so write line by line.
                 for text in lines if self._shared or not lines else ["\n".join(lines)]:
                     self._stream.write(text + "\n")
                     self._stream.flush()

@@ -18,7 +18,7 @@ _GAUGES = {
 
 
 class MembershipMetrics(Registry):
-    """A part of `Metrics`."""
+    """The cluster membership and balancing metrics, a base class of `Metrics`."""
 
     def watch_membership(self, **sources: Callable[[], float]) -> None:
         """Set the source of every gauge, by its name without the prefix."""

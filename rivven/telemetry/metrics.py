@@ -37,7 +37,7 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         self.of_tenants: Callable[[], list[AnyFamily]] = list
         """Builds the metrics that name tenants, which not every reader may see."""
         self.tenants_public = False
-        """Whether the listener without a login shows them."""
+        """Whether the unauthenticated metrics listener exposes the tenants' metrics."""
         self.refreshers: list[Callable[[], Awaitable[None]]] = []
         self.lag = LagMetrics()
         self.bridges = BridgeMetrics()
@@ -110,7 +110,7 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         self.fetched_bytes.value += size
 
     def rule_applied(self, result: str, records: int) -> None:
-        """A rule on data withheld or refused records, or warned of them."""
+        """Count records that a data rule withheld, refused or warned about."""
         self._ruled.labelled(result).value += records
 
     def rule_matched(self, labels: tuple[str, str], records: int, matches: int) -> None:

@@ -40,7 +40,7 @@ _PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
         rf"\1{HIDDEN}",
     ),  # SCRAM proof
 )
-"""Every repetition before a match is bounded: a client-chosen text must not cost more than its length."""
+"""Patterns of secrets. Repetitions before a match are bounded, so untrusted text costs linear time."""
 
 
 def redact_text(text: str) -> str:

@@ -12,7 +12,7 @@ AnyFamily = MetricFamily[Counter] | MetricFamily[Gauge] | MetricFamily[Histogram
 
 
 class Registry:
-    """Families in the order they were defined in."""
+    """Holds metric families in the order of their definition."""
 
     def __init__(self) -> None:
         self._families: dict[str, AnyFamily] = {}
@@ -39,15 +39,15 @@ class Registry:
         return family
 
     def _total(self, name: str, doc: str, labels: tuple[str, ...] = ()) -> MetricFamily[Gauge]:
-        """A counter whose value somebody else holds."""
+        """Define a counter family whose values are set or read from a source, not incremented here."""
         family = MetricFamily(name, doc, "counter", Gauge, labels)
         self._families[name] = family
         return family
 
     def _read_counter(self, name: str, doc: str) -> Gauge:
-        """The one instrument of a counter without labels whose value somebody else holds."""
+        """Define an unlabelled counter that is read from a source, and return its instrument."""
         return self._total(name, doc).labelled()
 
     def _read_gauge(self, name: str, doc: str) -> Gauge:
-        """The one instrument of a gauge without labels."""
+        """Define an unlabelled gauge, and return its instrument."""
         return self._gauge(name, doc).labelled()

@@ -1,4 +1,4 @@
-"""The metrics of copies in a cluster. They stay 0 on a single node."""
+"""The metrics of partition replication in a cluster. They stay 0 on a single node."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _GAUGES = {
 
 
 class ReplicationMetrics(Registry):
-    """Counted on the event loop."""
+    """The metrics of leaders, ISR changes and replica lag, updated on the event loop."""
 
     def watch_replication(self, **sources: Callable[[], float]) -> None:
         """Set the sources of the gauges."""

@@ -12,7 +12,7 @@ from rivven.telemetry.registry import Registry
 
 
 class SecurityMetrics(Registry):
-    """Counted on the event loop."""
+    """The metrics of logins, TLS, policies and the audit trail, updated on the event loop."""
 
     def _define_security(self) -> None:
         self._define_logins()
@@ -67,7 +67,7 @@ class SecurityMetrics(Registry):
         self._shadow_dropped.value += 1
 
     def tls_section(self, section: str) -> None:
-        """A section of the configuration with certificates is in use."""
+        """Create the reload metrics of a TLS section that is in use, starting at zero."""
         for outcome in ("success", "failure"):
             self._tls_reloads.labelled(section, outcome)
         self.tls_refused(section, False)

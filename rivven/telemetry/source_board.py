@@ -17,17 +17,17 @@ SILENT_S: Final = 15
 """A runner reports every two seconds. After so long without a report, its source counts as silent."""
 
 SOURCES_MAX: Final = 1_000
-"""Sources of the root, and as many of all tenants together."""
+"""The most sources tracked for the root. All tenants together get as many again."""
 
 _WORKING: Final = ("snapshot", "streaming")
 _RANKS: Final = {"ended": 0, "silent": 0, "standby": 1, "waiting": 3, "snapshot": 3, "streaming": 3}
-"""Several runners may have one source, and the highest rank speaks for it. Other states have the rank 2."""
+"""The priority of each state when several runners report on one source. Other states have rank 2."""
 
 
 class SourceKey(NamedTuple):
     realm: str
     number: int
-    """A namespace that is made anew has another number, and inherits no reports."""
+    """The realm's number. A recreated namespace has a new one, so it inherits no reports."""
     name: str
 
 
@@ -45,19 +45,19 @@ class SourceFacts(Struct, frozen=True):
     snapshot_estimated_rows: int | None = None
     snapshot_tables_left: int | None = None
     principal: str = ""
-    """Who has sent it. It decides which report gives way, and is not shown."""
+    """The principal that sent the report. It is used only to choose a report to evict."""
 
 
 class SourceBoard:
-    """Belongs to the event loop. `exists` says whether a realm with this name and number still exists."""
+    """The last report of each source, on the event loop. `exists(realm, number)` detects deleted realms."""
 
     def __init__(self, monotonic: Callable[[], float], exists: Callable[[str, int], bool]) -> None:
         self._monotonic, self._exists = monotonic, exists
         self._reports: dict[SourceKey, tuple[SourceFacts, float]] = {}
-        """With the time of each, the oldest first."""
+        """The last report of each source and its monotonic time, oldest first."""
 
     def keep(self, key: SourceKey, facts: SourceFacts | None) -> None:
-        """None forgets the source."""
+        """Store a source's report, unless another runner's outranks it. None removes the source."""
         if facts is not None and key in self._reports:
             old, _ = self._current(key)
             if old.runner != facts.runner and _RANKS.get(old.state, 2) > _RANKS.get(facts.state, 2):
@@ -102,7 +102,7 @@ class SourceBoard:
         return list(self._reports)
 
     def _make_room(self, *, of_tenants: bool) -> None:
-        """The tenant, or the root's user, with the most sources loses its oldest report."""
+        """Above `SOURCES_MAX`, evict the oldest report of the tenant or root user with the most sources."""
         owners = {
             key: key.realm.partition("/")[0] or self._reports[key][0].principal
             for key in self._living()

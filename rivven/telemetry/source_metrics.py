@@ -6,7 +6,7 @@ from rivven.telemetry.registry import Registry
 
 
 class SourceMetrics(Registry):
-    """The tenants have metrics of their own, because not every reader may see those."""
+    """Gauges of sources. Tenants' sources have separate metrics, which not every reader may see."""
 
     def __init__(self, *, of_tenants: bool = False) -> None:
         super().__init__()
@@ -28,7 +28,7 @@ class SourceMetrics(Registry):
         ]
 
     def show(self, labels: tuple[str, ...], state: str, *figures: float | None) -> None:
-        """The figures are in the order of their definitions. An unknown figure has no series."""
+        """Set a source's gauges from `figures`, in definition order. A None figure gets no series."""
         self._state.labelled(*labels, state).set(1)
         for gauge, value in zip(self._figures, figures, strict=True):
             if value is not None:

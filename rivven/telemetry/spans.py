@@ -14,14 +14,14 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 from opentelemetry.trace import Link, SpanContext, SpanKind, StatusCode
 
 BATCH_SPANS = 64
-"""The exporter's thread encodes a batch in Python and competes with the loop meanwhile, so it is small."""
+"""The spans per export. It is small, because encoding them in Python competes with the event loop."""
 
 TEXT_CHARACTERS_MAX = 256
 CLOSE_SECONDS_MAX = 2.0
 
 
 class Spans:
-    """A thread exports them from a bounded queue. Spans are dropped when that is full."""
+    """Exports trace spans from a bounded queue, on a thread. Spans are dropped when it is full."""
 
     def __init__(self, endpoint: str, service: Mapping[str, str]) -> None:
         self._provider = TracerProvider(

@@ -18,8 +18,8 @@ from typing import Literal
 from rivven.telemetry.instruments import Histogram
 
 BEAT_SECONDS = 0.02  # 50 wake-ups a second cost half a percent of a core and see every stall that matters
-NOTICE_SECONDS = 0.02  # the bound the p99.9 is held to; shorter stalls are counted but not looked at
-CAUSES_MAX = 20  # the first twenty places are named, what comes later counts as "other"
+NOTICE_SECONDS = 0.02  # the p99.9 target; shorter stalls are counted, but their cause is not sampled
+CAUSES_MAX = 20  # distinct causes that are named; further ones count as "other"
 
 NOT_RUNNING = "waiting for a core, the interpreter or a system call"
 """The cause of a stall in which the loop's thread mostly used no CPU, so that its stack says nothing."""
@@ -39,7 +39,7 @@ class LoopStalls:
         self.longest = 0.0
         """Seconds of the longest stall so far."""
         self.cause = ""
-        """What ran during the longest stall that was looked at."""
+        """The cause of the longest stall whose stack was sampled."""
         self.on_cause: Callable[[str, float], None] = lambda _cause, _seconds: None
         self._causes: dict[str, float] = {}
         self._due = float("inf")
@@ -114,7 +114,7 @@ class LoopStalls:
                 self._seen = name_of(sys._current_frames().get(self._loop_thread))
 
     def _collecting(self, phase: Literal["start", "stop"], info: dict[str, int]) -> None:
-        """A garbage collection shows as the innocent function it interrupted; name it instead."""
+        """Record a long garbage collection as the cause, instead of the function that it interrupted."""
         if phase == "start":
             self._collection_began = time.monotonic()
         elif time.monotonic() - self._collection_began > NOTICE_SECONDS / 2:

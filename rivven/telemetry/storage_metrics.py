@@ -34,7 +34,7 @@ COMPACTION_TOTALS = {
 
 
 class StorageMetrics(Registry):
-    """Counted on the event loop, except `commit_round`, which the committer thread calls."""
+    """Storage and key metrics, updated on the event loop. Only `commit_round` runs on the committer."""
 
     def _define_storage(self) -> None:
         self._define_log()
@@ -57,7 +57,7 @@ class StorageMetrics(Registry):
         self._worker_start_failures.value += 1
 
     def remote_faults(self, reason: str, count: int) -> None:
-        """So many things are wrong with the bucket for this reason."""
+        """Set the number of current faults of the bucket that have this reason."""
         self._remote_faults.labelled(reason).set(count)
 
     def watch_log(

@@ -29,7 +29,7 @@ OTHERS: Final = "(others)"
 
 
 class TenantMetrics(Registry):
-    """The labels have at most `LABEL_VALUES_MAX` sets of values."""
+    """Usage metrics by tenant or namespace, with at most `LABEL_VALUES_MAX` label sets."""
 
     def __init__(self, labels: tuple[str, ...]) -> None:
         super().__init__()

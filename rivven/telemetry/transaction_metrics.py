@@ -17,7 +17,7 @@ _GAUGES = {
 
 
 class TransactionMetrics(Registry):
-    """A part of `Metrics`."""
+    """The metrics of transactions and of the coordinators' memory, a base class of `Metrics`."""
 
     def watch_coordinators(self, **sources: Callable[[], float]) -> None:
         """Set the sources of the gauges."""
