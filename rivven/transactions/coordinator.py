@@ -38,7 +38,7 @@ from rivven.transactions.state import (
 )
 
 PATIENCE_SECONDS = 2.0
-"""How long a request waits for markers. That is faster than a client that pauses and asks again."""
+"""How long a request waits for transaction markers, which is faster than a client's backoff and retry."""
 
 _Shard = Shard[TransactionMachine]
 
@@ -86,7 +86,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         return await self._gather(ListTransactions(prefix))
 
     async def clear(self, index: int, prefixes: tuple[str, ...]) -> None:
-        """Abort a shard's transactions of namespaces that end, and delete their ids.
+        """Abort a shard's transactions in namespaces that are being deleted, and delete their ids.
 
         Raises RivvenError, also while markers are still being written.
         """

@@ -29,13 +29,13 @@ from rivven.transactions.state import Partitions
 _log = logging.getLogger("rivven.coordinator")
 
 MARKERS_AT_ONCE = 100
-"""Markers that a node writes in one turn of its event loop."""
+"""The most transaction markers that a node writes in one event loop iteration."""
 
 WRITE_SECONDS = 5.0
 """How long a marker may wait for its commit before it is tried again."""
 
 PAUSE_SECONDS = (0.02, 0.05, 0.1, 0.2, 0.5)
-"""The pauses between tries. The last one is repeated."""
+"""The backoff between attempts to write markers. The last value is repeated."""
 
 WARN_AT_TRY = 30
 
@@ -43,7 +43,7 @@ CLOCK_MARGIN_MS = 300_000
 """How far a coordinator's clock and metadata may be from those of the controller that deleted a topic."""
 
 _DONE = (ErrorCode.NONE, ErrorCode.INVALID_PRODUCER_EPOCH)
-"""A partition that knows a later epoch of the producer has ended this transaction before."""
+"""The results that finish a marker. A partition with a later producer epoch has ended the transaction."""
 
 _Target = tuple[str, int, int]
 """Topic, partition and leader epoch. The epoch is -1 where any will do."""
@@ -57,11 +57,11 @@ class _Request(Struct, frozen=True, omit_defaults=True):
     ended: TransactionEnded
     targets: list[_Target]
     topic_ids: list[UUID] = []
-    """One for each target, because the two nodes may not yet agree on which topic has a name."""
+    """The topic id of each target, because the two nodes may not yet agree on a name's topic."""
 
 
 class Markers:
-    """`end_offsets` gives a marker to the group coordinator, which writes its partitions itself."""
+    """Delivers transaction markers. `end_offsets` passes those for offsets to the group coordinator."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class Markers:
         self._metrics = metrics
         self._numbers = itertools.count()
         self._newest: dict[int, tuple[int, int]] = {}
-        """The highest number that each node has sent."""
+        """The highest call number received from each node, to refuse late calls."""
         if links is not None:
             links.serve(Call.MARKERS, self._serve)
 
@@ -125,8 +125,9 @@ class Markers:
             await asyncio.sleep(PAUSE_SECONDS[min(tries, len(PAUSE_SECONDS) - 1)])
 
     def _topics_named(self, name: str, since_ms: int) -> list[Topic]:
-        """A kept or restored topic needs the marker too, or its readers would wait for ever. One that the
-        transaction has not written to gets a marker that ends nothing."""
+        """Returns the current and former topics of this name. A kept or restored topic needs the marker too,
+        or its readers would wait for ever. If the transaction did not write to it, the marker has no effect.
+        """
         image = self._metadata.image
         found = [topic for until_ms, topic in image.formerly(name) if until_ms + CLOCK_MARGIN_MS >= since_ms]
         return [*found, image.topics[name]] if name in image.topics else found

@@ -32,7 +32,8 @@ from rivven.transactions.markers import Markers
 from rivven.transactions.state import AddPartitions, Partitions, StoredTransaction
 
 TOPIC_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "104857600", "flush.messages": "1"}
-"""A result must be on the disk before its first marker is written, whatever other topics do."""
+"""The settings of `__transaction_state`. Every write is fsynced, so a result is durable before its markers.
+"""
 
 VERIFY_SECONDS = 5.0
 
@@ -42,7 +43,7 @@ _FINAL = {
     ErrorCode.INVALID_REQUEST: ErrorCode.INVALID_REQUEST,
     ErrorCode.POLICY_VIOLATION: ErrorCode.POLICY_VIOLATION,
 }
-"""The coordinator's answers that a repetition does not change, as a partition reports them."""
+"""Maps the coordinator's non-retriable errors to the error that a partition reports for each."""
 
 
 class _Verdict(Struct, frozen=True):
@@ -78,12 +79,12 @@ class Transactions:
         """See `Coordinator.admit`."""
         self._opening: asyncio.Task[RivvenError | None] | None = None
         self._questions: dict[_Question, tuple[set[tuple[str, int]], asyncio.Task[Any]]] = {}
-        """The partitions of one request share a question to the coordinator."""
+        """The pending verifications. The partitions of one request share a call to the coordinator."""
 
     # -- life ------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Take up the transactions that were open, without waiting for a client."""
+        """Register metrics and handlers, and resume open transactions without waiting for a client."""
         self._metrics.watch_coordinators(
             ids=lambda: sum(len(machine.by_id) for machine in self._machines()),
             open=lambda: sum(len(machine.open) for machine in self._machines()),
@@ -196,7 +197,7 @@ class Transactions:
         producer should try again, and other RivvenErrors.
         """
         key = partition.topic_name, partition.index
-        # Namespaces share the partitions of groups, so there a producer id may be that of a neighbour.
+        # Namespaces share the offsets partitions, so a producer id there may be another namespace's.
         shared = partition.topic_name == GROUP_TOPIC and self._metadata.image.realms.last_number > 0
         for _ in range(2):  # The marker of the previous transaction may arrive during the first try.
             partition.check_online()

@@ -19,7 +19,7 @@ Partitions = frozenset[tuple[str, int]]
 
 
 class State(StrEnum):
-    """Kafka's names, in the order of their stored numbers."""
+    """The states of a transaction, with Kafka's names, in the order of their stored numbers."""
 
     EMPTY = "Empty"
     ONGOING = "Ongoing"
@@ -40,13 +40,13 @@ class StoredTransaction(Struct, frozen=True, gc=False):
     partitions: Partitions = frozenset()
     started_ms: int = -1
     former: ProducerEpoch = NOBODY
-    """The same client before its epoch was raised. It may not have heard of that, and may ask again."""
+    """The producer id and epoch before the last bump, with which an unaware client may retry."""
     next_id: int = NO_ID
     """The producer id that takes over after the markers, when the epochs are used up."""
     version: int = 1
-    """2 if the epoch was raised to end the transaction."""
+    """The transaction version: 2 if the epoch was bumped to end the transaction."""
     principal: str = ""
-    """Whose share the id and its partitions use: whoever initialised its producer last."""
+    """The principal that last initialised the producer. The id's memory is charged to it."""
 
     @property
     def ending(self) -> bool:
@@ -63,7 +63,7 @@ class StoredTransaction(Struct, frozen=True, gc=False):
 
     @property
     def owner(self) -> ProducerEpoch:
-        """Who may begin the next transaction."""
+        """The producer id and epoch that may begin the next transaction."""
         return self.producer if self.next_id == NO_ID else ProducerEpoch(self.next_id, 0)
 
     def marker(self, coordinator_epoch: int) -> TransactionEnded:
@@ -82,13 +82,13 @@ class InitProducer(Struct, frozen=True):
     transactional_id: str
     timeout_ms: int
     producer: ProducerEpoch = NOBODY
-    """Set by a producer that wants to go on after an error (KIP-360)."""
+    """The current id and epoch of a producer that is recovering from an error (KIP-360)."""
     fresh_id: int = NO_ID
     principal: str = ""
 
 
 class AddPartitions(Struct, frozen=True):
-    """Answered with those that are not in the transaction afterwards."""
+    """Add partitions to a transaction, or only verify them. The reply is those still not in it."""
 
     transactional_id: str
     producer: ProducerEpoch
@@ -97,7 +97,7 @@ class AddPartitions(Struct, frozen=True):
 
 
 class EndTransaction(Struct, frozen=True):
-    """Answered with the `ProducerEpoch` of the next transaction."""
+    """Commit or abort a transaction. The reply is the `ProducerEpoch` for the next one."""
 
     transactional_id: str
     producer: ProducerEpoch
@@ -125,19 +125,19 @@ class MarkersWritten(Struct, frozen=True):
 
 
 class DescribeTransaction(Struct, frozen=True):
-    """Answered with a `StoredTransaction`."""
+    """Look up a transactional id. The reply is its `StoredTransaction`."""
 
     transactional_id: str
 
 
 class ListTransactions(Struct, frozen=True):
-    """Answered with a list of every `StoredTransaction` whose id begins with `prefix`."""
+    """List the transactional ids that begin with `prefix`. The reply is their `StoredTransaction`s."""
 
     prefix: str = ""
 
 
 def by_topic(partitions: Partitions) -> dict[str, list[int]]:
-    """The indexes of each topic, all in order."""
+    """Group partitions as sorted indexes by topic name."""
     topics: dict[str, list[int]] = {}
     for topic, index in sorted(partitions):
         topics.setdefault(topic, []).append(index)
