@@ -1,4 +1,4 @@
-"""What the registry's worker processes do. A job answers with 0 and its value, or an error code and why."""
+"""The jobs of the registry's worker processes. Each returns (0, value) or (error code, message)."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from rivven.schemas.schema import (
 )
 
 SCHEMA_MEMORY_MAX = 512 << 20
-"""The data of one worker process, in bytes."""
+"""The data segment limit (RLIMIT_DATA) of a worker process, in bytes."""
 
 SHAPE_BYTES_MAX = 16 << 20
-"""What rules keep of one schema. Long names above many fields make it far larger than the text."""
+"""The size limit of a schema's `Shape`. Long names over many fields make it far larger than the text."""
 
 Plain = tuple[str, str, tuple[tuple[str, str], ...]]
 Answer = tuple[int, Any]
 
 
 def parse_schema(source: Plain, normalize: bool) -> Answer:
-    """The text, the identity, and why only an import may register the schema, if that is so."""
+    """Parse a schema to (text, identity, flaw). A schema with a flaw may be registered only by an import."""
 
     def parse(functions: SchemaFormat) -> tuple[str, str, str]:
         try:
@@ -64,7 +64,7 @@ def resolves_to(source: Plain, text: str, normalize: bool) -> Answer:
             return functions.parse(SchemaSource(source[0], whole), normalize).text == text
         except FlawedSchema as error:
             return error.parsed.text == text
-        except InvalidSchema:  # In one piece, it is beyond a limit.
+        except InvalidSchema:  # The resolved schema exceeds a limit.
             return False
 
     return _answer(source[0], compare)

@@ -25,19 +25,19 @@ NESTING_MAX: Final = 64
 
 
 class SchemaSource(NamedTuple):
-    """A schema with all that it needs."""
+    """A schema's type and text, with the texts of all its references."""
 
     type: str
     text: str
     references: tuple[tuple[str, str], ...] = ()
-    """The name and text of every schema that it needs, also through others. Dependencies come first."""
+    """The name and text of every direct and indirect reference. Dependencies come first."""
 
 
 class Parsed(NamedTuple):
     text: str
-    """What the registry stores and returns."""
+    """The schema text that the registry stores and returns."""
     identity: str
-    """Two schemas with the same references are the same if this is equal."""
+    """The canonical form. Schemas with equal identity and references are the same schema."""
 
 
 class InvalidSchema(ValueError):
@@ -70,15 +70,15 @@ class SchemaFormat(Protocol):
         ...
 
     def field_names(self, source: SchemaSource) -> list[str]:
-        """The fields at the top of a value."""
+        """Returns the names of the schema's top-level fields."""
         ...
 
     def shape(self, source: SchemaSource) -> Shape:
-        """What the engine of rules needs of a schema."""
+        """Returns the schema's `Shape`, which data rules use to walk payloads."""
         ...
 
     def decode(self, source: SchemaSource, payload: bytes) -> Any:
-        """A payload as JSON values. It begins behind the id, so in Protobuf with the message indexes."""
+        """Decode a payload to JSON values. It starts after the schema id: in Protobuf, at the indexes."""
         ...
 
     def encode(self, source: SchemaSource, value: Any) -> bytes:

@@ -1,4 +1,4 @@
-"""What the engine of rules needs of a schema, as plain values that cross a worker's pipe."""
+"""The `Shape` of a schema, which data rules use to walk payloads, as plain values for a worker's pipe."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from typing import Any, NamedTuple
 
 class TaggedField(NamedTuple):
     identity: str
-    """What stays the same from version to version: record and field name in Avro, message and number in
-    Protobuf. In JSON Schema it is a pointer with `*`, or empty for the name at any depth."""
+    """The field's key across schema versions: record and field name in Avro, message and number in Protobuf.
+    In JSON Schema it is a pointer with `*`, or empty for the name at any depth.
+    """
     name: str
     tags: tuple[str, ...]
 

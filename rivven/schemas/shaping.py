@@ -9,7 +9,7 @@ from rivven.schemas.shape import Shape
 
 
 def shape_with_metadata(source: SchemaSource, metadata: str) -> Shape:
-    """`metadata` is JSON, or empty. Raises InvalidSchema and MissingExtra."""
+    """Returns the shape with the tags of `metadata` (JSON or ""). Raises InvalidSchema, MissingExtra."""
     shape = format_of(source.type).shape(source)
     tags = json.loads(metadata or "{}").get("tags") or {}
     if tags and source.type == JSON:

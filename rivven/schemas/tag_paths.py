@@ -13,13 +13,13 @@ _TOKEN = re.compile(r"\*\*+|.", re.DOTALL)
 
 
 class TagPath:
-    """A path that begins with a name may leave out the names before it, such as the namespace.
+    """Matches full field names. A path that begins with a name may omit a prefix, such as the namespace.
 
     It is an automaton with one bit for each position, because a regular expression could backtrack for hours.
     """
 
     def __init__(self, path: str) -> None:
-        if len(path) > _CHARACTERS_MAX:  # Its end matches all that the whole path would.
+        if len(path) > _CHARACTERS_MAX:  # The path's end matches every name that the whole path would.
             path = "**" + path[-_CHARACTERS_MAX:]
         tokens = _TOKEN.findall(path)
         self._anywhere = not path.startswith(("*", "?"))

@@ -9,14 +9,14 @@ from rivven.schemas.schema import JSON, SchemaSource, format_of
 
 
 def payload_of(source: SchemaSource, text: str) -> bytes:
-    """Raises ValueError, RecursionError and MissingExtra. JSON keeps its own spelling of numbers."""
+    """Encode JSON text, keeping its numbers' digits. Raises ValueError, RecursionError, MissingExtra."""
     value = json.loads(text, object_pairs_hook=_members, parse_float=_WrittenNumber)
     payload = format_of(source.type).encode(source, value)
     return text.encode() if source.type == JSON else payload
 
 
 class _WrittenNumber(float):
-    """An Avro decimal is made of a number's text, which has all the digits."""
+    """A float that keeps its source text, so that an Avro decimal gets all the digits."""
 
     def __init__(self, text: str) -> None:
         self._text = text

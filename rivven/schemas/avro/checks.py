@@ -21,7 +21,7 @@ DEFAULT_STEPS_MAX: Final = 500_000
 
 
 def check(model: AvroModel) -> None:
-    text_of(model.root)  # Its references may make a schema too deep.
+    text_of(model.root)  # Raises if the references make the schema too deep.
     names = set(model.imported) | {each.full_name for each in model.defined}
     for first, second in model.repeated:
         names.remove(first.full_name)
@@ -33,7 +33,7 @@ def check(model: AvroModel) -> None:
 
 
 def wrong_default(model: AvroModel) -> str | None:
-    """What is wrong with the first default that does not fit its field."""
+    """Returns a message about the first default that does not fit its field, or None."""
     defaults = _DefaultCheck()
     for named in model.defined:
         for each in named.fields:
@@ -50,7 +50,7 @@ def _spelled(of: AvroType) -> str:
 
 
 def _check_structure(named: AvroType) -> None:
-    """Parses one named type. Those within it have their own turn."""
+    """Validate one named type with Apache's parser. Nested named types are validated separately."""
     bare: dict[str, Any] = {"type": named.kind, "name": "named"}
     if named.kind == "record":
         bare["fields"] = [
@@ -82,7 +82,7 @@ def _bare(of: AvroType) -> Any:
 
 
 class _DefaultCheck:
-    """Trying the branches of nested unions can take exponential time, so the steps are counted."""
+    """Checks defaults within a step limit, because trying nested unions can take exponential time."""
 
     def __init__(self) -> None:
         self._steps = 0

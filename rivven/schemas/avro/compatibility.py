@@ -51,10 +51,10 @@ class _TypePair:
     writer: AvroType
     faults: list[_AvroFault] = field(default_factory=list)
     needs: list[tuple[_TypePair, str, str]] = field(default_factory=list)
-    """Other pairs, each with the step of the path and the name of the field that lead to it."""
+    """The pairs that this one depends on, each with its path step and field name."""
     needed_by: list[_TypePair] = field(default_factory=list)
     chances: int = 1
-    """How many more of its needs must fail for the pair to fail. A reader's union has one for each branch."""
+    """How many more dependencies must fail before this pair does: one per branch of a reader's union."""
 
 
 def problems(reader: AvroType, writer: AvroType) -> list[str]:

@@ -1,4 +1,4 @@
-"""What the registry, the commands and the console ask of Avro."""
+"""The `SchemaFormat` functions for Avro, used by the registry, the CLI and the console."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def parse(source: SchemaSource, normalize: bool) -> Parsed:
 
 
 def incompatibilities(reader: SchemaSource, writer: SchemaSource, lenient: bool) -> list[str]:
-    """Avro's rules are the same under both policies."""
+    """Returns why `reader` cannot read `writer`'s data. `lenient` has no effect on Avro."""
     return problems(_root(reader), _root(writer))
 
 

@@ -27,7 +27,7 @@ def is_time(of: AvroType) -> bool:
 
 
 def time_text(logical: str, number: int) -> str | int:
-    """ISO 8601, or the number itself where that has no such day or time."""
+    """Format a date or time value as ISO 8601, or return the number if it is out of range."""
     try:
         if logical == "date":
             return (_EPOCH + timedelta(days=number)).date().isoformat()
@@ -42,7 +42,7 @@ def time_text(logical: str, number: int) -> str | int:
 
 
 def time_number(logical: str, text: str) -> int:
-    """A time without a zone is taken as UTC. Raises ValueError."""
+    """Parse ISO 8601 to a logical type's number. A time without a zone is UTC. Raises ValueError."""
     if logical == "date":
         return (date.fromisoformat(text) - _EPOCH.date()).days
     digits = _DIGITS[logical.rpartition("-")[2]]
@@ -64,7 +64,7 @@ def is_binary_uuid(of: AvroType) -> bool:
 
 
 def bytes_text(of: AvroType, raw: bytes) -> str:
-    """A decimal or a UUID. Raises ValueError."""
+    """Format the bytes of a decimal or a UUID as text. Raises ValueError."""
     if of.decimal is None:
         return str(UUID(bytes=raw))
     if len(raw) > _DIGITS_MAX:

@@ -21,7 +21,7 @@ _OF_TYPES: Final = frozenset(
 )
 _OF_FIELDS: Final = frozenset(("name", "type", "doc", "default", "order", "aliases"))
 _NAME: Final = re.compile(r"[^\W\d]\w*")
-# A text or a comment that is not closed takes the rest, so that no character is looked at twice.
+# An unclosed string or comment consumes the rest of the text, so that no character is scanned twice.
 _TEXT_OR_COMMENT: Final = re.compile(r'("(?:[^"\\]++|\\.)*+"?)|//[^\n]*+|/\*.*?(?:\*/|\Z)', re.DOTALL)
 
 
@@ -31,7 +31,7 @@ class AvroField:
     type: AvroType
     aliases: list[str]
     declared: dict[str, Any]
-    """The field as the schema spells it."""
+    """The field's JSON object as it is declared in the schema."""
 
     @property
     def properties(self) -> dict[str, Any]:
@@ -45,7 +45,7 @@ class AvroType:
     name: str = ""
     space: str = ""
     aliases: list[str] = field(default_factory=list)
-    """Full names."""
+    """The type's aliases, as full names."""
     fields: list[AvroField] = field(default_factory=list)
     inner: list[AvroType] = field(default_factory=list)
     """The branches of a union, or the one type of an array's items or a map's values."""
@@ -85,7 +85,7 @@ class AvroModel(NamedTuple):
     defined: list[AvroType]
     """The named types that the schema itself defines."""
     repeated: list[tuple[AvroType, AvroType]]
-    """Both definitions of each name that two of the texts define."""
+    """Both definitions of each name that is defined twice among the schema and its references."""
 
 
 def model_of(source: SchemaSource) -> AvroModel:
@@ -101,7 +101,7 @@ def model_of(source: SchemaSource) -> AvroModel:
 
 
 def split_name(name: str, space: str) -> tuple[str, str]:
-    """The namespace and the short name. `space` counts only for a name without a dot."""
+    """Returns (namespace, short name). `space` is the namespace only if `name` has no dot."""
     before, dot, short = name.rpartition(".")
     return before if dot else space, short
 

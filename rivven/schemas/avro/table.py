@@ -15,10 +15,10 @@ _SIZES: Final = {"float": 4, "double": 8}
 
 
 def shape_of(root: AvroType) -> Shape:
-    """The first node is the root. A node is `(kind, size, logical type, children)`.
+    """Returns the schema's shape: a table of `(kind, size, logical type, children)` nodes, the root first.
 
-    A child is `(index, names, identities)`; only a record's have names. A type that takes no bytes has
-    the kind `empty`, and is left out of records, so that walking costs no more than the payload is long.
+    A child is `(index, names, identities)`; only a record's have names. A type that takes no bytes has the
+    kind `empty`, and is left out of records, so that the cost of a walk is bounded by the payload's size.
     """
     builder = _AvroTable()
     builder.add(root)
@@ -46,7 +46,7 @@ class _AvroTable:
         if of in self._indexes:
             return self._indexes[of]
         index = self._indexes[of] = len(self.nodes)
-        self.nodes.append((of.kind,))  # What a recursive type sees of itself.
+        self.nodes.append((of.kind,))  # A placeholder for recursive references to this type.
         children: list[tuple[Any, ...]] = [(self.add(inner), (), ()) for inner in of.inner]
         # Avro resolves records without their namespace, so a new namespace must not shed the tags.
         records = dict.fromkeys((of.name, *(split_name(alias, "")[1] for alias in of.aliases)))
@@ -85,7 +85,7 @@ class _AvroTable:
         return self._tags[of]
 
     def _inner_tags(self, of: AvroType) -> set[str]:
-        """Tags written on a field's type count for the field. Those of a record count for its own fields."""
+        """Returns the tags that a field inherits from its type. A record's tags go to its own fields."""
         if of.kind in NAMED:
             return set() if of.kind == "record" else self._own_tags(of)
         return _tags(of.declared).union(*map(self._inner_tags, of.inner))

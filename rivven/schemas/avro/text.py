@@ -11,7 +11,7 @@ from rivven.schemas.schema import NESTING_MAX, InvalidSchema
 
 
 def text_of(root: AvroType, known: Container[str] = (), normalize: bool = False) -> str:
-    """Types in `known` appear by name only. `normalize` sorts properties, aliases and defaults' members."""
+    """Print a schema, with `known` types by name only. `normalize` sorts properties, aliases and keys."""
     printed = _AvroPrinter(known, normalize).type(root, "", 0)
     try:
         text = json.dumps(printed, separators=(",", ":"), ensure_ascii=False, allow_nan=False)

@@ -28,7 +28,7 @@ _LOOKS: Final = {
 
 
 class _Misfit(Exception):
-    """The names of the fields are added on the way out, innermost first."""
+    """A value does not fit its type. Field names are added while unwinding, innermost first."""
 
     def __init__(self, reason: str) -> None:
         self.reason = reason
@@ -72,14 +72,15 @@ class _AvroCoder:
     def _needs_names(self, union: AvroType) -> bool:
         if union not in self._alike:
             looks = {_LOOKS.get(branch.kind, branch.kind) for branch in union.inner}
-            has_times = any(map(logical.is_time, union.inner))  # They are texts or numbers.
+            # Times appear in JSON as strings or as numbers.
+            has_times = any(map(logical.is_time, union.inner))
             is_plain = len(looks) == len(union.inner) and not (has_times and "text" in looks)
             self._alike[union] = not is_plain
         return self._alike[union]
 
 
 class _AvroDecoder(_AvroCoder):
-    """Nulls and empty records take no bytes, so what a payload may become is bounded by its size."""
+    """Decodes Avro to JSON values. Steps are bounded by the payload's size, as nulls take no bytes."""
 
     def __init__(self, payload: bytes) -> None:
         super().__init__(min(VALUES_MAX, 50_000 + 16 * len(payload)))
@@ -113,7 +114,7 @@ class _AvroDecoder(_AvroCoder):
         return None if kind == "null" else self._bytes(of)
 
     def _repeated(self, of: AvroType, name: str) -> str:
-        """A long name from the schema counts by its length, since each use of it will be printed."""
+        """Charge a name to the step limit by its length, since every use is printed, and return it."""
         self._step(of, 0, len(name) // 16)
         return name
 
@@ -203,7 +204,7 @@ def _sized(raw: bytes) -> bytes:
 
 
 class _AvroEncoder(_AvroCoder):
-    """`is_default` says that a value comes from the schema, where bytes are Latin-1 and not base64."""
+    """Encodes JSON values as Avro. `is_default` marks a default, whose bytes are Latin-1, not base64."""
 
     def __init__(self) -> None:
         super().__init__(VALUES_MAX)

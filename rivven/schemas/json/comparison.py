@@ -45,7 +45,7 @@ def _family(term: SchemaTerm) -> str:
 
 
 def _comparable(value: Any) -> object:
-    """A JSON value for a set, in which 1 equals 1.0 but not true."""
+    """Returns a hashable form of a JSON value, in which 1 equals 1.0 but not true."""
     if isinstance(value, dict):
         return frozenset((name, _comparable(each)) for name, each in value.items())
     if isinstance(value, list):
@@ -102,7 +102,7 @@ def _dependencies(schema: dict[str, Any], kind: type | tuple[type, ...]) -> dict
 
 
 def _items(schema: dict[str, Any], draft: int) -> tuple[Subschema | None, list[Subschema], Subschema]:
-    """The schema of all items, those of a tuple's places, and that of the items behind a tuple."""
+    """Returns an array's schemas for (all items, each tuple position, items after the tuple)."""
     rest = schema.get("unevaluatedItems", True)
     if draft == 2020:
         if "prefixItems" in schema or schema.get("items") is False:
@@ -129,7 +129,7 @@ class SchemaComparison:
         self._patterns: dict[str, jsonschema_rs.Validator] = {}
 
     def breaches(self) -> list[Breach]:
-        """Raises InvalidSchema if the comparison would take too long."""
+        """Returns the incompatibilities. Raises InvalidSchema if the comparison would take too long."""
         try:
             return self._schemas(self._writer.documents.root, self._reader.documents.root)
         except RecursionError:
@@ -157,7 +157,7 @@ class SchemaComparison:
         self._open[pair], mark = False, len(self._passed)
         breaches = self._judged[pair] = list(islice(self._compare(writer, reader), _BREACHES_MAX))
         if self._open.pop(pair) and breaches:
-            # What has passed meanwhile may have relied on this pair.
+            # Pairs that passed meanwhile may have assumed that this pair fits.
             while len(self._passed) > mark:
                 del self._judged[self._passed.pop()]
         if not breaches:
@@ -196,7 +196,7 @@ class SchemaComparison:
             yield from self._negations(written["not"], read["not"])
 
     def _negations(self, written: Subschema, read: Subschema) -> Iterator[Breach]:
-        # Under `not`, the two change their parts.
+        # Under `not`, reader and writer swap roles.
         self._reader, self._writer = self._writer, self._reader
         breaches = self._schemas(read, written)
         self._reader, self._writer = self._writer, self._reader
@@ -237,7 +237,7 @@ class SchemaComparison:
             yield Breach("PRODUCT_TYPE_EXTENDED", "", "the reader has more conditions than the writer")
         elif len(new) < len(old) and writer.kind != "allOf":
             yield Breach("SUM_TYPE_NARROWED", "", "the reader has fewer alternatives than the writer")
-        # Each part needs a partner of its own. One that is written alike is tried first.
+        # Match each part to a distinct part of the reader, trying one with identical text first.
         alike = {part.text: index for index, part in enumerate(new)}
         partners: dict[int, int] = {}
 

@@ -103,7 +103,7 @@ def _meta_schema(address: str) -> Subschema | None:
 
 
 def _nothing(address: str) -> NoReturn:
-    """Without a retriever of ours, the library would open the address."""
+    """A retriever that refuses every address. Without one, the library would fetch it."""
     raise LookupError(address)
 
 
@@ -117,7 +117,7 @@ def _joined(base: str, reference: str) -> tuple[str, str]:
 
 
 class SchemaDocuments:
-    """Raises InvalidSchema for what is no JSON, is too deep, refers to something unknown, or loops."""
+    """A parsed JSON Schema with its references. Raises InvalidSchema if invalid, too deep or looping."""
 
     def __init__(self, source: SchemaSource) -> None:
         self.root = _read(source.text, "the schema")
@@ -132,7 +132,7 @@ class SchemaDocuments:
         self._by_address = {_joined(BASE, name)[0]: each for name, each in self.references.items()}
         for address, document in self._by_address.items():
             self._add(document, address, draft)
-        for schema in self.schemas:  # which grows when a pointer leads to a place that no keyword names
+        for schema in self.schemas:  # the list grows when a pointer leads outside the known keywords
             keywords = [keyword for keyword in _REFERRING if isinstance(schema.get(keyword), str)]
             if keywords:
                 self._targets[id(schema)] = [self._resolve(schema, keyword) for keyword in keywords]
@@ -142,7 +142,7 @@ class SchemaDocuments:
             self._translate_names(schema.get("patternProperties"))
 
     def _translate_names(self, by_pattern: object) -> None:
-        """The library follows a `$ref` by the name as it is written, so a name on its way stays."""
+        """Translate `patternProperties` keys, unless a `$ref` passes through them and needs their text."""
         if isinstance(by_pattern, dict) and id(by_pattern) not in self._pointed_into:
             for pattern in list(by_pattern):
                 inner, name = by_pattern.pop(pattern), translated(pattern)
@@ -152,7 +152,7 @@ class SchemaDocuments:
         return self._places[id(schema)][1]
 
     def targets(self, schema: dict[str, Any]) -> list[Subschema]:
-        """What `schema` refers to."""
+        """Returns the subschemas that `schema` refers to with `$ref` and related keywords."""
         return self._targets.get(id(schema), [])
 
     def registered(self, address: str) -> Subschema:
@@ -241,7 +241,7 @@ class SchemaDocuments:
     def _count_applied(
         self, schema: Subschema, counted: dict[int, tuple[int, int]], depth: int
     ) -> tuple[int, int]:
-        """How many schemas apply to the value that `schema` judges, and their longest chain."""
+        """Returns how many subschemas apply to the same value as `schema`, and their longest chain."""
         if isinstance(schema, bool):
             return 1, 0
         if id(schema) not in counted and depth <= NESTING_MAX:

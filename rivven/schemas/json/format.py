@@ -1,4 +1,4 @@
-"""What the registry and the commands ask of a JSON Schema."""
+"""The `SchemaFormat` functions for JSON Schema, used by the registry and the CLI."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ def incompatibilities(reader: SchemaSource, writer: SchemaSource, lenient: bool)
 
 
 def _sides(why: str) -> str:
-    """The registry puts "the new schema" and "the old schema" in the place of these words."""
+    """Spell out "the reader's schema" and "the writer's schema", which the registry renames new or old."""
     return re.sub(r"the (reader|writer)('s)?", lambda side: f"the {side[1]}'s schema{side[2] or ''}", why)
 
 
 def formatted(source: SchemaSource, format: str) -> str:
-    """JSON Schema has one format only."""
+    """Returns the text unchanged, because JSON Schema has only one format."""
     return source.text
 
 
@@ -74,5 +74,5 @@ def encode(source: SchemaSource, value: Any) -> bytes:
 
 
 def shape(source: SchemaSource) -> Shape:
-    """JSON is walked without a schema, so the table holds only the texts that `Validate` compiles."""
+    """Returns the shape. JSON is walked without a schema, so its table is just the texts for `Validate`."""
     return Shape(source.type, (source.text, source.references), tagged_fields(SchemaDocuments(source)))

@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 _UNROLLED_MAX: Final = 10_000
-"""The linear engine unrolls a counted repetition. The backtracking engine counts a larger one."""
+"""The largest repetition count that the linear engine may unroll. A larger one forces backtracking."""
 
 _LAST: Final = 0x10FFFF
 _ANY: Final = rf"\x00-\u{{{_LAST:x}}}"
@@ -71,7 +71,7 @@ def _class(text: str) -> str:
         elif members[at + 1] == "-" and last is not None:
             parts.append(_range(first, last))
             at += 2
-        else:  # So a hyphen beside a class, as in `[\w-.]`, is itself.
+        else:  # A hyphen beside a class, as in `[\w-.]`, is a literal hyphen.
             parts.append(_range(first, first))
         at += 1
     inner = "".join(parts)
@@ -95,7 +95,7 @@ def _code(text: str) -> int | None:
 
 
 def _range(first: int, last: int, *, alone: bool = False) -> str:
-    """Members of a class, or with `alone` an atom. No valid text has a surrogate, so those are left out."""
+    """Returns a code point range for a class, or with `alone` as an atom. Surrogates are left out."""
     if first <= last:
         first, last = (
             0xE000 if 0xD800 <= first < 0xE000 else first,

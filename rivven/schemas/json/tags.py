@@ -20,7 +20,7 @@ _FOR_NO_VALUE: Final = frozenset(("properties", "definitions", "$defs", "propert
 
 
 def below(documents: SchemaDocuments, schema: dict[str, Any]) -> Iterator[tuple[str | None, dict[str, Any]]]:
-    """The schemas that `schema` applies, each with its step into the value. None is the value itself."""
+    """Yield (path step, subschema) for each subschema. The step is None if it applies to the same value."""
     yield from ((None, each) for each in documents.targets(schema) if isinstance(each, dict))
     properties = schema.get("properties")
     if isinstance(properties, dict):
@@ -40,9 +40,9 @@ def pointer(path: tuple[str, ...]) -> str:
 
 
 def places(documents: SchemaDocuments) -> Iterator[tuple[tuple[str, ...], bool, dict[str, Any]]]:
-    """Each schema with the path of the values that it judges, and whether that path is exact.
+    """Yield (path, exact, subschema) for every subschema, with the path of the values that it validates.
 
-    Recursion has endless paths, and references can multiply them. There, only the last name is given.
+    Recursion makes paths endless, and references can multiply them. An inexact path has only the last name.
     """
     if not isinstance(documents.root, dict):
         return
@@ -81,7 +81,7 @@ def tagged_fields(documents: SchemaDocuments) -> tuple[TaggedField, ...]:
 
 
 def paths_as_fields(documents: SchemaDocuments, tags: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
-    """The tags of `metadata.tags`, by the fields of a rule that select what their paths name."""
+    """Translate the paths of `metadata.tags` to a data rule's field selectors, each with its tags."""
     found: dict[str, set[str]] = {}
     declared = {(path, exact) for path, exact, _ in places(documents) if path and path[-1] != ANY_NAME}
     names = {each: ".".join(["$", *(step for step in each[0] if step != ANY_NAME)]) for each in declared}
@@ -94,7 +94,7 @@ def paths_as_fields(documents: SchemaDocuments, tags: Mapping[str, Sequence[str]
         fields = [dotted] if plain and dotted else []
         wanted, last = TagPath(text), TagPath(text.rpartition(".")[2])
         steps_left -= characters if "*" in text or "?" in text else len(names)
-        if steps_left < 0 and not plain:  # Nobody can say which fields are meant, so the tag covers all.
+        if steps_left < 0 and not plain:  # Matching ran out of steps, so the tag covers the whole value.
             fields.append("/*")
         for (path, exact), name in names.items() if steps_left >= 0 else ():
             if wanted.matches(name) if exact else not plain and last.matches(path[-1]):

@@ -24,11 +24,11 @@ _IMPLYING: Final = {
 @dataclass(eq=False, slots=True)
 class SchemaTerm:
     kind: str
-    """A type, a combination, or one of `enum`, `not`, `if`, `anything` and `nothing`."""
+    """The term's kind: a type, a combination, `enum`, `not`, `if`, `anything` or `nothing`."""
     schema: dict[str, Any] = field(default_factory=dict)
     parts: list[SchemaTerm] = field(default_factory=list)
     text: bytes = b""
-    """Equal for the parts of a combination that are written alike."""
+    """The sorted JSON of a combination's part, used to match identical parts."""
     implied: bool = False
     """The schema has keywords of this kind but no `type`, so it also takes every value of another kind."""
 

@@ -40,7 +40,7 @@ _LIKE_A_FIELD: Final = re.compile(r"[A-Za-z_]{1,30}[0-9]?")
 def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
     by_name = dict(members)
     if len(by_name) != len(members):
-        # Readers differ in which of the two they take, so neither may pass for the other.
+        # Parsers differ in which duplicate they use, so validating one would not cover the other.
         raise InvalidValue("an object has the same name twice")
     return by_name
 
@@ -138,7 +138,7 @@ def broken_keywords(schema: dict[str, Any], draft: int, value: Any) -> list[str]
         validator = _VALIDATORS[draft](
             schema, pattern_options=pattern_engine(backtracking=True), offline=True
         )
-    except jsonschema_rs.ValidationError:  # It stands under a keyword that its draft ignores.
+    except jsonschema_rs.ValidationError:  # Its parent keyword is one that its draft ignores.
         return []
     return [error.kind.name for error in validator.iter_errors(value)]
 
@@ -183,7 +183,7 @@ class PayloadValidator:
         return Misfit("it breaks the schema, which has too many alternatives for it to say where")
 
     def _can_explain(self, value: Any, size: int) -> bool:
-        """The library reports every fault of every alternative, which recursion makes exponentially many."""
+        """Whether the library can list the errors in time. With alternatives they may grow exponentially."""
         if not self._has_alternatives:
             return True
         waiting = [(self.documents.root, value, False)]

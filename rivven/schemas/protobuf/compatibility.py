@@ -41,7 +41,7 @@ class _Declared(NamedTuple):
     """The library's view of the message, with the features that it inherits in an edition."""
 
     def fields(self) -> dict[int, FieldDescriptorProto]:
-        """By number. An edition's required and delimited fields look like those of proto2."""
+        """Returns the fields by number. An edition's required and delimited fields look like proto2's."""
         fields = {}
         for written in self.message.field:
             field = fields[written.number] = _Field()
@@ -122,7 +122,7 @@ class _ProtoComparison:
 
     def _fields(self, new: _Declared, old: _Declared) -> Iterator[str]:
         after, before = new.fields(), old.fields()
-        # A oneof of the writer lives on under its name, or where one of its members is in a oneof.
+        # A writer's oneof still exists if the reader has its name, or one of its members in a oneof.
         oneofs = {new.oneof_of(field) for field in after.values()}
         oneofs |= {
             old.oneof_of(before[number]) for number in before.keys() & after if new.oneof_of(after[number])

@@ -30,9 +30,9 @@ from rivven.schemas.schema import NESTING_MAX, InvalidSchema
 COMPILER_SECONDS_MAX: Final = 5
 COMPILER_BYTES_MAX: Final = 1024 * 1024 * 1024
 COMPILED_BYTES_MAX: Final = 2 * 1024 * 1024
-"""A schema together with all that it imports."""
+"""The size limit of a schema together with all that it imports."""
 FULL_NAME_CHARACTERS_MAX: Final = 1024
-"""A descriptor repeats a full name for each use and each field, so a short text could fill the memory."""
+"""The length limit of a full name. Descriptors repeat it per use, so a short text could fill the memory."""
 _DESCRIPTORS_BYTES_MAX: Final = 16 * 1024 * 1024
 _WAIT_SECONDS: Final = 60
 
@@ -62,7 +62,7 @@ _MAP_ENTRY: Final = "rivven_map_entry"
 
 
 def compile_file(name: str, texts: Mapping[str, str]) -> list[FileDescriptorProto]:
-    """The descriptors of the text of this name, which comes last, and of all that it imports."""
+    """Compile the file `name`. Returns the descriptors of all its imports, followed by its own."""
     names = [name]
     texts = {**compiler_files(), **texts}  # A reference of the same name comes first.
     google: dict[str, FileDescriptorProto] = {}
@@ -126,7 +126,7 @@ def messages_in(messages: MutableSequence[DescriptorProto]) -> Iterator[Descript
 
 
 def _prepared(text: str, stand_in: Callable[[str], str]) -> str:
-    """The text as the compiler gets it. Its lines keep their numbers."""
+    """Rewrite imports and `map_entry` options for the compiler, without changing line numbers."""
     tokens = [found for found in _TOKEN.finditer(text) if not found[0].startswith(("//", "/*"))]
     words = [found[0] for found in tokens] + [""] * 4
     changes: dict[int, str] = {}

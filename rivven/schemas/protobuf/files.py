@@ -67,7 +67,7 @@ def refusing() -> Iterator[None]:
 
 
 def _as_text(text: str, known: Mapping[str, str]) -> str:
-    """A descriptor is printed and compiled, so that both forms meet the same checks and get one identity."""
+    """Returns a schema as text. A base64 descriptor is printed, so both forms get one check and identity."""
     if not text.strip():
         raise InvalidSchema("the schema is empty")
     try:
@@ -83,7 +83,7 @@ def _as_text(text: str, known: Mapping[str, str]) -> str:
         found = _pool_of(compile_file(_OWN, {**known, _OWN: imports})[:-1] if imports else [])
         if file.extension or any(each.extension for each in messages_in(file.message_type)):
             file.name = _OWN
-            found.Add(file)  # It may declare options that it uses itself.
+            found.Add(file)  # The file may declare options that it uses itself.
         return found
 
     return printed(file, pool)

@@ -19,7 +19,7 @@ _OPTION_IMPORTS: Final = re.compile(r"\n(?:import option .*\n)+")
 
 
 def parse(source: SchemaSource, normalize: bool) -> Parsed:
-    """The identity is printed from the descriptor, so layout, comments and base64 make no difference."""
+    """Parse a schema. Its identity is the printed descriptor, so layout, comments and base64 are ignored."""
     files = load(source)
     with refusing():
         text = printed(files.own, lambda: files.pool, normalize)
@@ -32,7 +32,7 @@ def parse(source: SchemaSource, normalize: bool) -> Parsed:
 
 
 def incompatibilities(reader: SchemaSource, writer: SchemaSource, lenient: bool) -> list[str]:
-    """Protobuf has one policy: `lenient` is about JSON Schema."""
+    """Returns why `reader` cannot read `writer`'s data. `lenient` has no effect on Protobuf."""
     return differences(load(reader), load(writer))
 
 

@@ -15,7 +15,7 @@ from rivven.schemas.protobuf.values import indexed_messages
 from rivven.schemas.schema import PROTOBUF
 from rivven.schemas.shape import Shape, TaggedField
 
-# By file and not by name: a client can declare a message of any name, but not replace these files.
+# The files of transparent messages. A client can reuse any message name, but cannot replace these files.
 _TRANSPARENT: Final = ("google/protobuf/wrappers.proto", "google/protobuf/struct.proto")
 
 
@@ -55,7 +55,7 @@ def shape_of(files: ProtoFiles) -> Shape:
 
 
 def _owner(message: Descriptor) -> str:
-    """Neither a new package nor a new number may free a field of its tags."""
+    """Returns the message's name without its package, so that a package change keeps the fields' tags."""
     return message.full_name.removeprefix(message.file.package + ".")
 
 

@@ -33,7 +33,7 @@ _ESCAPES: Final = {code: f"\\{code:03o}" for code in (*range(32), 127)} | {
 
 
 def printed(file: FileDescriptorProto, pool: Callable[[], DescriptorPool], normalize: bool = False) -> str:
-    """`pool` knows the custom options. `normalize` sorts all that has no meaning in its order."""
+    """Print a descriptor as .proto text. `pool` has custom options; `normalize` sorts unordered parts."""
     return "".join(line + "\n" for line in _ProtoPrinter(file, pool, normalize).lines())
 
 

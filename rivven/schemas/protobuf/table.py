@@ -8,24 +8,24 @@ from typing import NamedTuple
 class FieldRow(NamedTuple):
     number: int
     names: tuple[str, ...]
-    """Its name, and its JSON name if that differs."""
+    """The field's name, and its JSON name if that differs."""
     identities: tuple[str, ...]
-    """What it is known by in all versions of a subject."""
+    """The keys that identify the field in all versions of a subject: by number and by name."""
     type: str
     """A scalar type, or `message`, `group`, `map`, `enum`, or `any` for the contents of an Any."""
     label: str
     """`repeated`, `required`, `optional`, or `implicit` where a missing field means zero."""
     message: int
-    """The row of its message or of its map's entry, or -1."""
+    """The row index of the field's message type or map entry, or -1."""
     first: int
-    """The first value of its enum."""
+    """The first value of the field's enum, which is its default."""
     closed: int
-    """The row of its enum if that allows only its own values, or else 0."""
+    """The index in `ProtobufTable.enums` if the field's enum is closed, or else 0."""
 
 
 class MessageRow(NamedTuple):
     transparent: bool
-    """Wrappers and the parts of a Struct stand for their contents: their fields have no names for rules."""
+    """Whether data rules skip this message's field names, as for wrappers and the parts of a Struct."""
     fields: tuple[FieldRow, ...]
 
 

@@ -16,7 +16,7 @@ from rivven.schemas.protobuf.files import ProtoFiles
 from rivven.schemas.schema import NESTING_MAX, InvalidValue
 
 TYPE_MEMBER: Final = "@type"
-"""Names the message of a value, where that is not the first of its schema."""
+"""The JSON key that names a value's message type, if that is not the first in its schema."""
 
 
 def decoded(files: ProtoFiles, payload: bytes) -> Any:
@@ -64,7 +64,7 @@ def _fills(message: Message, members: Any, files: ProtoFiles) -> bool:
 
 
 def _misfit(kind: Descriptor, members: dict[str, Any], files: ProtoFiles, path: str) -> str:
-    """Finds the field by trying each, since the library's own messages show the value."""
+    """Returns which field does not fit, found by trying each, since the library's errors quote values."""
     fields = {name: field for field in kind.fields for name in (field.json_name, field.name)}
     for name, value in members.items():
         if _fills(GetMessageClass(kind)(), {name: value}, files):
