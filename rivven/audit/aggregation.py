@@ -35,8 +35,7 @@ from rivven.types import ANONYMOUS, WILDCARD, Operation, ResourceType
 
 DENIALS_PER_PERIOD: Final = 60
 """The most individual events per minute for one kind of denial. Further denials are only counted, so that a
-client in a retry loop cannot fill the disk.
-"""
+client in a retry loop cannot fill the disk."""
 
 SUBJECTS_MAX: Final = 10_000
 """The most subjects counted in a period, about one per connection. Reaching it ends the period early."""

@@ -28,8 +28,7 @@ LIST_ITEMS_MAX: Final = 100
 """The most items shown of a list in an event's details. The rest are only counted."""
 LINE_BYTES_MAX: Final = 65_536
 """The size limit of an audit line, enough for all fields and a full list of short names. If the details do
-not fit, they are replaced by a `truncated` mark.
-"""
+not fit, they are replaced by a `truncated` mark."""
 
 AUTHENTICATION = "authentication"
 AUTHORIZATION = "authorization"

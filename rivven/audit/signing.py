@@ -50,8 +50,7 @@ def new_secret() -> bytes:
 
 def signer_of(secret: bytes) -> Signer:
     """Returns the signer of a stored key. An unreadable key raises SinkFailed and is never replaced, because
-    a replacement would allow history to be forged.
-    """
+    a replacement would allow history to be forged."""
     try:
         key = load_pem_private_key(secret, None)
     except (ValueError, TypeError):

@@ -57,8 +57,7 @@ GROWING: Final = frozenset({"topic_create", "topic_alter"})
 
 BEYOND_LIMIT: Final = 2
 """With the `block` policy, running requests still add to a full backlog. Beyond this multiple of the limit,
-their events are only counted.
-"""
+their events are only counted."""
 
 TRAIL_SECONDS_TO_CLOSE: Final = 5.0
 """How long a shutdown waits for queued lines. A sink that does not answer must not hold up the broker."""
@@ -70,8 +69,7 @@ LINES_AT_ONCE: Final = 50
 class TrailSettings(Struct, frozen=True):
     """`types` selects the events to record. `each` records every allowed decision instead of counts. When
     `backlog_max` events wait for a required sink, `block` makes requests wait; otherwise events are only
-    counted. The same applies to one principal that has used its share of the backlog (`core.shares`).
-    """
+    counted. The same applies to one principal that has used its share of the backlog (`core.shares`)."""
 
     types: frozenset[str] = frozenset(EVENT_TYPES)
     each: bool = False

@@ -38,7 +38,7 @@ UNSIGNED_SECONDS_MAX: Final = 5 * PERIOD_SECONDS
 NOTHING_SIGNED: Final = (
     "no line is signed: the chain was written anew, or its first start crashed before it could sign"
 )
-"""The finding for a wholly unsigned chain. Every start signs at once, so only an early crash causes it."""
+"""The finding for an unsigned chain. A start signs at once, so it was rewritten or crashed very early."""
 UNFINISHED: Final = "the line is not finished: a crash, or the end was cut off"
 _OF_THE_TRAIL: Final = b'"event_type":"audit"'
 _LIFECYCLE: Final = b'"event_type":"lifecycle"'
@@ -189,8 +189,7 @@ class Verifier:
 
     def _check_unsigned(self, path: str, number: int, line: Numbered, data: bytes) -> None:
         """Report too many unsigned lines in a row, or too long a time without a signature. The limits allow
-        for a crash and a restart in between.
-        """
+        for a crash and a restart in between."""
         if line.sequence - max(self._report.signed_below, self._report.first_sequence or 0) == UNSIGNED_MAX:
             self._find(path, number, f"{UNSIGNED_MAX} lines in a row without a signature")
         at = line.moment

@@ -13,7 +13,7 @@ CALLBACKS_PER_TURN = 64
 
 
 class TimerWheel:
-    """Coalesces timers by rounding delays up by about 1/32, which also bounds the number of slots."""
+    """Coalesces timers by rounding delays up by at most 1/32, which also bounds the number of slots."""
 
     def __init__(self) -> None:
         self._slots: dict[int, Slot] = {}

@@ -26,13 +26,11 @@ FAILING_PEERS_MAX = 10_000
 
 FAILURES_HELD_PER_PEER_MAX = 64
 """The most delayed failure responses per address. Each holds a connection, so without a bound failing logins
-would use up the address's connections and lock out valid clients at that address.
-"""
+would use up the address's connections and lock out valid clients at that address."""
 
 STRANGER_SECONDS = 2.0
 """When connections run out, one still unauthenticated after this long may be closed; a login is faster.
-Otherwise connections that never log in would lock out their address, or all clients.
-"""
+Otherwise connections that never log in would lock out their address, or all clients."""
 
 _IPV6_SITE_BITS = 64
 """One IPv6 subscriber owns at least a /64, so it counts as one address."""

@@ -72,8 +72,7 @@ class JwkSet:
 
     def choose(self, kid: str | None, algorithm: str) -> VerificationKey | None:
         """Returns the key with this `kid`, or without a `kid` one that tries every key of the algorithm.
-        Returns None for an unknown `kid`. Raises NoMatchingKey.
-        """
+        Returns None for an unknown `kid`. Raises NoMatchingKey."""
         named = [key for key in self.keys if kid is None or key.kid == kid]
         if not named:
             return None

@@ -25,8 +25,7 @@ RULE_CHARACTERS_MAX = 1024
 
 DN_CHARACTERS_MAX = 2048
 """A longer distinguished name matches no rule. The certificate's requester chooses the subject, and the cost
-of regex backtracking grows with its length.
-"""
+of regex backtracking grows with its length."""
 
 _RULE = re.compile(r"RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?)")
 _CASES: dict[str, Callable[[str], str]] = {"": str, "L": str.lower, "U": str.upper}

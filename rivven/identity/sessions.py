@@ -17,8 +17,7 @@ from rivven.rights.authorizer import Subject
 
 Validator = Callable[[Subject, Credential], str | None]
 """Returns why a session's identity is no longer valid, or None. It must cost only a few dictionary lookups,
-because it runs for every session at every change.
-"""
+because it runs for every session at every change."""
 
 
 class LiveSession(Protocol):
@@ -60,8 +59,7 @@ class LiveSession(Protocol):
 
 class Refusal(Struct, frozen=True):
     """A failed login. `subject` is the session's previous identity, if this was a re-authentication. `reason`
-    is for the operator.
-    """
+    is for the operator."""
 
     session_id: str
     host: str
@@ -92,12 +90,10 @@ class Sessions:
         """Called when a login failed."""
         self.recheck_soon: Callable[[str], object] = lambda _why: self.recheck()
         """Revalidates every session well within a second; `why` is for the log. On an event loop, the work is
-        interleaved with requests.
-        """
+        interleaved with requests."""
         self.drawn_id: Callable[[], str] = str
         """Returns a random id once a tenant exists, and an empty one before. Tenants see their session and
-        request ids, and sequential ids would reveal how busy other tenants are.
-        """
+        request ids, and sequential ids would reveal how busy other tenants are."""
         self._live: dict[str, LiveSession] = {}
         self._numbers = count(1)
 

@@ -95,8 +95,7 @@ class TokenAuthentication:
         self._used = used
         self.origins: dict[str, Callable[[Credential], str | None]] = {}
         """By origin kind: a function that returns why such a credential is no longer valid, or None. A token
-        whose origin kind has no entry is refused.
-        """
+        whose origin kind has no entry is refused."""
         self.consents: Callable[[str, Consent], str | None] = lambda _realm, _consent: None
         """Returns why a consent to a bridge is not valid now, or None."""
         self.tenant = ""

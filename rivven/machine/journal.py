@@ -38,8 +38,7 @@ class Journal(ABC):
     def __init__(self) -> None:
         self.committed_index = 0
         """The index of the newest committed entry. A single node's journal does not store indexes, because no
-        other node compares them, so the index is 0 after loading.
-        """
+        other node compares them, so the index is 0 after loading."""
         self.on_entry: Callable[[Entry], None] = lambda entry: None
         """Receives each committed entry on the event loop. It must not raise or call the journal."""
 

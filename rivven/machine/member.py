@@ -173,8 +173,7 @@ class RaftMember:
 
     def tick(self, patience: int = 0) -> None:
         """Advance Raft's clock; call this every 50 ms. If the leader or its majority falls silent, the clock
-        pauses for `patience` ticks, which delays an election or a step-down.
-        """
+        pauses for `patience` ticks, which delays an election or a step-down."""
         self._drive(self._tick, patience)
 
     def receive(self, from_member_id: int, message: bytes) -> None:

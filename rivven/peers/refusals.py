@@ -12,7 +12,7 @@ from rivven.cluster.links import Peer
 
 PERIOD_S: Final = 60.0
 REPORTS_MAX: Final = 20
-"""The most distinct refusals reported per period. Unauthenticated peers count apart, to hide no node."""
+"""The most distinct refusals reported per period. Nodes get their own limit, safe from outsiders."""
 
 _log = logging.getLogger("rivven.peers")
 

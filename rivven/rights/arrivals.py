@@ -42,6 +42,5 @@ class Arrivals:
 
     def hold(self, host: str, now: float) -> float:
         """Count a connection from `host`. Returns the seconds to hold it unused before closing it, or 0 to
-        accept it. Closing at once would only make the peer retry at once.
-        """
+        accept it. Closing at once would only make the peer retry at once."""
         return self._quotas.use_connection(host, now) if self._quotas.active else 0.0

@@ -16,8 +16,7 @@ from rivven.types import Operation, Principal, ResourceType
 
 NAME_CHARACTERS_KEPT = 512
 """Decisions about longer resource names are not cached. No topic has such a name, but any user can ask about
-32 KiB names, and tens of thousands of those would take gigabytes.
-"""
+32 KiB names, and tens of thousands of those would take gigabytes."""
 
 
 def canonical_host(text: str) -> str:

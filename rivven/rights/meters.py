@@ -44,13 +44,11 @@ REPORT_S: Final = 1.0
 
 THROTTLED_PART: Final = 0.25
 """A node reports a rate as throttled if clients waited for this fraction of the interval. After a brief wait
-the node needs only slightly more, and must not take half of the rate from a busy node.
-"""
+the node needs only slightly more, and must not take half of the rate from a busy node."""
 
 LINGER_S: Final = 30.0
 """How long an idle rate is still reported. Only after that does it restart with an even share, so a client
-gains little by moving between nodes.
-"""
+gains little by moving between nodes."""
 
 DEBT_S: Final = 60.0
 """The cap on a bucket's debt, in seconds of quota. A refused request may claim billions of partitions."""
@@ -149,8 +147,7 @@ class Meter:
 
     def fetch_room(self) -> float:
         """Returns the most bytes that a Fetch may take. The longest throttle time must repay them, or large
-        responses on many connections would exceed the quota.
-        """
+        responses on many connections would exceed the quota."""
         now, room = self.meters.now(), math.inf
         for rate in self._rates_of(self.fetched, now):
             rate.owes(now)

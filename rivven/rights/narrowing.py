@@ -27,7 +27,10 @@ _RBAC_BITS = bits(RBAC_ACTIONS.values())
 
 
 def rights_of(grants: Iterable[Grant], *, implied: bool) -> Rights:
-    """Returns operation bits by pattern. Requests omit `implied`, or Write and Read share Describe."""
+    """Returns operation bits by pattern, with implied operations such as Describe only if `implied`.
+
+    Requested rights leave them out, or publishing and subscribing would overlap in Describe.
+    """
     rights: Rights = {}
     for operation, pattern in grants:
         field = ALLOWED_BITS[operation] if implied or operation is Operation.ALL else 1 << operation

@@ -23,8 +23,7 @@ BURST_S = 1.0
 
 WAIT_MAX_S = 10.0
 """The longest throttle time in one response, because clients give up after 30 s. Remaining debt is carried to
-the next response.
-"""
+the next response."""
 
 ALLOWANCES_MAX = 50_000
 """The most token buckets, because clients choose their ids. The least recently used one is evicted."""

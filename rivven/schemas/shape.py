@@ -8,8 +8,7 @@ from typing import Any, NamedTuple
 class TaggedField(NamedTuple):
     identity: str
     """The field's key across schema versions: record and field name in Avro, message and number in Protobuf.
-    In JSON Schema it is a pointer with `*`, or empty for the name at any depth.
-    """
+    In JSON Schema it is a pointer with `*`, or empty for the name at any depth."""
     name: str
     tags: tuple[str, ...]
 

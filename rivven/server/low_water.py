@@ -56,8 +56,7 @@ class LowWater:
 
     def expect(self, missing: int) -> None:
         """Set the mark to the bytes that must still reach the socket, whenever reading stops. Pass 0 for a
-        peer that has not logged in, because a mark lets the peer fill more of the kernel's memory.
-        """
+        peer that has not logged in, because a mark lets the peer fill more of the kernel's memory."""
         mark = min(missing, self._mark_max) if missing >= MARK_BYTES_MIN else 1
         if mark == self.mark:
             return

@@ -36,8 +36,7 @@ clients change their keys once in millions of records, if at all."""
 
 CIPHERTEXT_PER_DATA = 32
 """The ciphertext bytes allowed per byte of data. The shortest requests in the costliest records need ten, and
-a TLS control message beside each byte of data would add thirty.
-"""
+a TLS control message beside each byte of data would add thirty."""
 
 UNTAKEN_BYTES_MAX = 2 * TLS_CHUNK_BYTES
 """The limit on unsent output, such as alerts and key updates, for a peer that does not read. It may include
@@ -45,8 +44,7 @@ one chunk of data."""
 
 BYTES_PER_KEY = 1 << 38
 """The most bytes that a connection on `ssl` may send: 2^24 full records, below one AES-GCM key's limit (RFC
-8446 5.5). OpenSSL does not update the key and Python cannot ask it to, so the connection ends there.
-"""
+8446 5.5). OpenSSL does not update the key and Python cannot ask it to, so the connection ends there."""
 
 WRITE_OVERHEAD_BYTES = 32
 """The overhead that each write adds towards `BYTES_PER_KEY`: AES's padded last block and the tag."""
@@ -62,7 +60,7 @@ _NOTHING = memoryview(b"")
 
 DISCARDED_BYTES = 256 * 1024
 DISCARDED_READS_MAX = 16
-"""Limits the input discarded at close to 4 MiB, a few milliseconds: one round trip of a client's data."""
+"""The most reads that discard input before a close: 4 MiB, a client's data of one round trip."""
 
 
 class WouldBlock(Exception):

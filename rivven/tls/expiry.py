@@ -34,8 +34,7 @@ _log = logging.getLogger("rivven.tls")
 
 class ExpiryWatch:
     """Monitors certificate and CRL expiry on the event loop. `chains` returns the current chains by
-    configuration key. `lists_expired` is called with a message for the operator when a CRL expires.
-    """
+    configuration key. `lists_expired` is called with a message for the operator when a CRL expires."""
 
     def __init__(
         self,

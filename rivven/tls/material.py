@@ -28,8 +28,7 @@ from rivven.tls.live import Reload, TlsSection, chains_of
 
 REREAD_S = 5.0
 """The interval for comparing file contents even if size and times are unchanged, because a network file
-system may report stale attributes. Including the poll, a change is seen well within ten seconds.
-"""
+system may report stale attributes. Including the poll, a change is seen well within ten seconds."""
 
 ATTEMPTS = 5
 PAUSE_S = 0.25
@@ -37,8 +36,7 @@ PAUSE_S = 0.25
 
 TRY_AGAIN_S = 60.0
 """The interval for retrying refused files that have not changed, because a certificate or CRL may become
-valid slightly later by the broker's clock.
-"""
+valid slightly later by the broker's clock."""
 
 _log = logging.getLogger("rivven.tls")
 

@@ -26,8 +26,7 @@ PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 KEY_KINDS: Final = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
 """The supported key types. The first is the default: small, fast, and known to every client. RSA is for
-clients that support nothing else; 3072 bits are as strong as P-256 (NIST SP 800-57).
-"""
+clients that support nothing else; 3072 bits are as strong as P-256 (NIST SP 800-57)."""
 
 PROFILES: Final = {
     "server": (ExtendedKeyUsageOID.SERVER_AUTH,),

@@ -32,8 +32,7 @@ from rivven.transactions.markers import Markers
 from rivven.transactions.state import AddPartitions, Partitions, StoredTransaction
 
 TOPIC_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": "104857600", "flush.messages": "1"}
-"""The settings of `__transaction_state`. Every write is fsynced, so a result is durable before its markers.
-"""
+"""The settings of `__transaction_state`. It always fsyncs, so a result is durable before its markers."""
 
 VERIFY_SECONDS = 5.0
 

@@ -157,8 +157,7 @@ class _Memory:
         )
         self._kept = lru_cache(ANSWERS_MAX)(self._exactly)
         """Caches decisions by (key, resource type << 8 | operation, name). The enums are packed into one
-        number, because hashing them runs Python code and would take a third of the time.
-        """
+        number, because hashing them runs Python code and would take a third of the time."""
         self.on_some = lru_cache(ANSWERS_MAX)(self._on_some)
 
     def exactly(self, key: tuple[Any, ...], question: int, name: str) -> Decision:
