@@ -145,7 +145,7 @@ class RivvenError(Exception):
         super().__init__(message)
         if code is not None:
             self.code = code
-        # Java's clients show an empty message as it is, and only null as their own text.
+        # Java clients show an empty message as it is, and use their own text only for null.
         self.message = message or ErrorCode(self.code).name.replace("_", " ").lower()
 
 

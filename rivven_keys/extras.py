@@ -60,7 +60,7 @@ def how_to_install(extra: str, packages: Mapping[str, tuple[str, ...]] = PACKAGE
 
 @contextmanager
 def importing(extra: str, packages: Mapping[str, tuple[str, ...]] = PACKAGES) -> Iterator[None]:
-    """Around the imports of an extra's packages. Raises MissingExtra."""
+    """Wraps the imports of an extra's packages, and turns an ImportError into MissingExtra."""
     try:
         yield
     except MissingExtra:

@@ -28,7 +28,7 @@ OPEN_FLAGS: Final = {
 
 
 class KeyFileRefused(KeyRefused):
-    """A key file that cannot be used as it is; the text begins with its path."""
+    """A key file is damaged, unsupported or insecure. The message begins with its path."""
 
 
 class KeyFile(Protocol):

@@ -46,7 +46,7 @@ def encode(magic: bytes, version: int, payload: bytes | bytearray, flags: int = 
 
 
 def decode(path: str, content: bytes, magic: bytes, version: int) -> tuple[int, bytes]:
-    """(flags, payload). Raises FramedFileDamaged, or FormatTooNew for a version above `version`."""
+    """Returns (flags, payload). Raises FramedFileDamaged, or FormatTooNew above `version`."""
     if len(content) < _head.size + _crc.size:
         raise FramedFileDamaged(path, f"{len(content)} bytes are fewer than its frame")
     found, found_version, flags, length = _head.unpack_from(content)
@@ -65,7 +65,7 @@ def decode(path: str, content: bytes, magic: bytes, version: int) -> tuple[int, 
 
 
 def read(files: KeyFileSystem, path: str, magic: bytes, version: int) -> tuple[int, bytes] | None:
-    """(flags, payload), None when there is no such file. Raises as `decode`, and OSError."""
+    """Returns a file's (flags, payload), or None if it is missing. Raises as `decode`, and OSError."""
     if not files.exists(path):
         return None
     file = files.open(path, "read")

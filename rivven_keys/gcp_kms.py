@@ -41,7 +41,7 @@ PAGES: Final = 100
 """Most pages of versions that `describe` reads. Each has up to 1,000."""
 
 PRIMARY_SETTLE_SECONDS: Final = 86_400.0
-"""How long after a rotation an older primary version counts as a late answer. Google states several hours."""
+"""How long after a rotation an older primary version counts as a stale read. Google states several hours."""
 READS_PER_MINUTE: Final = 20
 """Beyond this rate, as when many topics are created, `current_id` reuses a read for `REUSE_SECONDS`."""
 REUSE_SECONDS: Final = 10.0
@@ -62,7 +62,7 @@ class GcpKmsProvider:
     def __init__(
         self, config: GcpKmsSettings, clock: Clock | None = None, *, earlier_changes: bool = False
     ) -> None:
-        """Connects to nothing yet. `earlier_changes`: see `Settling`."""
+        """Does not connect yet. For `earlier_changes`, see `Settling`."""
         self._key = config.key_id
         self._session = GcpSession(config)
         self._clock = clock or SystemClock()
@@ -156,7 +156,7 @@ class GcpKmsProvider:
                 if key_id == _name(self._primary(_split(key_id)[0])):
                     raise KeyRefused(f"{key_id} is the current key: rotate first")
                 version = self._call(key_id, ":destroy", {})
-            except KeyGone as error:  # It was there a moment ago.
+            except KeyGone as error:  # The version existed a moment ago.
                 raise ProviderUnavailable(str(error)) from None
             except KeyRefused:  # An attempt whose answer was lost may have scheduled it.
                 version = self._confirmed(key_id)
@@ -239,7 +239,7 @@ class GcpKmsProvider:
     def _call(
         self, name: str, verb: str = "", body: dict[str, Any] | None = None, *, path: str = ""
     ) -> dict[str, Any]:
-        """A request about a key or version. "Not found" is not KeyGone for one that was just changed."""
+        """Sends a request about a key or version. After a recent change, "not found" is transient."""
         target = (path or name) + verb
         if not self._settling.recent(name):
             return self._session.call(target, body)
@@ -254,7 +254,7 @@ def _not_visible_yet(error: KeyGone) -> ProviderUnavailable:
 
 
 def _split(key_id: str) -> tuple[str, int]:
-    """The key and the number of a version."""
+    """Splits a KEK id into the key's resource name and the version number."""
     found = _ID.fullmatch(key_id)
     if found is None:
         raise KeyRefused(f"{key_id!r} is not the name of a key's version in Cloud KMS")

@@ -1,4 +1,4 @@
-"""Requests to Google Cloud KMS over REST: getting an access token, and saying what a failure means.
+"""REST requests to Google Cloud KMS, with access tokens and error classification.
 
 It needs the extra `gcp`. Errors name the request and the service's status, never its message, which may quote
 the request.
@@ -40,14 +40,14 @@ _HINTS: Final = {
 
 
 class InvalidArgument(KeyRefused):
-    """The service rejects what a request holds, such as a ciphertext that does not open."""
+    """Cloud KMS answered INVALID_ARGUMENT, as for a ciphertext that does not decrypt."""
 
 
 class GcpSession:
     """An authenticated connection. Safe to use from several threads and after a fork."""
 
     def __init__(self, config: GcpKmsSettings) -> None:
-        """Looks for no credentials yet."""
+        """Does not load credentials yet."""
         self._config = config
         self._url = f"{(config.endpoint_url or ENDPOINT).rstrip('/')}/v1/"
         self._credentials: Any = None
@@ -137,7 +137,7 @@ class GcpSession:
         return headers
 
     def _ask_for_token(self, *arguments: Any, **named: Any) -> Any:
-        """The library would wait two minutes for an answer."""
+        """Sends google-auth's token request with our timeout instead of its two minutes."""
         named |= {"timeout": self._config.timeout_secs / ATTEMPTS, "verify": self._http.verify}
         return self._transport(*arguments, **named, allow_redirects=False)
 

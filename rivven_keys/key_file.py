@@ -29,9 +29,9 @@ _head = Struct(">4sH")
 
 
 def read(files: KeyFileSystem, path: str, magic: bytes, what: str) -> tuple[int, bytes] | None:
-    """(flags, payload) of a key file, None when there is none.
+    """Returns a key file's (flags, payload), or None if the file is missing.
 
-    Raises KeyFileRefused for one that is empty, damaged, of an older or newer format, or not permitted, and
+    Raises KeyFileRefused if it is empty, damaged, of an older or newer format, or not permitted, and
     ProviderUnavailable when the disk fails.
     """
     with disk_failures(path):

@@ -27,7 +27,8 @@ KEKS_MAX: Final = 10_000
 """Most KEKs in one file: one a day for 27 years."""
 
 PASSES, MEMORY_KIB, LANES = 3, 65_536, 4
-"""The costs of Argon2id, as RFC 9106 section 4 recommends second. They take about 0.1 s at each start."""
+"""The Argon2id costs: the second recommendation of RFC 9106, section 4. They take about 0.1 s at each start.
+"""
 _COSTS_MAX: Final = (100, 1 << 20, 64)
 """The highest costs that a file may ask for: a gibibyte of memory and seconds of work."""
 
@@ -154,7 +155,7 @@ def decode(content: bytes | bytearray) -> Keyring:
 
 
 def split_sealed(payload: bytes) -> tuple[PassphraseCosts, bytes, bytes]:
-    """(costs, nonce, sealed keyring) of a keyring with a passphrase. Raises KeyringUnreadable."""
+    """Splits an encrypted keyring into Argon2id costs, nonce and ciphertext. Raises KeyringUnreadable."""
     least = _costs.size + NONCE_BYTES + TAG_BYTES
     if len(payload) < least:
         raise KeyringUnreadable(f"{len(payload)} bytes are fewer than {least}")

@@ -258,7 +258,7 @@ class KeyringFile:
             raise KeyMismatch(f"{self._path}: the passphrase does not open it") from None
 
     def _derived(self, costs: PassphraseCosts) -> bytes:
-        """The key of a passphrase, kept as long as salt and costs are the same."""
+        """Derives the encryption key from the passphrase, cached while salt and costs are unchanged."""
         if costs != self._costs:
             with importing("passphrases", CLIENT_PACKAGES):
                 from argon2.low_level import Type, hash_secret_raw

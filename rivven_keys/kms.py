@@ -109,8 +109,9 @@ class KmsProvider:
     def __init__(
         self, config: KmsSettings, clock: Clock | None = None, *, earlier_changes: bool = False
     ) -> None:
-        """Opens nothing yet: credentials and region are looked for at the first call. `earlier_changes`: see
-        `Settling`."""
+        """Does not connect yet: credentials and region are resolved at the first call. For `earlier_changes`,
+        see `Settling`.
+        """
         self._config = config
         self._key = config.key_id
         self._clock = clock or SystemClock()
@@ -164,11 +165,11 @@ class KmsProvider:
     # -- lifecycle -------------------------------------------------------------------------------------------
 
     def rotate(self, key: str) -> str:
-        """Make a new key like the current one and point the alias at it: from then on `wrap` uses it.
+        """Creates a key like the current one and points the alias at it, so that `wrap` uses it.
 
-        Only an alias can be moved. A new key may not be known everywhere yet, so that is tried for a while.
-        A key that was made and cannot be used is taken by the next rotation, or deleted if that is refused;
-        a crash between the two leaves a key nobody uses, never two current ones.
+        Only an alias can be moved. KMS is eventually consistent, so the alias update is retried for a while.
+        If the update is refused, the new key is deleted; after other failures the next rotation reuses it. A
+        crash between the two steps leaves an unused key, never two current ones.
         """
         name = key or self._key
         alias = _alias_of(name)
@@ -231,8 +232,9 @@ class KmsProvider:
             del self._unused[alias]
 
     def destroy(self, key_id: str) -> Destruction:
-        """Schedule the deletion, which the service carries out after `deletion_days`; until then it can be
-        undone. Once it is carried out the answer is KeyGone."""
+        """Schedules the key's deletion, which KMS carries out after `deletion_days`; until then it can be
+        cancelled. Raises KeyGone once the key is deleted.
+        """
         current = self._reference()
         if key_id == current:
             raise KeyRefused(f"{key_id} is the current key: rotate first")
@@ -251,7 +253,7 @@ class KmsProvider:
         return Destruction(False, _ms(answer.get("DeletionDate")))
 
     def state(self, key_id: str) -> KekState:
-        """A key that the service cannot find counts as destroyed, but only if it would be visible there."""
+        """Returns a KEK's state. "Not found" means destroyed, but only if the key would be visible."""
         self._check_ours(key_id, self._reference())
         try:
             found = _state(self._confirmed_metadata(key_id))

@@ -112,7 +112,7 @@ class _AssumedRole(CredentialProvider):  # type: ignore[misc]
         return fetcher.fetch_credentials()
 
     def _sts(self, service: str, **parameters: Any) -> Any:
-        """A client of the token service in the key's region, with the limits of all others."""
+        """Returns an STS client in the key's region, with the same limits as the KMS clients."""
         region = self._config.region or region_of(str(self._config.key_id))
         return self._source.create_client(
             service, region_name=region, config=client_config(self._config), **parameters

@@ -54,7 +54,7 @@ def _has_access_list(path: Path) -> bool:
 def _is_own_group(group: int) -> bool:
     if group != os.getegid() and group not in os.getgroups():
         return False
-    # The accounts that an image lists do not run in the pod.
+    # In a pod, the other accounts that the image lists do not run.
     return "KUBERNETES_SERVICE_HOST" in os.environ or _members(group) <= {0, os.geteuid()}
 
 

@@ -62,7 +62,7 @@ class Pkcs11Provider:
     def __init__(
         self, config: Pkcs11Settings, clock: Clock | None = None, *, earlier_changes: bool = False
     ) -> None:
-        """Loads no module yet. `earlier_changes`: see `Settling`."""
+        """Does not load the PKCS#11 module yet. For `earlier_changes`, see `Settling`."""
         self._config = config
         self._clock = clock or SystemClock()
         self._settling = Settling(self._clock, config.timeout_secs, earlier_changes=earlier_changes)
@@ -106,7 +106,7 @@ class Pkcs11Provider:
                 unsealed = partial(_decrypt, version, wrapped.blob, associated_data(context))
                 with suppress(PKCS11Error):
                     return unsealed()
-                # Tokens report a wrong tag like a fault of their own, so the token must show that it works.
+                # Tokens report a wrong GCM tag like a device fault, so first prove that the token works.
                 _decrypt(versions[-1], _encrypt(versions[-1], b"probe", b"probe"), b"probe")
                 with suppress(PKCS11Error):
                     return unsealed()
@@ -133,7 +133,7 @@ class Pkcs11Provider:
         return made_id
 
     def destroy(self, key_id: str) -> Destruction:
-        """Complete when the token has removed the key. Its owner must destroy the copies in backups."""
+        """Removes the KEK from the token at once. The token's owner must destroy copies in backups."""
 
         def remove(versions: list[_TokenKey]) -> None:
             version = _find(versions, key_id)
@@ -143,14 +143,14 @@ class Pkcs11Provider:
                 version.key.destroy()
 
         if self.state(key_id) != "destroyed":
-            with suppress(NothingVisible):  # Only `state` can tell what that proves.
+            with suppress(NothingVisible):  # `state` below decides whether the key is gone.
                 self._with_versions(_split(key_id)[0], remove)
             if self.state(key_id) != "destroyed":
                 raise KeyRefused(f"{key_id} is still there after it was destroyed")
         return Destruction(complete=True)
 
     def state(self, key_id: str) -> KekState:
-        """A missing version counts as destroyed only if the same search finds a later one."""
+        """Returns a KEK's state. A missing version is destroyed only if the search finds a later one."""
         label, number = _split(key_id)
         try:
             versions = self._with_versions(label, list)
@@ -212,7 +212,7 @@ def _version(label: str, key: Any) -> _TokenKey:
 
 
 def _split(key_id: str) -> tuple[str, int]:
-    """The label and the number of a version."""
+    """Splits a KEK id into the key's label and the version number."""
     found = _ID.fullmatch(key_id)
     if found is None:
         raise KeyRefused(f"{key_id!r} is not the id of a key in a token")

@@ -64,7 +64,7 @@ class _TokenSessions:
         self._initialized_by: dict[Path, int] = {}
         self._wrong_pins: set[tuple[Path, str]] = set()
         self.notes: dict[tuple[Path, str], Path] = {}
-        """By module and token: a file that tells of a wrong PIN when a supervisor starts us again."""
+        """By module and token: the file that remembers a wrong PIN across restarts of the process."""
         self._forking = threading.local()
         os.register_at_fork(before=self._pause, after_in_parent=self._resume, after_in_child=self._forked)
 
@@ -94,7 +94,7 @@ class _TokenSessions:
             self._in_time(config, lambda: self._drop(config))
 
     def _in_time(self, config: Pkcs11Settings, work: Callable[[], T]) -> T:
-        """A call into a module cannot be interrupted, so it gets a thread that may be left behind."""
+        """Runs `work` with a timeout, on a thread that may be abandoned: module calls cannot be stopped."""
         lock = self._lock
         result: Future[T] = Future()
 
@@ -119,7 +119,7 @@ class _TokenSessions:
         place = (config.module, config.token)
         if place in self._sessions:
             try:
-                # python-pkcs11 prints a traceback when a search meets a lost session, so this goes first.
+                # Probe first, because python-pkcs11 prints a traceback when a search meets a lost session.
                 with suppress(exceptions.RandomNoRNG, exceptions.FunctionNotSupported):
                     self._sessions[place].generate_random(8)
                 return work(self._sessions[place])
@@ -151,7 +151,7 @@ class _TokenSessions:
                 raise KeyRefused(f"pkcs11.module: {' '.join(str(error).split())}") from None
             raise
         if self._initialized_by.setdefault(path, os.getpid()) != os.getpid():
-            self._sessions.clear()  # Their handles could name other sessions afterwards.
+            self._sessions.clear()  # Old handles could name other sessions after the re-initialization.
             with suppress(PKCS11Error):
                 module.finalize()
             module.initialize()
@@ -159,14 +159,14 @@ class _TokenSessions:
         return module
 
     def _token(self, config: Pkcs11Settings) -> Any:
-        """A module may notice that a token has come or gone only when it is initialized again."""
+        """Finds the token. On failure re-initializes the module, which may only then see new tokens."""
         with suppress(PKCS11Error):
             return self._module(config.module).get_token(token_label=config.token)
         self._initialized_by[config.module] = 0
         return self._module(config.module).get_token(token_label=config.token)
 
     def _log_in(self, config: Pkcs11Settings) -> Any:
-        """A token locks itself after a few wrong PINs, so none is tried twice, and none as the last try."""
+        """Logs in. Wrong PINs lock a token, so none is tried twice, and the last attempt is never used."""
         try:
             pin = config.pin.reveal()
         except ValueError as error:  # The message names the reference, not the secret.

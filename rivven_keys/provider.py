@@ -31,7 +31,7 @@ KEY_ID_CHARACTERS_MAX: Final = 2_048
 """Longest id of a KEK: a KMS ARN has at most 2,048 characters."""
 
 GCP_VERSIONS: Final = "/cryptoKeyVersions/"
-"""What stands between a key and the number of its version in the id of a KEK in Google Cloud KMS."""
+"""The separator between the key name and the version number in a Google Cloud KMS KEK id."""
 
 KekState = Literal["enabled", "disabled", "pending-destruction", "destroyed"]
 
@@ -65,7 +65,7 @@ class KeyGone(KeyProviderError):
 
 
 class KeyMismatch(KeyProviderError):
-    """A wrapped key does not open: another KEK, another context, or changed bytes."""
+    """A wrapped key does not decrypt: the KEK or the context differs, or its bytes were altered."""
 
 
 class WrappedKey(NamedTuple):
@@ -94,7 +94,7 @@ class KekInfo(NamedTuple):
     created_ms: int | None
     state: KekState
     current: bool
-    """Whether `wrap` uses it now."""
+    """Whether `wrap` currently uses this KEK."""
 
 
 class KeyProvider(Protocol):
@@ -117,7 +117,7 @@ class KeyProvider(Protocol):
         ...
 
     def unwrap(self, wrapped: WrappedKey, context: Mapping[str, str]) -> bytes:
-        """The plain bytes. Raises KeyProviderError: KeyMismatch when the context is not that of `wrap`."""
+        """Returns the plaintext key. Raises KeyProviderError; KeyMismatch if `context` differs."""
         ...
 
 

@@ -27,7 +27,7 @@ class SecretReference:
 
     @property
     def path(self) -> Path | None:
-        """The file that holds it, to be watched; None when it is in the environment."""
+        """The secret's file, which callers may watch; None for an environment variable."""
         return Path(self._place) if self._scheme == "file" else None
 
     def reveal(self) -> str:

@@ -21,7 +21,7 @@ GCP_KEY: Final = re.compile(
 
 
 def check_url(url: str) -> str:
-    """The address of a service, as it is given. Raises ValueError."""
+    """Returns `url` if it is a plain http or https service address. Raises ValueError."""
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise ValueError("must be a URL, https://host:port")
@@ -94,7 +94,7 @@ class VaultSettings:
     timeout_secs: float = 5.0
 
     def __post_init__(self) -> None:
-        """Raises ValueError."""
+        """Raises ValueError if `address` is not a valid URL."""
         check_url(self.address)
 
 
@@ -111,7 +111,7 @@ class GcpKmsSettings:
     ca_path: Path | None = None
 
     def __post_init__(self) -> None:
-        """Raises ValueError."""
+        """Raises ValueError for a malformed `key_id`, or an invalid or insecure `endpoint_url`."""
         if GCP_KEY.fullmatch(self.key_id) is None:
             raise ValueError("key_id: must be projects/PROJECT/locations/PLACE/keyRings/RING/cryptoKeys/KEY")
         if self.endpoint_url is not None:

@@ -58,7 +58,7 @@ class TransitKey(NamedTuple):
 
     latest: int
     oldest: int
-    """First version that still exists; what is below was trimmed."""
+    """The oldest version that still exists. Earlier versions were trimmed."""
     oldest_decrypting: int
     oldest_encrypting: int
     """The oldest version that may encrypt; 0 means only the newest."""
@@ -80,7 +80,7 @@ class VaultProvider:
         *,
         earlier_changes: bool = False,
     ) -> None:
-        """Connects to nothing yet. `earlier_changes`: see `Settling`."""
+        """Does not connect yet. For `earlier_changes`, see `Settling`."""
         self._mount = config.mount.strip("/")
         self._key = config.key
         self._session = session or VaultSession(config)
@@ -240,10 +240,10 @@ class VaultProvider:
         return f"{name}:v{latest}"
 
     def destroy(self, key_id: str) -> Destruction:
-        """Trim the version away. Complete when the server has confirmed that.
+        """Destroys a key version by trimming it. This is complete once the server confirms it.
 
-        Versions can only be trimmed from the oldest on, so an older one that is still there must be destroyed
-        first: KeyRefused. The server's operator must destroy any copies in its backups.
+        Transit trims from the oldest version on, so this raises KeyRefused while an older version exists. The
+        server's operator must destroy any copies in its backups.
         """
         name, version = _split(key_id)
         key = self._with_version(name, version)
@@ -322,7 +322,7 @@ class VaultProvider:
         return name
 
     def _read(self, name: str) -> TransitKey:
-        """Raises KeyProviderError: KeyGone for a missing key, and KeyRefused for an unsupported kind."""
+        """Reads a transit key. Raises KeyGone if it is missing, and KeyRefused for an unsupported type."""
         try:
             answer = self._session.get(f"{self._mount}/keys/{name}")
         except KeyGone:

@@ -71,7 +71,7 @@ class VaultSession:
     """An authenticated connection. Safe to use from several threads."""
 
     def __init__(self, config: VaultSettings, clock: Clock | None = None) -> None:
-        """Connects to nothing yet."""
+        """Does not connect or log in yet."""
         self._config = config
         self._clock = clock or SystemClock()
         self._lock = threading.Lock()
@@ -90,7 +90,7 @@ class VaultSession:
             quiet.setLevel(max(quiet.level, logging.INFO))
 
     def get(self, path: str) -> dict[str, Any]:
-        """The field `data` of an answer. Raises KeyProviderError."""
+        """Sends an authenticated GET, and returns the response's `data`. Raises KeyProviderError."""
         return self._authenticated("get", path, None, ATTEMPTS)
 
     def post(self, path: str, body: Mapping[str, object], *, repeatable: bool = True) -> dict[str, Any]:
@@ -202,7 +202,7 @@ class VaultSession:
         return self._keep(granted)
 
     def _granted(self, body: Mapping[str, object]) -> dict[str, Any]:
-        """The field `auth` of a login."""
+        """Logs in with `body`, and returns the response's `auth` field."""
         auth = self._config.auth
         path = f"auth/{auth.mount or auth.method}/login"
         try:

@@ -22,7 +22,7 @@ VENDOR_SECTION: Final = b"rivven.signature"
 CLUSTER_SECTION: Final = b"rivven.cluster.signature"
 
 MODULE_BYTES_MAX: Final = 16 << 20
-"""A module without its signatures."""
+"""The size limit of a module without its signatures."""
 SIGNATURE_BYTES_MAX: Final = 1_024
 FILE_BYTES_MAX: Final = MODULE_BYTES_MAX + 2 * SIGNATURE_BYTES_MAX
 SECTIONS_MAX: Final = 1_000
@@ -81,7 +81,10 @@ def public_key(pem: bytes | str) -> bytes:
 
 
 def _has_small_order(key: bytes) -> bool:
-    """Anybody can sign for such a key, and OpenSSL accepts it. The last term finds the points of order 8."""
+    """Whether an Ed25519 key has small order: anybody can sign for it, yet OpenSSL accepts it.
+
+    The last factor finds the points of order 8.
+    """
     y = int.from_bytes(key, "little") % 2**255
     return y * (y**2 - 1) * (121665 * y**4 - 121666 * (2 * y**2 - 1)) % _PRIME == 0
 
@@ -142,7 +145,8 @@ def follow(pinned: Iterable[bytes], successions: Iterable[str]) -> list[bytes]:
     """The pinned keys, and those that they have handed over to. `successions` has the oldest first."""
     keys = list(pinned)
     for statement in successions:
-        with suppress(ValueError, KeyError, TypeError):  # It may be of a key before the pinned one.
+        # It may be signed by a key older than the pinned one.
+        with suppress(ValueError, KeyError, TypeError):
             keys.append(bytes.fromhex(verify_statement(statement, "succession", keys)["key"]))
     return list(dict.fromkeys(keys))
 
@@ -174,7 +178,7 @@ def countersignature(
 
 
 def verify_module(data: bytes, keys: Iterable[bytes], cluster_id: str, realm: str) -> SignedModule:
-    """What a runner checks before it compiles. `keys` are the cluster's, and `realm` is empty in the root."""
+    """Verifies a module's countersignature with the cluster's `keys`. `realm` is empty in the root."""
     parts = split(data)
     if not parts.of_cluster:
         raise SignatureRefused("the module is not countersigned by a cluster")
@@ -204,13 +208,13 @@ def _check_name(name: object, version: object) -> None:
 
 
 def section(name: bytes, statement: str) -> bytes:
-    """A custom section."""
+    """Encodes a statement as a Wasm custom section."""
     content = _leb128(len(name)) + name + statement.encode("latin-1")
     return b"\0" + _leb128(len(content)) + content
 
 
 def split(data: bytes) -> ModuleParts:
-    """The signatures must be the last sections, the vendor's first, and in their shortest encoding.
+    """Splits a module into code and signatures, which must come last, vendor first, minimally encoded.
 
     Other sections may have padded sizes, as Go's linker writes them, because the digest covers those.
     """
@@ -246,7 +250,7 @@ def split(data: bytes) -> ModuleParts:
 
 
 def _sized(data: bytes, at: int, limit: int) -> tuple[int, int]:
-    """The start and end of the bytes whose size stands at `at`."""
+    """Reads a LEB128 size at `at`, and returns the start and end of the bytes that it covers."""
     size = 0
     for count, byte in enumerate(data[at : min(at + 5, limit)], 1):
         size |= (byte & 0x7F) << 7 * (count - 1)
