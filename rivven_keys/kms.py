@@ -110,8 +110,7 @@ class KmsProvider:
         self, config: KmsSettings, clock: Clock | None = None, *, earlier_changes: bool = False
     ) -> None:
         """Does not connect yet: credentials and region are resolved at the first call. For `earlier_changes`,
-        see `Settling`.
-        """
+        see `Settling`."""
         self._config = config
         self._key = config.key_id
         self._clock = clock or SystemClock()
@@ -233,8 +232,7 @@ class KmsProvider:
 
     def destroy(self, key_id: str) -> Destruction:
         """Schedules the key's deletion, which KMS carries out after `deletion_days`; until then it can be
-        cancelled. Raises KeyGone once the key is deleted.
-        """
+        cancelled. Raises KeyGone once the key is deleted."""
         current = self._reference()
         if key_id == current:
             raise KeyRefused(f"{key_id} is the current key: rotate first")

@@ -83,8 +83,7 @@ def public_key(pem: bytes | str) -> bytes:
 def _has_small_order(key: bytes) -> bool:
     """Whether an Ed25519 key has small order: anybody can sign for it, yet OpenSSL accepts it.
 
-    The last factor finds the points of order 8.
-    """
+    The last factor finds the points of order 8."""
     y = int.from_bytes(key, "little") % 2**255
     return y * (y**2 - 1) * (121665 * y**4 - 121666 * (2 * y**2 - 1)) % _PRIME == 0
 

@@ -1,9 +1,7 @@
-"""One broker process for tests, the same that `rivven server` is, with a data directory of its own.
+"""`Broker`: a real `rivven server` process for tests, with its own temporary data directory.
 
-`rivven.testing.server` is what it runs, so that things can go wrong on demand (`faults`).
-
-It ends with `stop`, at the latest with this process, and leaves nothing behind. Belongs to one thread;
-faults are for any.
+The process runs `rivven.testing.server`, which adds fault injection (`faults`). It ends with `stop`, or at
+the latest with this process, and leaves nothing behind. Use it from one thread; any thread may inject faults.
 """
 
 from __future__ import annotations
@@ -35,13 +33,14 @@ if TYPE_CHECKING:
     from rivven_client.profile import Profile
 
 ANSWER_SECONDS_MAX = 30.0
-"""Time limit of an order to the broker. Most take a millisecond; ending a full disk takes up to a second."""
+"""The timeout of a control command to the broker. Most take a millisecond; ending a full disk, up to a
+second."""
 
 ADMINISTRATOR = "rivven-testing"
 """The user that the fixture itself logs in as, where a login is required."""
 
 ITERATIONS = 4096
-"""The fewest that SCRAM allows: these passwords protect nothing."""
+"""The lowest iteration count that SCRAM allows. Test passwords protect nothing."""
 
 _POLL_SECONDS = 0.005
 
@@ -62,12 +61,13 @@ class BrokerFailed(Exception):
 
 
 class Broker(FaultsOnDemand):
-    """Plaintext and open to everybody on this machine, unless `tls` or `users` (names, passwords) are given.
+    """A test broker. It is plaintext and open to this machine, unless `tls` or `users` is given.
 
-    `allow` says what users may do, as roles do: `{"ann": {"topic:orders": ["produce"]}}`; without it they may
-    do everything. `topics` are names, or names with numbers of partitions; `settings` are Kafka's of a
-    broker. `tenants` are names such as "acme/prod", or tenants' names with their namespaces, or with a
-    mapping of `namespaces`, `users`, `topics` and `quotas`. A broker with tenants requires a login.
+    `users` maps names to passwords. `allow` grants them permissions, as in `{"ann": {"topic:orders":
+    ["produce"]}}`; without it they may do everything. `topics` are names, or map names to partition counts;
+    `settings` are Kafka broker settings. `tenants` are names such as "acme/prod", or map a tenant to its
+    namespaces, or to a mapping of `namespaces`, `users`, `topics` and `quotas`. A broker with tenants
+    requires a login.
     """
 
     def __init__(
@@ -89,14 +89,14 @@ class Broker(FaultsOnDemand):
             users = {}
         self.topics = with_partitions(topics)
         self.bootstrap_servers = ""
-        """Where clients connect, once it has started."""
+        """The address for clients, set once the broker has started."""
         self._admin_url = ""
         self._tls = tls
         self._users = None if users is None else {**users, ADMINISTRATOR: secrets.token_urlsafe()}
         self._allow = allow
         self._settings = {**SETTINGS, **(settings or {})}
         self._own_servers = ""
-        """Where the fixture itself connects: faults are for clients."""
+        """The fixture's own listener, which faults do not affect."""
         self._connections: dict[str | None, Connection] = {}
         self._directory = Path()
         self._process: BrokerProcess | None = None
@@ -129,7 +129,7 @@ class Broker(FaultsOnDemand):
         self._end.detach()
         self._end = weakref.finalize(self, _end, process, self._directory)
         config.write_text(json.dumps(self._configuration()))
-        if self.topics:  # They need the client. Its import takes no extra time while the launcher imports.
+        if self.topics:  # Import the client for creating topics while the launcher imports the broker.
             import_module("confluent_kafka.admin")
         process.start()
         deadline = time.monotonic() + START_SECONDS_MAX
@@ -143,19 +143,19 @@ class Broker(FaultsOnDemand):
 
     @property
     def registry_url(self) -> str:
-        """Where the schema registry is. With users it is encrypted, and needs what `settings_for` gives."""
+        """The schema registry's URL. With users it needs TLS and the login from `settings_for`."""
         if self._process is None:
             raise RuntimeError("the broker does not run")
         return f"{self._admin_url}/registry"
 
     def _log(self) -> str:
-        """The end of what it has to say."""
+        """Returns the last 4,000 characters of the broker's log."""
         return (self._directory / LOG_NAME).read_text(errors="replace")[-4000:]
 
     def _order(self, what: str, **about: Any) -> dict[str, Any]:
-        """Have the broker process do one thing that `steered` knows, and wait until it is done.
+        """Sends a control command to the broker process (see `steered`), and returns its response.
 
-        Raises ValueError when that cannot be.
+        Raises ValueError if the broker refuses the command.
         """
         if self._process is None or self._orders is None:
             raise RuntimeError("the broker does not run")
@@ -164,7 +164,7 @@ class Broker(FaultsOnDemand):
         try:
             with self._one_order:
                 self._orders.sendall(json.dumps({"do": what, "number": number, **about}).encode() + b"\n")
-                # Other answers belong to orders that nobody waited for.
+                # Skip the responses to earlier commands whose callers stopped waiting.
                 while answer.get("number") != number:
                     answer = json.loads(_line(self._orders))
         except OSError as error:
@@ -177,7 +177,7 @@ class Broker(FaultsOnDemand):
         """End the process and remove its data."""
         if self._connections:
             self._connections = {}
-            gc.collect()  # its clients know it, and their threads and sockets would wait for the next one
+            gc.collect()  # The clients are in reference cycles; free their threads and sockets now.
         self._process = self._orders = None
         if self._end is not None:
             self._end()
@@ -249,7 +249,7 @@ class Broker(FaultsOnDemand):
 
     @contextmanager
     def assert_produces(self, topic: str, *, namespace: str | None = None) -> Iterator[list[Received]]:
-        """Fail unless something is written to the topic inside; afterwards the list holds it."""
+        """Asserts that the block writes records to the topic. The yielded list holds them afterwards."""
         from rivven_client.failures import ClientFailed, FailureKind
         from rivven_client.groups import target_offsets
 
@@ -272,9 +272,9 @@ class Broker(FaultsOnDemand):
         return sum(offset.lag or 0 for offset in describe_group(self.connection(namespace), group).offsets)
 
     def reset(self) -> int:
-        """Be as at the start, without one: nothing that clients have made or changed stays, and no fault.
+        """Restores the initial state without a restart: undoes all clients' changes, and ends all faults.
 
-        Returns how many members it removed from groups: their clients may still run, and join again. Raises
+        Returns the number of removed group members, whose clients may still run and rejoin. Raises
         BrokerFailed.
         """
         try:
@@ -294,7 +294,7 @@ class Broker(FaultsOnDemand):
             reader.close()
 
     def _create_tenants(self) -> None:
-        """Raises ValueError for a name or a quota that the broker refuses."""
+        """Creates the configured tenants. Raises ValueError if the broker refuses a name or a quota."""
         for name, wanted in self._tenants.items():
             self._order(
                 "tenant", name=name, namespaces=wanted.namespaces, users=wanted.users, quotas=wanted.quotas
@@ -343,7 +343,7 @@ class Broker(FaultsOnDemand):
         return Profile("testing", settings, self._admin_url, admin_ca=authority)
 
     def _configuration(self) -> dict[str, Any]:
-        """What `rivven server` is given; writes the files that it names."""
+        """Returns the configuration for `rivven server`, and writes the files that it names."""
         found: dict[str, Any] = {
             "data_dir": str(self._directory / "data"),
             "listeners": [
@@ -353,7 +353,7 @@ class Broker(FaultsOnDemand):
             "broker": self._settings,
             "insecure": not (self._tls and self._users is not None),
             "metrics": {"enabled": False},
-            "admin": {"bind": "127.0.0.1:0", "console": False},  # Its first request imports it.
+            "admin": {"bind": "127.0.0.1:0", "console": False},  # Imported only at its first request.
         }
         # The registry takes passwords over TLS only, and callers without a login only without it.
         certificates = self._certificates() if self._tls or self._users is not None else None
@@ -363,7 +363,7 @@ class Broker(FaultsOnDemand):
             clients, own = found["listeners"]
             clients["tls"], own["tls"] = self._certificates_of_clients(), certificates
             if self._users is not None:
-                clients["sasl"] = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]  # which tokens need
+                clients["sasl"] = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]  # Tokens need PLAIN.
         if self._users is not None:
             everybody = [f"User:{name}" for name in self._users]
             found["auth"] = {"users_file": self._write("users.json", {"users": self._stored_users()})}
@@ -381,7 +381,7 @@ class Broker(FaultsOnDemand):
         return str(path)
 
     def _certificates_of_clients(self) -> dict[str, str]:
-        """The same for a start, but they may change."""
+        """Returns the client listener's TLS files: copies of the server's, which a fault may replace."""
         from rivven.testing.certificates import CERTIFICATE, KEY, show_lasting
 
         directory = self._directory / "pki"
@@ -412,7 +412,7 @@ class Broker(FaultsOnDemand):
 
 
 def _roles(allow: Mapping[str, Mapping[str, Sequence[str]]]) -> dict[str, Any]:
-    """A role for each user."""
+    """Returns a roles file with one role for each user in `allow`."""
     return {
         "roles": {
             user: {
@@ -427,7 +427,7 @@ def _roles(allow: Mapping[str, Mapping[str, Sequence[str]]]) -> dict[str, Any]:
 
 
 def _line(connection: socket.socket) -> bytes:
-    """The last whole line that has come. Raises OSError."""
+    """Reads from the control socket, and returns the last complete line. Raises OSError."""
     received = b""
     while not received.endswith(b"\n"):
         more = connection.recv(4096)

@@ -18,7 +18,7 @@ DELAYED_CALLS_MAX = 20
 
 
 class FakeBucket:
-    """It never sleeps, so it runs on any loop. A test sets the attributes whenever it likes."""
+    """An in-memory bucket with injectable faults. It never sleeps, so it runs on any event loop."""
 
     def __init__(self, clock: Clock | None = None, seed: int = 0) -> None:
         self._clock = clock or SystemClock()

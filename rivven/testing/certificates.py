@@ -1,6 +1,6 @@
-"""The certificate that clients of a broker for tests are shown, in a directory of `tls.dev_pki`.
+"""Installs the certificate of a test broker's client listener, in a directory of `tls.dev_pki`.
 
-Driver of files. They belong to the listener for clients alone; the fixture's own has the first pair.
+Only the client listener uses these files. The fixture's own listener keeps the original key pair.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ CERTIFICATE, KEY = "tests.crt", "tests.key"
 
 
 def show_lasting(directory: Path) -> bytes:
-    """Put the pair there that lasts; returns the certificate, PEM."""
+    """Installs the long-lived certificate and key for clients. Returns the certificate as PEM."""
     shutil.copy(directory / "server.key", directory / KEY)
     shutil.copy(directory / "server.crt", directory / CERTIFICATE)
     return (directory / CERTIFICATE).read_bytes()
 
 
 def show_ending(directory: Path, now_ms: int, seconds: float) -> bytes:
-    """Put a pair there that ends so many seconds from now, whole ones as certificates have them."""
+    """Installs a certificate that expires in `seconds`, rounded up to a whole second. Returns its PEM."""
     from rivven.core.private_files import write_private
     from rivven.tls import pki
     from rivven.tls.dev_pki import ADDRESSES, DNS_NAMES

@@ -1,7 +1,7 @@
-"""What can go wrong with a broker for tests, as its fixture offers it.
+"""The fault injection methods of the test `Broker`.
 
-A fault is in force from the call on: until the end of its `with`, until `end`, or until the broker's `reset`.
-It meets every client, but not what the fixture asks itself (`records`, `lag`, `connection()`).
+A fault is active from the call until the end of its `with` block, its `end`, or the broker's `reset`. It
+affects every client, but not the fixture's own requests (`records`, `lag`, `connection()`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 SECONDS_MAX = 86_400
 
 Order = Callable[..., dict[str, Any]]
-"""Has the broker do one thing, by name and particulars; returns what it answers."""
+"""Sends a named control command with its arguments to the broker, and returns the response."""
 
 
 class FaultHandle:
@@ -33,13 +33,13 @@ class FaultHandle:
         return self._met
 
     def end(self) -> None:
-        """Take it back."""
+        """Ends the fault."""
         if self._number is not None:
             self._remember(self._order("end", fault=self._number))
             self._number = None
 
     def _remember(self, answer: dict[str, Any]) -> None:
-        if answer["met"] is not None:  # else a `reset` has taken it back
+        if answer["met"] is not None:  # None: a `reset` has ended the fault.
             self._met = answer["met"]
 
     def __enter__(self) -> FaultHandle:
@@ -50,11 +50,11 @@ class FaultHandle:
 
 
 class FaultsOnDemand(ABC):
-    """What `Broker` can do wrong. APIs and errors have Kafka's names: "Produce", "NOT_LEADER_OR_FOLLOWER"."""
+    """The faults of `Broker`. APIs and errors have Kafka's names: "Produce", "NOT_LEADER_OR_FOLLOWER"."""
 
     @abstractmethod
     def _order(self, what: str, **about: Any) -> dict[str, Any]:
-        """Have the broker do it."""
+        """Sends a control command to the broker process, and returns its response."""
 
     def fails(self, api: str, error: str, times: int | None = None) -> FaultHandle:
         """Requests of this API are refused with this error, the next `times` of them or all."""
@@ -63,14 +63,14 @@ class FaultsOnDemand(ABC):
         return FaultHandle(self._order, "error", api=_api(api), amount=_error(error), times=times)
 
     def slow(self, seconds: float, api: str | None = None) -> FaultHandle:
-        """Answers come so much later: of one API, or all. What they answer is done at once."""
+        """Delays the responses of one API, or of all, by `seconds`. Requests still take effect at once."""
         return FaultHandle(
             self._order, "delay", amount=duration(seconds), api=None if api is None else _api(api)
         )
 
     def throttled(self, seconds: float, api: str | None = None) -> FaultHandle:
-        """Answers ask clients to wait so long (`throttle_time_ms`), as those do who are over their quota; the
-        broker does not read from them meanwhile."""
+        """Sets `throttle_time_ms` in responses, as for a client over its quota. The broker does not read from
+        the client meanwhile."""
         return FaultHandle(
             self._order, "throttle", amount=duration(seconds), api=None if api is None else _api(api)
         )
@@ -81,7 +81,7 @@ class FaultsOnDemand(ABC):
         return cut
 
     def unreachable(self) -> FaultHandle:
-        """Every connection is closed, and new ones are as soon as they come."""
+        """Closes every connection, and closes new connections as soon as they are accepted."""
         return FaultHandle(self._order, "unreachable")
 
     def silent(self) -> FaultHandle:
@@ -90,21 +90,20 @@ class FaultsOnDemand(ABC):
         return FaultHandle(self._order, "silence")
 
     def full_disk(self) -> FaultHandle:
-        """No records are taken for want of room; reading goes on."""
+        """Simulates a full disk: the broker refuses new records, and still serves reads."""
         return FaultHandle(self._order, "full_disk")
 
     def expiring_certificate(self, seconds: float = 2) -> FaultHandle:
-        """New connections are shown a certificate that ends so soon; those that are open stay."""
+        """Serves new connections a certificate that expires in `seconds`. Open ones are unaffected."""
         return FaultHandle(self._order, "certificate", amount=duration(seconds))
 
     def rebalance(self, group: str) -> None:
-        """Have the members of a consumer group share their partitions anew. They hear of it with their next
-        heartbeat."""
+        """Triggers a rebalance of a consumer group. Its members learn of it with their next heartbeat."""
         self._order("rebalance", group=group)
 
 
 def duration(seconds: float) -> float:
-    """The seconds, if a fault can last or take so many. Raises ValueError."""
+    """Returns `seconds` if it is above 0 and at most SECONDS_MAX. Raises ValueError."""
     if not 0 < seconds <= SECONDS_MAX:
         raise ValueError(f"{seconds} is no time for a test: give seconds above 0, {SECONDS_MAX:,} at most")
     return seconds

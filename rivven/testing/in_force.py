@@ -1,6 +1,6 @@
-"""The faults that a broker for tests has now: which of them a request meets, and how often each was met.
+"""The active faults of a test broker: which of them apply to a request, and how often each has applied.
 
-Pure. What a fault does is `interference`'s.
+This module does no I/O. `interference` implements the effects of the faults.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ class FaultKind(StrEnum):
     UNREACHABLE = "unreachable"
     SILENCE = "silence"
     FULL_DISK = "full_disk"
-    CERTIFICATE = "certificate"  # seconds until it ends
+    CERTIFICATE = "certificate"  # seconds until the certificate expires
 
 
 @dataclass(slots=True)
 class FaultInForce:
-    """One fault: of every API, or of one; for ever, or for so many requests."""
+    """An active fault, for one API or for all, and for `times` requests or without limit."""
 
     kind: FaultKind
     amount: float = 0
@@ -40,17 +40,17 @@ class FaultsInForce:
         self._last = 0
 
     def begin(self, fault: FaultInForce) -> int:
-        """Put it in force; returns its number."""
+        """Activates a fault, and returns its number."""
         self._last += 1
         self._faults[self._last] = fault
         return self._last
 
     def find(self, number: int) -> FaultInForce | None:
-        """None once it was taken back."""
+        """Returns the fault with this number, or None if it has ended."""
         return self._faults.get(number)
 
     def end(self, number: int) -> FaultInForce | None:
-        """Take it back; None when it was already."""
+        """Ends a fault and returns it, or returns None if it had already ended."""
         return self._faults.pop(number, None)
 
     def numbers(self) -> list[int]:
@@ -58,11 +58,11 @@ class FaultsInForce:
         return sorted(self._faults, reverse=True)
 
     def has(self, kind: FaultKind, api: int | None = None) -> bool:
-        """Whether there is one that a request of this API would meet."""
+        """Whether a fault of this kind applies to requests of this API."""
         return bool(self._faults) and self.latest(kind, api) is not None
 
     def meet(self, kind: FaultKind, api: int) -> float:
-        """What a request of this API meets now, counted; 0 for nothing."""
+        """Applies the matching fault to one request: counts it and returns its amount, or 0 if none."""
         found = self.latest(kind, api) if self._faults else None
         if found is None:
             return 0
@@ -70,7 +70,7 @@ class FaultsInForce:
         return found.amount
 
     def latest(self, kind: FaultKind, api: int | None = None) -> FaultInForce | None:
-        """The one that counts now."""
+        """Returns the newest active fault of this kind that applies to the API and is not used up."""
         for fault in reversed(self._faults.values()):
             if fault.kind is kind and fault.api in (None, api) and fault.met != fault.times:
                 return fault

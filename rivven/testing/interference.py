@@ -1,6 +1,6 @@
-"""Where faults meet the broker: around its dispatch, its listener and its files, all as they are shipped.
+"""Injects faults into the broker's real dispatch, listener and file system.
 
-Driver. Each class is the broker's own and changes what a fault in force says, nothing else.
+Each class here subclasses the broker's own, and changes only what an active fault requires.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ OF_FETCH_SESSIONS = frozenset(
 
 
 class FaultyDispatch(Dispatch):
-    """Requests are decoded, authorised and counted as ever. One that is to fail does not reach its handler;
-    one that is to be late has been handled when its answer waits."""
+    """A `Dispatch` with faults. Requests are decoded, authorised and counted as usual. A failing request
+    skips its handler; a delayed one is handled first, and only its response waits."""
 
     prepares = False
 
     def __init__(self, shipped: Dispatch, faults: FaultsInForce) -> None:
-        vars(self).update(vars(shipped))  # it has no state of connections
+        vars(self).update(vars(shipped))  # `Dispatch` has no per-connection state.
         self._faults = faults
 
     async def perform(self, call: KafkaRequest) -> Any:
-        if call.row.start is not None:  # a long Produce: `start` gets its pieces
+        if call.row.start is not None:  # A long Produce: `start` gets its chunks.
             return await super().perform(call)
         key = call.row.key
         response = self._refusal(call)
@@ -74,7 +74,7 @@ class FaultyDispatch(Dispatch):
         response = self._refusal(call)
         if response is None:
             return super().start(call, answer)
-        if call.request.acks == 0:  # which has no answer
+        if call.request.acks == 0:  # acks=0 has no response, so disconnect.
             call.context.session.closing = "a test has Produce fail"
             response = None
         answer(response)
@@ -96,7 +96,7 @@ class FaultyDispatch(Dispatch):
         if key is ApiKey.METADATA or not self._faults.has(FaultKind.ERROR, key):
             return None
         if key is ApiKey.FETCH and version >= ERROR_OF_ALL_SINCE and request.session_epoch > 0:
-            # It names only what has changed: the client asks again for all its partitions, which then fail.
+            # An incremental fetch omits unchanged partitions. Force a full fetch, whose partitions then fail.
             return RESPONSES[key](error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         code = ErrorCode(int(self._faults.meet(FaultKind.ERROR, key)))
         if key is not ApiKey.FETCH or code in OF_FETCH_SESSIONS:
@@ -108,7 +108,7 @@ class FaultyDispatch(Dispatch):
 
 
 def _refuse_topics(response: Any, code: ErrorCode) -> None:
-    """Metadata names the brokers whatever is wrong with topics: else a client has nobody to ask again."""
+    """Fails the topics of a Metadata response, but keeps the brokers, so that clients can retry."""
     topics = [getattr(entry, "topic", entry) for entry in response.topics]
     response.topics = [
         MetadataResponse.MetadataResponseTopic(error_code=code, name=topic.name, topic_id=topic.topic_id)
@@ -117,7 +117,7 @@ def _refuse_topics(response: Any, code: ErrorCode) -> None:
 
 
 class FaultyListener(Listener):
-    """Connections end, are refused, or hear nothing any more."""
+    """A listener that can cut, refuse or ignore connections, as the active faults require."""
 
     def __init__(
         self,
@@ -131,10 +131,10 @@ class FaultyListener(Listener):
         super().__init__(info, sockets, dispatch=FaultyDispatch(dispatch, faults), **given)
         self._faults = faults
         self._unheard: list[socket.socket] = []
-        """Accepted while there was silence."""
+        """The sockets accepted during a silence fault, which are never read."""
 
     def forget_failed_logins(self) -> None:
-        """Each one doubles the wait for the next refusal."""
+        """Resets the count of failed logins, each of which doubles the delay of the next refusal."""
         self._admission.forget_failures()
 
     def cut(self) -> int:
@@ -156,7 +156,7 @@ class FaultyListener(Listener):
 
 
 class FillableFiles(OsFiles):
-    """The real disk, which says that it has no room while it is to be full."""
+    """The real file system, except that it reports no free space during a full-disk fault."""
 
     def __init__(self, faults: FaultsInForce) -> None:
         super().__init__()

@@ -1,8 +1,8 @@
-"""The plugin of pytest that brings the fixture `rivven_broker`. What it costs, only tests that use it pay.
+"""The pytest plugin that provides the fixture `rivven_broker`. It costs nothing for tests that do not use it.
 
 A test marked `@pytest.mark.rivven(topics=["orders"])` gets a broker with these arguments of `Broker`. Tests
-with the same arguments share a process, and each begins with it as it was at the start. The fixtures of wider
-scopes have brokers of their own, which are not reset.
+with the same arguments share a process, which is reset before each test. The fixtures of wider scopes have
+brokers of their own, which are not reset.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ _launcher: list[object] = []
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Bring the fixtures in. They are made here, since this module must import where pytest is not."""
+    """Registers the fixtures. They are built here, since this module must import without pytest."""
     config.addinivalue_line("markers", f"{MARK}(**options): the broker that rivven_broker gives this test")
     config.pluginmanager.register(_fixtures(), "rivven-fixtures")
     config.add_cleanup(_launcher.clear)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """The launcher imports the broker while pytest collects the other tests and runs the earlier ones."""
+    """Starts the launcher early, so that it imports the broker while pytest collects and runs tests."""
     if _launcher or item.config.option.collectonly:
         return
     if any(name.startswith("rivven_broker") for name in getattr(item, "fixturenames", ())):
@@ -95,7 +95,7 @@ def _fixtures() -> ModuleType:
         with Broker(**_options(request)) as broker:
             yield broker
 
-    found = ModuleType("rivven_fixtures")  # which is what pytest looks for fixtures in
+    found = ModuleType("rivven_fixtures")  # pytest discovers fixtures in modules.
     found.__dict__.update(
         _rivven_brokers=_rivven_brokers,
         rivven_broker=rivven_broker,
@@ -108,6 +108,6 @@ def _fixtures() -> ModuleType:
 
 
 def _options(request: pytest.FixtureRequest) -> dict[str, Any]:
-    """What the mark of the fixture's test, class or module says."""
+    """Returns the `Broker` arguments from the closest `rivven` mark."""
     mark = request.node.get_closest_marker(MARK)
     return {} if mark is None else dict(mark.kwargs)

@@ -32,7 +32,7 @@ class _Launcher:
                 stdin=theirs.fileno(),
                 stdout=output or subprocess.DEVNULL,
                 stderr=output,
-                start_new_session=True,  # Ctrl-C is for the tests, which need their broker to end well.
+                start_new_session=True,  # Ctrl-C must reach only the tests, whose teardown needs the broker.
             )
         weakref.finalize(self, _end_launcher, self.process, self.requests)
 
@@ -97,7 +97,7 @@ class BrokerProcess:
 
 
 def fork_on_request(requests: socket.socket) -> tuple[Path, socket.socket]:
-    """Be the launcher. This returns only in a new process, with its directory and its socket for orders."""
+    """Runs the launcher's loop. Returns only in a forked child, with its directory and control socket."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel then leaves no zombies.
     while descriptors := socket.recv_fds(requests, 1, 2)[1]:
         if os.fork() == 0:

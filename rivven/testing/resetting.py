@@ -1,7 +1,7 @@
-"""Takes back what a test has left in a broker, with the commands that its machines know.
+"""Undoes what a test has changed in a broker, using the commands of the broker's own state machines.
 
-Driver. `left` reads the snapshots of all metadata families and coordinators, so it also finds a kind of state
-that nothing here takes back.
+`left` reads the snapshots of all metadata families and coordinators, so it also detects kinds of state that
+this module cannot undo.
 """
 
 from __future__ import annotations
@@ -80,7 +80,9 @@ def _of_quotas(quotas: QuotaFamily) -> Iterator[Any]:
 
 
 def _of_subjects(subjects: Subjects) -> Iterator[Any]:
-    """Ids go on, as in every registry. The newest versions go first, because they refer to older ones."""
+    """Yields the commands that empty the registry, newest versions first, as they refer to older ones.
+
+    Schema ids are not reused, as in every registry."""
     yield from (SetSubjectMode(scope, "") for scope in sorted(subjects.settings))
     yield from (ConfigureSubject(scope, None) for scope in subjects.settings)
     versions = [version for subject in subjects.subjects for version in subjects.versions(subject)]
@@ -110,7 +112,7 @@ GOING_ON = (Identifiers, AuditHeads, RemoteFolders, BucketFence)
 
 
 class Resetting:
-    """Made when the broker has just started."""
+    """Resets a broker to the state in which this object was created, just after the broker's start."""
 
     def __init__(
         self, metadata: MetadataService, groups: GroupCoordinator, transactions: Transactions
@@ -122,7 +124,7 @@ class Resetting:
         self._kept: dict[str, dict[str, list[ScramVerifier]]] = {}
 
     def keep_users(self, tenant: str) -> None:
-        """The users that a tenant has now are part of the start."""
+        """Records the tenant's current users as part of the initial state that a reset restores."""
         users = self._metadata.image.realms.images[tenant].of(ScramCredentials)
         self._kept[tenant] = {user: users.verifiers(user) for user in users.users()}
         self._first = self._out_of_reach()
@@ -143,7 +145,8 @@ class Resetting:
         return [family.__name__ for family, now in self._out_of_reach().items() if now != self._first[family]]
 
     def _of_realms(self) -> Iterator[InRealm]:
-        """Tenants, namespaces and roles stay, because only the Admin API changes them."""
+        """Yields the commands that reset each realm. Tenants, namespaces and roles stay: they are Admin API
+        state."""
         realms = self._metadata.image.realms
         every: list[Tenant | Namespace] = [*realms.tenants.values(), *realms.namespaces.values()]
         for realm in every:
@@ -174,9 +177,9 @@ class Resetting:
         return sorted({*found, *self.lasting()})
 
     async def take_back(self) -> int:
-        """One round; returns how many members it removed from groups. Raises RivvenError.
+        """Runs one round of the reset. Returns the number of removed group members. Raises RivvenError.
 
-        Clients that still run, and transactions that still end, may leave work for another round.
+        Running clients and unfinished transactions may leave work for another round.
         """
         await self._groups.wait_loaded()
         for transaction in await self._transactions.list_transactions():
@@ -200,12 +203,12 @@ class Resetting:
             group = machine.consumer_groups.get(name) or classic
             members = [*(group.members if group else ()), *(classic.pending if classic else ())]
             leaving = [LeaveGroup(name, tuple((member, None) for member in members))] if members else []
-        # These are decided in one turn, so that no member can join again before the deletion.
+        # Submitted together, so that no member can rejoin before the deletion.
         await asyncio.gather(*map(self._groups.submit, [*leaving, DeleteGroup(name)]))
         return len(members)
 
 
 def _machines(coordinator: Coordinator[Any]) -> list[Any]:
-    """The deciding copy of each shard's machine, which also knows the members that are still joining."""
+    """Returns each shard's speculative state machine, which also has the members still joining."""
     runners: list[Runner[Any]] = [shard.runner for _, shard in sorted(coordinator._shards.items())]
     return [runner._speculative for runner in runners]

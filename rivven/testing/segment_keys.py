@@ -36,7 +36,7 @@ class StaticSegmentKeys:
         self._keys: dict[bytes, bytes] = {}
 
     async def prepare(self, topics: Mapping[UUID, str | None]) -> None:
-        """Nothing has to be fetched."""
+        """Does nothing, because all keys are in memory."""
 
     def create(self, topic_id: UUID, partition: int) -> tuple[SegmentHeader, Sealer]:
         """Header and sealer of a new segment. Raises KeyUnavailable."""
@@ -75,15 +75,15 @@ class StaticSegmentKeys:
         return self._topics[topic_id][-1] if self.available else None
 
     def only_sealed(self, topic_id: UUID) -> bool:
-        """Whether the topic is marked."""
+        """Whether the topic is in `marked`, and so has only encrypted segments."""
         return topic_id in self.marked
 
     def may_begin_plain(self, topic_id: UUID) -> bool:
-        """Whether it is not."""
+        """Whether the topic may start with unencrypted segments, which holds unless it is in `marked`."""
         return topic_id not in self.marked
 
     def renew(self, topic_id: UUID) -> bytes:
-        """A new topic key, current from now on; its id."""
+        """Creates a new current topic key, and returns its id."""
         key_id = self._random.randbytes(KEY_ID_BYTES)
         self._keys[key_id] = self._random.randbytes(DATA_KEY_BYTES)
         self._topics.setdefault(topic_id, []).append(key_id)
@@ -94,7 +94,7 @@ class StaticSegmentKeys:
         del self._keys[key_id]
 
     def forget_newest(self, topic_id: UUID) -> None:
-        """As after an older copy of the key store was put in place."""
+        """Drops the topic's newest key, as if an older copy of the key store had been restored."""
         self.destroy(self._topics[topic_id].pop())
 
     def _check(self) -> None:

@@ -1,7 +1,7 @@
-"""A broker that does what a test wants to go wrong.
+"""A broker that injects faults on a test's command.
 
-Driver. Orders come over a socket, one JSON object a line, each answered by one. When it closes, whoever gave
-them is gone, and the broker ends.
+Commands come over a socket as JSON lines, and each gets one response. When the socket closes, the test is
+gone, and the broker stops.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ from rivven.tls.certificate import certificates_in
 from rivven.types import Principal
 
 CLIENTS = "tests"
-"""The listener that has faults; what the fixture itself asks comes over another."""
+"""The name of the listener that faults affect. The fixture's own requests use another listener."""
 
 CHANGE_SECONDS_MAX = 10.0
-"""How long to wait for the broker to notice a change. A disk that is really full never gets room."""
+"""How long to wait for the broker to notice a change. The limit is needed if the disk is really full."""
 
 LOOK_SECONDS = 0.01
 
@@ -52,7 +52,7 @@ class SteeringRefused(Exception):
 
 
 class SteeredBroker(Broker):
-    """The broker, and what a test may do to it."""
+    """A `Broker` that serves a test's control commands: faults, resets, tenants and tokens."""
 
     def __init__(
         self, config: Config, *, config_path: Path | None, faults: FaultsInForce, orders: socket.socket
@@ -91,7 +91,7 @@ class SteeredBroker(Broker):
                     answer = {"refused": str(error)}
                 writer.write(json.dumps({"number": number, **answer}).encode() + b"\n")
         finally:
-            writer.close()  # whatever went wrong, nobody waits for an answer
+            writer.close()  # After any failure, the test must not wait for a response.
         self.orphaned = True
         os.kill(os.getpid(), signal.SIGTERM)
 
@@ -119,7 +119,7 @@ class SteeredBroker(Broker):
         if found is None:
             return {"met": None}
         if found.kind is FaultKind.SILENCE:
-            await self._cut()  # as a peer does that knows nothing of the connection
+            await self._cut()  # like a peer that has forgotten the connection
         elif found.kind is FaultKind.FULL_DISK and not self._faults.has(FaultKind.FULL_DISK):
             await self._have_room()
         elif found.kind is FaultKind.CERTIFICATE:
@@ -127,7 +127,7 @@ class SteeredBroker(Broker):
         return {"met": found.met}
 
     async def _have_room(self) -> None:
-        """Have records taken again, which the broker would do by itself within a second."""
+        """Waits until the log accepts records again, prompting the broker's once-a-second check."""
         directory = self.services.storage.directory
         assert directory is not None
         async with _in_time("the disk has no room"):
@@ -136,7 +136,7 @@ class SteeredBroker(Broker):
                 await asyncio.sleep(LOOK_SECONDS)
 
     async def _show_certificate(self) -> None:
-        """Have new connections see a certificate that ends when the latest fault says, or one that lasts."""
+        """Installs the latest fault's expiring certificate, or else the long-lived one, and reloads TLS."""
         tls, fault = self.services.config.listeners[0].tls, self._faults.latest(FaultKind.CERTIFICATE)
         assert tls is not None
         directory = tls.cert_path.parent
@@ -153,7 +153,7 @@ class SteeredBroker(Broker):
     # -- what happens once -----------------------------------------------------------------------------------
 
     async def _reset(self) -> dict[str, Any]:
-        """Answers with the number of members that groups still had."""
+        """Ends all faults and undoes clients' changes. Responds with the number of removed members."""
         assert self._resetting is not None
         for number in self._faults.numbers():
             await self._end(number)
@@ -202,7 +202,7 @@ class SteeredBroker(Broker):
         return {"cut": sum(listener.cut() for listener in self._faulty_listeners())}
 
     async def _rebalance(self, group: str) -> dict[str, Any]:
-        """In a classic group somebody joins and leaves at once, so the members have to agree anew."""
+        """Triggers a rebalance. For a classic group, a dummy member joins and leaves at once."""
         groups = self.services.groups
         if (assigned := groups.consumer_group(group)) and assigned.members:
             await groups.submit(Reshuffle(group))

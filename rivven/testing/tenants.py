@@ -1,4 +1,4 @@
-"""The argument `tenants` of a broker for tests, in its one spelling. Pure but for the default password."""
+"""Normalizes the `tenants` argument of the test `Broker`. Only the default password is random."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _OPTIONS = ("namespaces", "users", "topics", "quotas")
 
 @dataclass
 class WantedTenant:
-    """Its users may do everything in it, and each of its namespaces gets the topics."""
+    """A tenant of a test broker. Its users have all rights in it, and each namespace gets the topics."""
 
     namespaces: list[str] = field(default_factory=lambda: ["default"])
     users: dict[str, str] = field(default_factory=dict)
@@ -24,7 +24,7 @@ class WantedTenant:
 
 
 def listed(names: Iterable[str]) -> list[str]:
-    """A text is one name, and not a list of letters."""
+    """Returns the names as a list. A single string counts as one name."""
     return [names] if isinstance(names, str) else list(names)
 
 
@@ -33,7 +33,7 @@ def with_partitions(topics: Iterable[str] | Mapping[str, int]) -> dict[str, int]
 
 
 def wanted_tenants(given: GivenTenants) -> dict[str, WantedTenant]:
-    """Raises ValueError for an unknown option. The broker judges the names."""
+    """Normalizes the `tenants` argument. Raises ValueError for an unknown option, but checks no names."""
     found: dict[str, WantedTenant] = {}
     for name, value in (given if isinstance(given, Mapping) else dict.fromkeys(listed(given), ())).items():
         options: Mapping[str, Any] = value if isinstance(value, Mapping) else {"namespaces": value}

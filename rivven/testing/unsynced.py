@@ -1,6 +1,6 @@
-"""What a simulated disk holds of a file and of a directory, and what of it a crash leaves.
+"""Models a simulated disk's files and directories, and what of their unsynced state survives a crash.
 
-Pure but for the generator given to `crash`. It knows no paths, handles or failures: `testing.files` does.
+The only randomness is the generator given to `crash`. Paths, handles and failures are in `testing.files`.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Inode:
         self.sized = True
 
     def sync(self) -> None:
-        """Only dirty pages are written: one that a failed sync dropped never is."""
+        """Makes the dirty pages durable. A page that a failed sync dropped is never written."""
         size = len(self.content)
         stable = bytearray(self.stable[:size].ljust(size, b"\0"))
         for number in self.dirty:
@@ -74,7 +74,7 @@ class Inode:
         self.sized = False
 
     def drop_unsynced(self) -> None:
-        """What a failed write-back does: pages stay readable, are clean, and are not on the disk."""
+        """Simulates a failed write-back: dirty pages stay readable and become clean, but are not durable."""
         self.forget()
 
     def crash(self, random_: random.Random) -> None:
