@@ -99,7 +99,7 @@ def _cluster(connection: Connection, report: CheckReport) -> bool:
 
 
 def _advertised(connection: Connection, place: ServerAddress, report: CheckReport) -> bool:
-    """Checks an advertised broker address, to which clients switch after bootstrap. Returns if usable."""
+    """Returns whether an advertised broker address works. Clients switch to it after bootstrap."""
     if place in places(connection.profile.servers):
         return True
     last = [*examine(place, connection.profile.settings, connection.timeout_s)][-1]

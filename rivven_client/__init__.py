@@ -1,8 +1,8 @@
 """Rivven's Python client: a thin layer over librdkafka (confluent-kafka) for administration, producing and
 consuming.
 
-It speaks the Kafka protocol only and imports nothing of the broker. Importing it is cheap: what it offers
-is imported when it is first used, librdkafka by the first connection.
+It speaks Kafka's protocol and the Admin API's HTTP, and imports nothing of the broker. Importing it is cheap:
+its classes are imported on first use, and librdkafka by the first connection.
 """
 
 from __future__ import annotations

@@ -27,8 +27,7 @@ KEKS_MAX: Final = 10_000
 """Most KEKs in one file: one a day for 27 years."""
 
 PASSES, MEMORY_KIB, LANES = 3, 65_536, 4
-"""The Argon2id costs: the second recommendation of RFC 9106, section 4. They take about 0.1 s at each start.
-"""
+"""The Argon2id costs, from RFC 9106 section 4's second recommendation. They take about 0.1 s per start."""
 _COSTS_MAX: Final = (100, 1 << 20, 64)
 """The highest costs that a file may ask for: a gibibyte of memory and seconds of work."""
 

@@ -3,7 +3,7 @@
     with Broker(topics=["orders"]) as broker:
         ...  # clients connect to broker.bootstrap_servers
 
-Importing this imports neither the broker nor a client, and pytest only where it is.
+Importing this package imports neither the broker nor a client, and does not require pytest.
 """
 
 from __future__ import annotations
