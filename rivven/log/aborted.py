@@ -1,4 +1,4 @@
-"""Aborted transactions: the index of one segment, and which of them a consumer must be told of. Pure.
+"""The per-segment index of aborted transactions, and the lookup of those that a fetch must report. No I/O.
 
 An index holds only offsets, so it stays right when compaction or re-encryption replaces its segment.
 """
@@ -39,8 +39,8 @@ def decode_entries(entries: BytesLike) -> Iterator[Aborted]:
 class AbortedIndex:
     """The transactions whose abort markers were appended to one segment, in the order of those markers.
 
-    The numbers are its summary. That is always in memory, and the producer snapshot stores it, so a lost or
-    outdated file is noticed.
+    The integer fields are the index's summary. The summary is always in memory and is stored in the producer
+    snapshot, so a lost or outdated index file is detected.
     """
 
     base_offset: int
@@ -128,11 +128,11 @@ def emptied(aborted: Iterable[Aborted], batches: bytes) -> bytes:
 
 
 def fit_to_batches(aborted: list[Aborted], buffers: list[BytesLike]) -> tuple[list[Aborted], list[BytesLike]]:
-    """Correct an answer from a log with gaps, where markers may be gone.
+    """Fit a fetch's aborted transactions and batches to a log with gaps, where abort markers may be gone.
 
-    Within one answer, a consumer drops a producer's batches until it meets the marker. So a transaction is
-    named only if one of its batches is there. If a repair gave up its marker, the answer ends before that
-    producer's next batch.
+    Within one response, a consumer drops a producer's batches until it meets the marker. So a transaction is
+    listed only if the response has one of its batches. If a repair gave up the marker, the response ends
+    before that producer's next batch.
     """
     batches, at = AbortedBatches(aborted), 0
     named: list[Aborted] = []

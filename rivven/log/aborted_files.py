@@ -32,7 +32,7 @@ def aborted_path(directory: str, base_offset: int) -> str:
 
 
 def unsaved_indexes(producers: Producers, below: int) -> list[AbortedIndex]:
-    """The changed indexes of the segments that begin below an offset."""
+    """Returns the unsaved abort indexes of the segments whose base offset is less than `below`."""
     indexes = producers.transactions.indexes if producers.transactions else ()
     return [index for index in indexes if not index.saved and index.base_offset < below]
 

@@ -1,4 +1,4 @@
-"""Opening one batch for a lookup by time: small plain ones at once, all others in a worker process.
+"""Decodes a batch for a lookup by timestamp: small uncompressed ones inline, others in a worker process.
 
 Implements `context.BatchOpener`.
 """
@@ -17,7 +17,7 @@ OffsetAndTime = tuple[int, int] | None
 
 
 class WorkerBatchOpener:
-    """Opens batches in the broker's worker processes."""
+    """Decodes batches for lookups by timestamp in the broker's worker processes."""
 
     def __init__(self, workers: WorkerPool) -> None:
         self._workers = workers
@@ -36,7 +36,7 @@ class WorkerBatchOpener:
 
 
 class ThreadBatchOpener:
-    """Opens batches on one thread, for offline tools and tests, which have no worker processes."""
+    """Decodes batches on one thread, for offline tools and tests, which have no worker processes."""
 
     def __init__(self, threads: Threads) -> None:
         self._threads = threads

@@ -11,7 +11,7 @@ from rivven.log.segment import RELATIVE_OFFSET_MAX
 from rivven.records.batch import BatchHeader
 
 Fault = tuple[int, int, str]
-"""The base offset of a segment, a position in its file, and what is wrong there."""
+"""Damage in a segment: the segment's base offset, the position in its file, and the reason."""
 Stray = tuple[int, Fault | None]
 """The unexpected epoch of the latest batch, and the fault to report unless the next batch has the same
 epoch."""
@@ -23,9 +23,9 @@ def batch_end(durable_end: int | None, log_start: int) -> int:
 
 
 def offset_fault(notes: PartitionNotes, base: int, expected: int, limit: int, header: BatchHeader) -> str:
-    """Why a batch cannot be next in the segment `base`, or "" if it can.
+    """Returns why this batch's offsets cannot come next in the segment at `base`, or "" if they can.
 
-    After a gap it must end below `limit`.
+    A batch that follows an offset gap must end below `limit`.
     """
     found = header.base_offset
     if found != expected and (found < expected or not notes.may_skip(base, expected, found)):
@@ -40,8 +40,8 @@ def offset_fault(notes: PartitionNotes, base: int, expected: int, limit: int, he
 class EpochCheck:
     """Compares the batches of a log, in their order, with its leader epochs.
 
-    Damage changes one batch. If neighbours carry the same unexpected epoch, the list of epochs is wrong and
-    they are sound: earlier versions began again at epoch 0 when they had lost that list and the checkpoint.
+    Corruption changes a single batch. If adjacent batches carry the same unexpected epoch, they are intact
+    and the epoch list is wrong: older brokers restarted at epoch 0 after losing that list and the checkpoint.
     """
 
     def __init__(self, epochs: LeaderEpochs, log_start: int, stray: Stray | None = None) -> None:
@@ -50,7 +50,7 @@ class EpochCheck:
         self.stray = stray
 
     def see(self, base: int, position: int, header: BatchHeader, sealed: bool) -> Fault | None:
-        """Take the next batch, and return the fault of the one before it."""
+        """Check the next batch's epoch. Returns the previous batch's fault, if this batch confirms it."""
         before, self.stray = self.stray, None
         found, expected = header.leader_epoch, self._epoch_for(header.last_offset)
         if found != expected:

@@ -1,7 +1,7 @@
-"""Finding whole batches in the bytes of a segment: where a fetch begins, and where it may end.
+"""Finds the whole batches in a segment's bytes that make up a fetch response.
 
-Pure apart from the `read` function it is given. Nothing is parsed but what the position of the next batch
-needs; the answer is the bytes as they are on disk.
+The only I/O is the caller's `read` function. Only the header fields that locate the next batch are parsed,
+and the batches are returned exactly as stored.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from rivven.log.files import Buffer
 from rivven.log.scanning import BatchDamaged
 
 ReadChunk = Callable[[int, int], Buffer | None]
-"""read(size, position): fewer bytes at the end of what is there; None when it would block."""
+"""read(size, position): returns fewer bytes at the end of the data, and None if the read would block."""
 
 READ_BYTES_MIN = 16 << 10
 """The smallest read. Finding the batch of an offset takes up to an index interval and a header."""
 SPAN_BYTES_MIN = 64 << 10
-"""Fewer bytes are read, because a span costs some system calls and a send of its own."""
+"""Smaller ranges are copied, not sent as a `FileSpan`, which costs system calls and a send of its own."""
 SPAN_BYTES_PER_BATCH = 32 << 10
-"""Smaller batches are read too, because each header of a span costs a system call."""
+"""Batches below this average size are copied too, because a `FileSpan` costs a system call per header."""
 
 
 class IndexWrong(Exception):
@@ -43,7 +43,7 @@ class ReadResult(NamedTuple):
     first_offset: int
     next_offset: int
     next_size: int = 0
-    """The size of the following batch if it was seen, which spares a read that it would not fit into."""
+    """The size of the following batch, if known, so that the caller can skip a read too small for it."""
 
 
 class SegmentRead(NamedTuple):
@@ -57,7 +57,7 @@ class SegmentRead(NamedTuple):
 
 
 class ReadRequest(NamedTuple):
-    """What a fetch asks of one partition; never a batch that ends at or above `upper_bound`."""
+    """A fetch from one partition. No batch that ends at or above `upper_bound` is returned."""
 
     offset: int
     max_bytes: int
@@ -110,9 +110,9 @@ def find_span(
     indexed: int,
     span_of: Callable[[int, int], Buffer | None],
 ) -> SegmentRead | None:
-    """Like `read_batches`, but it reads only headers, and the result is what `span_of(size, position)` gives.
+    """Like `read_batches`, but reads only headers and returns the `FileSpan` from `span_of(size, position)`.
 
-    None leaves the request to `read_batches`: few bytes, small batches, and whatever is uncached or wrong.
+    Returns None, so that `read_batches` takes over, for few bytes, small batches, and uncached or bad data.
     """
     offset, max_bytes, upper_bound, at_least_one = request
     if min(max_bytes, end - position) < SPAN_BYTES_MIN:

@@ -1,4 +1,4 @@
-"""Where the bytes of a segment come from. Whoever reads for a client needs neither a path nor a file."""
+"""The interface for reading a segment's bytes, so that fetch code needs neither a path nor a file."""
 
 from __future__ import annotations
 

@@ -361,14 +361,14 @@ class DurableEnds:
                 self._free.append(slot)
 
     def attach(self, threads: Threads, syncer: Worker) -> None:
-        """From now on the file is synced on this worker."""
+        """Start the periodic syncs of `durable-ends`, which run on the worker `syncer`."""
         self._threads, self._syncer = threads, syncer
 
     def keys(self) -> list[PartitionKey]:
         return [(UUID(bytes=name[:16]), int.from_bytes(name[16:], signed=True)) for name in self._slots]
 
     def retain_only(self, topic_ids: Collection[UUID]) -> None:
-        """Forget the partitions of all other topics."""
+        """Remove the entries of all partitions whose topic is not in `topic_ids`."""
         known = {topic_id.bytes for topic_id in topic_ids}
         for name in [name for name in self._slots if name[:16] not in known]:
             self._free_slot(name)

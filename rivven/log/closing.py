@@ -73,7 +73,7 @@ async def close_cleanly(
 
 
 def _unsaved(log: PartitionLog) -> Saved:
-    """(path, content) of the files that save the log's in-memory state."""
+    """Returns (path, content) of each index and snapshot file that the log must write at shutdown."""
     loaded = log.loaded
     assert loaded is not None
     log.oldest_timestamp = _oldest_timestamp(log)
@@ -112,9 +112,9 @@ def _oldest_timestamp(log: PartitionLog) -> int:
 
 
 def _save(files: Files, contents: Saved, checkpoint_path: str, checkpoint: bytes, root: str) -> None:
-    """Write the files durably, then the checkpoint.
+    """Write the index and snapshot files durably, then the checkpoint.
 
-    It runs on a thread, after earlier jobs. Raises OSError.
+    Runs on a thread, after that thread's earlier jobs. Raises OSError.
     """
     together = len(contents) >= SYNCFS_FROM
     for path, content in contents:

@@ -1,10 +1,10 @@
 """Group commit: one thread per log directory syncs all pending writes, in rounds.
 
-Loop-owned objects (`Syncable`: partition logs, the metadata journal, the directory's checkpoint) say that
-they are dirty; a round asks each what to sync, syncs it on the thread, and tells all of them in one callback
-on the loop. A failed sync fails the whole directory permanently: the kernel may have dropped the pages, so a
-retry would report a durability that does not exist. The committer never retries and never truncates; it only
-waits when no file descriptor is free (`descriptors`), as no sync has begun then.
+Objects on the event loop (`Syncable`: partition logs, the metadata journal, the checkpoint) mark themselves
+dirty. A round asks each for its files, syncs those on the thread, and notifies all in one callback on the
+loop. A failed sync fails the whole directory permanently: the kernel may have dropped the pages, so a retry
+would report a durability that does not exist. The committer never retries and never truncates; it only waits
+when no file descriptor is free (`descriptors`), as no sync has begun then.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ class Syncing(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class SyncPlan:
-    """What one member needs before a round may call it durable.
+    """The files, directories and jobs that a group commit must complete to make one `Syncable` durable.
 
     `jobs` run first, in order, on the commit thread, and make their own effects durable (they may raise
-    OSError). One that finds no descriptor is run again.
+    OSError). A job that fails for lack of a file descriptor is retried.
     """
 
     files: Sequence[Syncing] = ()
@@ -51,10 +51,10 @@ NOTHING = SyncPlan()
 
 
 class Syncable(Protocol):
-    """A member of commit rounds. Its three methods are called on the event loop."""
+    """An object that takes part in group commits. Its three methods are called on the event loop."""
 
     def begin_sync(self) -> SyncPlan:
-        """Return what the starting round must sync, and remember how far that reaches."""
+        """Return what the starting group commit must sync, and remember the position that it covers."""
         ...
 
     def synced(self) -> None:
@@ -67,7 +67,7 @@ class Syncable(Protocol):
 
 
 class RoundNotes(Protocol):
-    """Writes down what a round made durable (`checkpoint.DurableEnds`)."""
+    """Records the end offsets that a group commit made durable (`checkpoint.DurableEnds`)."""
 
     def take(self) -> Job | None:
         """Return the job to run once the round is durable. Called after every member's `begin_sync`."""
@@ -99,7 +99,7 @@ class Committer:
         self._scheduled = False
         self.running = False
         self.covers_all = False
-        """A running round uses syncfs, which disturbs every file of the directory."""
+        """True while a group commit uses syncfs, which can stall writes to any file of the directory."""
         self.failure: OSError | None = None
 
     def mark_dirty(self, member: Syncable) -> None:
@@ -117,7 +117,7 @@ class Committer:
         self._held.append(callback)
 
     async def round_end(self) -> None:
-        """Return when the running round, or else the next, has ended. Something must be dirty."""
+        """Wait until the running group commit, or else the next, has ended. A member must be dirty."""
         ended = asyncio.Event()
         self.after_round(ended.set)
         await ended.wait()

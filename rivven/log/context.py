@@ -30,7 +30,7 @@ from rivven.log.threads import Job, Threads, Worker
 SLOW_WRITE_SECONDS = 0.002
 """A small write that takes longer was throttled by the kernel because of too many dirty pages."""
 SLOW_DISK_SECONDS = 1.0
-"""How long the writer thread then does all writing."""
+"""How long all writes go to the writer thread after a slow write on the event loop."""
 ERROR_LOG_SECONDS = 5.0
 """Least interval between messages about refused writes. A full disk refuses thousands a second."""
 
@@ -61,15 +61,15 @@ class NoEvents:
 
 
 class BatchOpener(Protocol):
-    """Opens one batch off the loop: implemented over the worker processes, or inline for small batches.
+    """Decodes one batch for a lookup by timestamp: in a worker process, or inline if the batch is small.
 
-    Both raise RecordsUnreadable when the client's own data does not decode.
+    Both methods raise RecordsUnreadable when the client's own data does not decode.
     """
 
     async def first_offset_with_timestamp(
         self, batch: bytes, timestamp: int, from_offset: int
     ) -> tuple[int, int] | None:
-        """(offset, timestamp) of the first record from an offset on at or after a time, None without one."""
+        """Returns (offset, timestamp) of the first record at or after both bounds, or None."""
         ...
 
     async def max_timestamp_offset(self, batch: bytes) -> tuple[int, int] | None:
@@ -79,7 +79,7 @@ class BatchOpener(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class LogLimits:
-    """Bounds of one directory."""
+    """The resource limits of one log directory."""
 
     producers_per_partition: int = 10_000
     """max.producer.ids.per.partition: about 4 MB of entries; the least recently active is evicted."""
@@ -88,8 +88,8 @@ class LogLimits:
     reserve_bytes: int = 0
     """log.dir.reserve.bytes: free space below which clients' appends are refused."""
     open_files: int = 1024
-    """Segment files kept open; as many again may be open because they are not yet synced, and as many while
-    they are. The rest of RLIMIT_NOFILE is for connections."""
+    """Segment files kept open in the cache. As many again may be open while dirty, and as many while being
+    synced. The rest of RLIMIT_NOFILE is for connections."""
     thread_write_bytes: int = 64 << 10
     """Amount from which the writer thread writes, not the loop. Measured while a disk was kept busy: the
     longest write on the loop was 8 ms with this limit, 29 ms with 256 KiB, 109 ms without; throughput was
@@ -180,7 +180,7 @@ class LogContext:
         self.janitor: Worker = threads.worker("log-files")
         """Runs the work that no request waits for: index files, snapshots and deletions."""
         self.accepting = True
-        """False below log.dir.reserve.bytes and on a full disk."""
+        """Whether clients may append. False below log.dir.reserve.bytes and on a full disk."""
         self.checkpoints = checkpoints
         self.durable_ends = durable_ends
         durable_ends.attach(threads, self.janitor)
@@ -210,7 +210,7 @@ class LogContext:
         self.slow = False
 
     def check_room(self, path: str, *, internal: bool) -> None:
-        """While clients' appends are refused, check that this one is still allowed.
+        """Check an append while disk space is low: internal ones pass, but on a full disk only audit lines.
 
         Raises KAFKA_STORAGE_ERROR.
         """
@@ -235,26 +235,26 @@ class LogContext:
             _log.error("%s", message)
 
     def seal_of(self, header: SegmentHeader) -> Seal:
-        """The seal of an existing segment. Thread-safe. Raises KeyUnavailable and FrameRefused."""
+        """Returns the header and cipher of a segment. Thread-safe. Raises KeyUnavailable, FrameRefused."""
         if self.keys is None:
             raise KeyUnavailable("the records are sealed and this broker has no keys")
         return Seal(header, self.keys.sealer(header))
 
     def only_sealed(self, topic_id: UUID) -> bool:
-        """Whether a plain segment of this topic is a forged one."""
+        """Whether the topic has only encrypted segments, so that a plaintext segment is a forgery."""
         return self.keys is not None and self.keys.only_sealed(topic_id)
 
     def may_begin_plain(self, topic_id: UUID) -> bool:
-        """Whether a plain segment of this topic may be begun."""
+        """Whether the topic may start a plaintext segment."""
         return self.keys is None or self.keys.may_begin_plain(topic_id)
 
     def in_background(self, job: Job) -> None:
-        """Run a job that nobody waits for, unless the directory is closed: the next start does it then."""
+        """Run a job on the janitor thread. After `close` it is skipped, and the next start does the work."""
         if not self._closed:
             self.janitor.submit(job)
 
     async def to_its_end(self, change: Coroutine[Any, Any, T]) -> T:
-        """Run a change that must not stop half-way: cancelling the caller does not stop it, closing waits."""
+        """Run a change to its end even if the caller is cancelled. Closing the directory waits for it."""
 
         async def outcome() -> T | RivvenError:
             try:
@@ -273,7 +273,7 @@ class LogContext:
         await self._unstoppable.wait_all()
 
     def close(self) -> None:
-        """End the threads after what was submitted; close the files."""
+        """Stop the threads once their submitted jobs are done, and close the cached files."""
         self._closed = True
         self.durable_ends.close()
         self.epoch_saver.close()

@@ -29,14 +29,14 @@ def kept_bytes(files: Files, directory: str, names: list[str]) -> int:
 
 
 def remove_oldest(files: Files, directory: str, names: list[str]) -> None:
-    """Make room for the files of another cut. Raises OSError."""
+    """Delete all but the newest `EARLIER_FILES_MAX` cut files, before another cut. Raises OSError."""
     for name in cut_names(names)[:-EARLIER_FILES_MAX]:
         files.remove(f"{directory}/{name}")
         names.remove(name)
 
 
 def remove_below(files: Files, directory: str, first_segment: int) -> int:
-    """Remove what was cut off segments that are gone, and return the size of the rest. Raises OSError."""
+    """Delete the cut files of segments below `first_segment`; returns the others' size. Raises OSError."""
     for name in cut_names(files.list(directory)):
         if int(name.split("-")[2]) < first_segment:
             files.remove(f"{directory}/{name}")
@@ -44,7 +44,7 @@ def remove_below(files: Files, directory: str, first_segment: int) -> int:
 
 
 def keep_segment(files: Files, directory: str, names: list[str], path: str, base: int) -> int:
-    """Put a whole segment aside; returns its bytes. Durable once the directory is synced. Raises OSError."""
+    """Rename a segment to a cut file; returns its size. Durable after a directory sync. Raises OSError."""
     name = _next_name(names, base, 0)
     size = files.size(path)
     files.rename(path, f"{directory}/{name}")
@@ -55,8 +55,8 @@ def keep_segment(files: Files, directory: str, names: list[str], path: str, base
 def keep_tail(
     files: Files, directory: str, names: list[str], source: File, base: int, position: int, header: int
 ) -> int:
-    """Copy a segment from `position` to its end, durably, behind its first `header` bytes; returns what was
-    copied. Raises OSError, with nothing left of the copy, when there is no room for it."""
+    """Durably copy a segment's first `header` bytes and its tail from `position` to a cut file. Returns the
+    tail's size. Raises OSError, for example on a full disk, and then removes the partial copy."""
     end = source.size()
     if end <= position:
         return 0

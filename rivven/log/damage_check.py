@@ -39,8 +39,8 @@ PART_BYTES = 8 << 20
 """Bytes checked by one job. They take a few milliseconds in the worker that compaction also uses."""
 PART_BYTES_MIN = 64 << 10
 SMALL_LOG_BYTES = 32 << 10
-"""A thread checks such a log in about a millisecond. A worker process takes 26 MB, which a broker should not
-pay for a few lines in the audit topics of idle tenants."""
+"""Logs up to this size are checked on a thread, in about a millisecond. A worker process takes 26 MB, which a
+broker should not pay for a few lines in the audit topics of idle tenants."""
 FIRST_SECONDS = 30.0
 """Delay before the first pass, because a starting broker has other things to read."""
 
@@ -57,7 +57,7 @@ class CheckingTotals:
 
 @dataclass(frozen=True, slots=True)
 class _Unloaded:
-    """What the check needs of a log that is not loaded."""
+    """The segments, notes and leader epochs of a log that is checked without being loaded."""
 
     segments: list[Segment]
     notes: PartitionNotes
@@ -179,7 +179,7 @@ class LogChecker:
 
 
 def _changed(log: PartitionLog, segment: Segment) -> bool:
-    """Whether the file at the segment's path is no longer the one to check, or not yet."""
+    """Whether the segment's file cannot be checked now: it is being replaced or cut, is gone, or offline."""
     exchanging = log.loaded is not None and log.loaded.replacing and segment.data.pinned is not None
     return segment.retired or exchanging or log.truncating or log.deleted or not log.online
 

@@ -32,9 +32,9 @@ def is_shortage(error: BaseException | None) -> bool:
 
 
 def with_retries(step: Callable[[], T], pause: Callable[[float], object] | None = None) -> T:
-    """Do a step that needs a descriptor and changes nothing without one; wait until there is one.
+    """Run `step`, and retry it while no file descriptor is free. A failed step must have changed nothing.
 
-    Raises what the step raises, a shortage only after TRIES_MAX.
+    Raises the step's errors, but a descriptor shortage only after TRIES_MAX attempts.
     """
     wait = threading.Event().wait if pause is None else pause
     for tried in range(TRIES_MAX):

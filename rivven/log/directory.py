@@ -76,7 +76,7 @@ class _StartState(NamedTuple):
 
 
 class LogDirectory:
-    """`committer`, `files` and `threads` also serve the metadata journal in the same directory."""
+    """One data directory's partition logs. The metadata journal shares `committer`, `files`, `threads`."""
 
     def __init__(self, path: str, context: LogContext, lock: Lock, state: _StartState) -> None:
         self.path = path
@@ -102,7 +102,7 @@ class LogDirectory:
         aside = {name for name in self._present if name.endswith(removal.DAMAGED_SUFFIX)}
         self._present -= aside
         self.damaged = set(_keys_of(name.removesuffix(removal.DAMAGED_SUFFIX) for name in aside))
-        """The partitions of which a damaged replica is kept aside."""
+        """The partitions that have a damaged replica kept in a `.damaged` directory."""
         self._deleted: dict[PartitionKey, PartitionLog | None] = {}
         """Deleted replicas that the disk or a thread may still refer to."""
         self._space = FreeSpaceWatch(context, path)
@@ -124,8 +124,8 @@ class LogDirectory:
         entropy: Callable[[int], bytes] = os.urandom,
         reserve: DiskReserve | None = None,
     ) -> LogDirectory:
-        """Lock, identify and read the directory, creating it at the first start. Blocking. Without `keys`
-        nothing is sealed, and what is sealed cannot be read; without `reserve` a full disk cannot be freed.
+        """Lock, identify and read the directory, creating it at the first start. Blocking. Without `keys` no
+        segment can be encrypted or decrypted; without `reserve` a full disk cannot be freed.
 
         Raises DirectoryRefused (with a hint) when it is locked, too new, damaged, or not permitted.
         """
@@ -205,7 +205,7 @@ class LogDirectory:
 
     @property
     def accepting(self) -> bool:
-        """Whether clients' appends are taken: free space is above the reserve."""
+        """Whether clients may append, which requires free space above the reserve."""
         return self._context.accepting
 
     def stored(self) -> set[PartitionKey]:
@@ -214,7 +214,7 @@ class LogDirectory:
         return {*_keys_of(self._present), *entries, *self.damaged}
 
     def get(self, topic_id: UUID, partition: int) -> PartitionLog | None:
-        """An open partition."""
+        """Returns the partition's log, or None if the partition is not open."""
         return self._logs.get((topic_id, partition))
 
     async def open_partition(self, topic_id: UUID, partition: int, config: TopicConfig) -> PartitionLog:
@@ -294,8 +294,8 @@ class LogDirectory:
     ) -> PartitionLog:
         """Replace a replica by an empty log that begins at `start`. Raises KAFKA_STORAGE_ERROR.
 
-        An offline replica is kept aside, unless an earlier one is there. `prepare` adds files to the new
-        directory before that names its start.
+        An offline replica is kept as `.damaged`, unless an earlier one is kept already. `prepare` adds files
+        to the new directory before the log start offset is saved there.
         """
         self._check_online()
         was_plain, keep = old.plaintext_history, not old.online and old.key not in self.damaged
@@ -337,8 +337,8 @@ class LogDirectory:
             raise
 
     async def retain_only(self, known_ids: Iterable[UUID]) -> list[str]:
-        """Delete the partitions of all other topics, which completes deletions that a crash interrupted.
-        Return their names, including those that were already renamed for removal."""
+        """Delete the partitions of topics not in `known_ids`, completing deletions that a crash interrupted.
+        Returns their names, including those that were already renamed for removal."""
         ids = set(known_ids)
         known = {str(topic_id) for topic_id in ids}
         names = self._present | {f"{key[0]}-{key[1]}" for key in self.damaged}

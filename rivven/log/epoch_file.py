@@ -46,8 +46,8 @@ def load_epochs(
     *,
     seen: bool = False,
 ) -> LeaderEpochs:
-    """The epochs of a partition. `seen` says that recovery has met an epoch above 0. Raises OSError, and
-    StorageFailed when they have to be found in a segment that is damaged."""
+    """Load a partition's leader epochs, or rebuild them. `seen` means that recovery met an epoch above 0.
+    Raises OSError, and StorageFailed if the rebuild needs a damaged segment."""
     epochs = read_epochs(files, directory)
     if epochs is not None:
         return epochs
@@ -72,10 +72,10 @@ def epochs_file(epochs: LeaderEpochs) -> bytes:
 
 
 def rebuild_epochs(headers: Iterable[BatchHeader], saved: CheckpointEntry, names: list[str]) -> LeaderEpochs:
-    """The epochs that the batches show. `names` is the listing of their directory before any recovery.
+    """Derive the leader epochs from batch headers. `names` lists the directory as it was before recovery.
 
-    No checksum covers a batch's epoch. A single batch therefore begins an epoch only if the next one does not
-    contradict it. The last batch has no next one, and needs another sign that the epoch may have risen.
+    No checksum covers a batch's epoch, so a batch starts an epoch only if the next batch does not contradict
+    it. The last batch has no successor, and needs other evidence that the epoch may have risen.
     """
     had_file = saved.leader_epoch > 0 or EPOCHS_NAME in names
     since = 0 if had_file else saved.recovery_point

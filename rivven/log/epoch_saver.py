@@ -1,4 +1,4 @@
-"""Saves the leader epochs of replicated logs in the background, many with the same two syncs.
+"""Saves the leader epochs of replicated logs in the background. Many logs share the same two syncs.
 
 A new epoch is durable with its first batch, which carries it. The recovery point stays before that batch
 until the file `leader-epochs` has the epoch too, so recovery finds it in one or the other. No append waits.

@@ -67,7 +67,7 @@ class LeaderEpochs:
             self._epochs.pop()
 
     def continued(self, epoch: int, log_end_offset: int) -> LeaderEpochs:
-        """The epochs below the log's end, followed by `epoch`. Raises ValueError when that goes back."""
+        """Returns a copy in which `epoch` starts at the log end. Raises ValueError if the epoch is lower."""
         if epoch < 0:
             raise ValueError(f"leader epoch {epoch} is negative")
         written = [entry for entry in self.entries if entry[1] < log_end_offset]

@@ -1,7 +1,7 @@
-"""Batches that stay in their file until a socket has room for them (ADR 0026).
+"""Zero-copy fetch: batches that stay in their file until a socket has room for them (ADR 0026).
 
-A span holds the open file, so it outlives the deletion or replacement of its segment. Its bytes lie below
-the high watermark, and are never written again: a cut that reaches them goes to a copy (`truncation`).
+A span holds the open file, so it outlives the deletion or replacement of its segment. Its bytes lie below the
+high watermark and are never overwritten: a truncation that reaches them works on a copy (`truncation`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from rivven.log.threads import on_worker
 
 
 class FileSpan:
-    """Stands in for a buffer in an answer. It has a length, but only its methods reach its bytes."""
+    """A file range that replaces a buffer in a response. It has a length; only its methods read its bytes."""
 
     __slots__ = ("_loan", "_position", "_size", "_store")
 
@@ -29,7 +29,7 @@ class FileSpan:
         return self._size
 
     def send(self, socket: int) -> int:
-        """Send from the front, and shrink by the bytes that are returned. After 0, only `load` helps.
+        """Send cached bytes from the span's start, drop them and return their count. After 0, call `load`.
 
         Raises BlockingIOError if the socket is full, and OSError.
         """
@@ -39,14 +39,14 @@ class FileSpan:
         return sent
 
     def peek(self, most: int) -> bytes | memoryview:
-        """The first bytes, as far as they are cached. An error is left to whoever sends the span."""
+        """Returns up to `most` leading bytes from the page cache. A read error shows only on sending."""
         try:
             return self._loan.file.read_cached(min(most, self._size), self._position) or b""
         except OSError:
             return b""
 
     def take(self, most: int) -> memoryview | None:
-        """Read cached bytes from the front, and shrink by them. If there are none, only `load` helps.
+        """Remove and return up to `most` leading bytes from the page cache. If there are none, call `load`.
 
         Raises OSError.
         """

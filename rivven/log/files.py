@@ -129,12 +129,12 @@ class Files(Protocol):
         ...
 
     def watch(self, path: str) -> None:
-        """From now on notice failures to write on the file system of `path`; `sync_all` reports them."""
+        """Start tracking write errors on the file system of `path`, so that `sync_all` reports them."""
         ...
 
     def sync_all(self, path: str) -> bool:
-        """Sync everything of the file system `path` is on; False (and nothing done) where that cannot report
-        errors."""
+        """Sync the whole file system of `path` with syncfs. Returns False, and syncs nothing, where syncfs
+        cannot report errors."""
         ...
 
     def free_bytes(self, path: str) -> int:
@@ -186,7 +186,7 @@ _WOULD_BLOCK = frozenset({errno.EAGAIN, errno.EOPNOTSUPP, errno.ENOSYS, errno.EI
 
 
 def load_page_check() -> Callable[[int, int, int], bool] | None:
-    """Whether `size` bytes of a file from `position` are cached, by mincore(2). None except on 64-bit Linux.
+    """Returns a mincore(2) test of whether a range of a file is cached, or None except on 64-bit Linux.
 
     cachestat(2) needs no mapping, but it also counts pages that the disk is still filling.
     """
@@ -311,9 +311,9 @@ class OsFile:
 
 
 def start_write_back(files: Iterable[object]) -> None:
-    """Let the disk work on all of these at once, before they are synced one by one. Raises OSError.
+    """Start write-back for all these files at once, before they are synced one by one. Raises OSError.
 
-    Nothing is durable afterwards. As it does not wait, it takes no error away from the sync that follows.
+    This makes nothing durable. The call does not wait, so the following sync still reports any write error.
     """
     for file in files:
         if _SYNC_FILE_RANGE is not None and isinstance(file, OsFile):
@@ -455,7 +455,7 @@ class FileRef:
 
 
 class Loan:
-    """A file that unsent answers keep open. It is returned with the last reference to this."""
+    """Keeps a file open for unsent responses. The loan ends when its last reference is dropped."""
 
     __slots__ = ("__weakref__", "file")
 
@@ -464,7 +464,7 @@ class Loan:
 
 
 class FileCache:
-    """Keeps at most `capacity` files open beyond those in use. Lent files count, and are at most half."""
+    """An LRU cache of at most `capacity` open files. Lent files count, and may take at most half of it."""
 
     def __init__(self, files: Files, capacity: int) -> None:
         self._files = files
@@ -489,7 +489,7 @@ class FileCache:
         return self._keep(ref, self.retrying(lambda: self._files.open(ref.path, mode)))
 
     def lend(self, file: OsFile) -> Loan | None:
-        """Keep a file open for an answer, whatever becomes of its name. None if too many are lent."""
+        """Keep a file open for a response, even if it is deleted or replaced. None if too many are lent."""
         loan = self._lent.get(id(file))
         if loan is None and len(self._lent) < self._capacity // 2:
             with self._lock:
@@ -600,7 +600,7 @@ class SharingFiles:
 
 
 class PatientFiles(SharingFiles):
-    """The variant for threads, which waits for a free descriptor so that its work can finish."""
+    """`SharingFiles` for threads: a call waits for a free file descriptor instead of failing."""
 
     def open(self, path: str, mode: OpenMode) -> File:
         return with_retries(lambda: super(PatientFiles, self).open(path, mode))

@@ -18,7 +18,7 @@ RESUME_FACTOR = 1.1
 """Resume only 10 % above the reserve, so that accepting does not flicker."""
 
 FULL_BYTES = 64 << 10
-"""A disk with less is full, even if a small write would still fit somewhere."""
+"""A disk with less free space counts as full, even if a small write would still fit."""
 
 _log = logging.getLogger("rivven.log")
 

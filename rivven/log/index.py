@@ -42,12 +42,12 @@ class SegmentIndex:
 
     @property
     def entries(self) -> list[tuple[int, int]]:
-        """(relative last offset, position)"""
+        """The offset index as (relative last offset, position) pairs."""
         return list(zip(self._offsets, self._positions, strict=True))
 
     @property
     def time_entries(self) -> list[tuple[int, int]]:
-        """(timestamp, relative last offset)"""
+        """The time index as (timestamp, relative last offset) pairs."""
         return list(zip(self._times, self._time_offsets, strict=True))
 
     def add(self, relative_offset: int, position: int) -> None:
@@ -63,13 +63,13 @@ class SegmentIndex:
         self._time_offsets.append(relative_offset)
 
     def entry_before(self, relative_offset: int) -> tuple[int, int]:
-        """(position, relative last offset of the batch there) to scan forward from; (0, -1): the start."""
+        """Returns the entry to scan from as (position, relative last offset); (0, -1) means the start."""
         at = bisect_right(self._offsets, relative_offset) - 1
         return (self._positions[at], self._offsets[at]) if at >= 0 else (0, -1)
 
     def time_before(self, timestamp: int) -> tuple[int, int] | None:
-        """The last entry (timestamp, relative last offset) earlier than `timestamp`: no batch up to it is
-        later."""
+        """Returns the last time entry (timestamp, relative last offset) earlier than `timestamp`, or None. No
+        batch up to that offset has a later timestamp than the entry."""
         at = bisect_left(self._times, timestamp) - 1
         return (self._times[at], self._time_offsets[at]) if at >= 0 else None
 

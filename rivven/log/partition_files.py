@@ -23,7 +23,7 @@ from rivven.log.segment_index import load_index
 from rivven.log.segment_kind import headers_from
 
 REMOTE_START_NAME = "remote-start"
-"""The file of `remote_start`, which only a log with a remote part has."""
+"""The name of the file that `remote_start` writes. Only a log with records in the bucket has it."""
 
 STALE_SUFFIXES = (".deleted", ".tmp")
 """The suffixes of files that an interrupted deletion or replacement leaves behind."""
@@ -66,15 +66,15 @@ class OpenPlan:
     replicated: bool = False
     """The controller assigns the epochs. Recovery raises none, and takes the newest ones from the batches."""
     tiered: bool = False
-    """Its segments go early, so each needs the snapshot of the producers before it."""
+    """The topic is tiered: local segments are deleted early, so each needs a producer snapshot."""
 
 
 @dataclass(slots=True)
 class OpenedPartition:
-    """What was found in a partition's directory.
+    """The state that was read from a partition's directory.
 
-    `cut_bytes` were taken off its end, `kept_bytes` are in files put aside by this recovery and earlier ones;
-    `touched` says that index and producers differ from what is on disk.
+    `cut_bytes` were cut off the log's end; `kept_bytes` is the size of all cut files, old and new. `touched`
+    means that the index and the producer state differ from their files.
     """
 
     segments: list[Segment]
@@ -89,7 +89,7 @@ class OpenedPartition:
     never_plain: bool = False
     """True if the directory has the mark of `encryption.plain_history`."""
     noted: bool = True
-    """The notes are on the disk."""
+    """True if the file `partition-notes` exists and is intact."""
 
 
 def finish_pending(files: Files, directory: str) -> list[str]:
@@ -127,7 +127,7 @@ def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionN
 def find_segments(
     files: Files, plan: OpenPlan, names: list[str], log_start: int, notes: PartitionNotes
 ) -> list[Segment]:
-    """Segments in order, without those that end before the log's start: their deletion was under way."""
+    """Returns the segments in order, after deleting any that retention left below the log start offset."""
     directory = plan.directory
     bases = sorted(base for name in names if (base := base_offset_of(name)) is not None)
     while len(bases) > 1 and bases[1] <= log_start:
@@ -148,7 +148,7 @@ def find_segments(
 
 
 def add_active_segment(segments: list[Segment], plan: OpenPlan, notes: PartitionNotes, log_end: int) -> None:
-    """A log without a segment to append to gets one in memory; the file comes with the first append.
+    """Add an in-memory active segment if the log has none to append to. The first append creates its file.
 
     A segment that is followed by a given-up range is never appended to.
     """

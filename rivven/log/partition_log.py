@@ -1,6 +1,6 @@
-"""One partition's log: the store of what is on disk, together with its writer and its reader.
+"""One partition's log: its on-disk state (`LogStore`), together with its writer and its reader.
 
-It knows offsets, bytes and epochs. Who may append, and which batches are valid, is decided before.
+The log knows offsets, bytes and epochs. Callers authorize appends and validate batches beforehand.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from rivven.records.batch import NO_PRODUCER_ID
 
 
 class PartitionLog(LogStore):
-    """A store with its `writer` and `reader`. Only what needs both the store and the writer is here."""
+    """A `LogStore` with its `writer` and `reader`, and the operations that need both store and writer."""
 
     __slots__ = ("reader", "writer")
 
@@ -46,7 +46,7 @@ class PartitionLog(LogStore):
         super().delete()
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
-        """The part that may be compacted, if any. It rolls when max.compaction.lag.ms asks for that."""
+        """Returns the compactable segments, or None. Rolls the log if max.compaction.lag.ms requires it."""
         if (
             self.deleted
             or not self.online
@@ -93,7 +93,7 @@ class PartitionLog(LogStore):
         return self.config.min_compaction_lag_ms > 0 or self.config.max_compaction_lag_ms < LONG_MAX
 
     def _learn_times(self, loaded: LoadedLog, count: int) -> bool:
-        """Begin to load the unknown times of the first segments, and say whether there are any."""
+        """Start loading unknown timestamps of the first `count` segments. Returns whether any is unknown."""
         unknown = [
             segment for segment in loaded.segments[:count] if segment.max_timestamp == UNKNOWN_TIMESTAMP
         ]

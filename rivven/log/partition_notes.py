@@ -40,9 +40,9 @@ _log = logging.getLogger("rivven.log")
 
 @dataclass(frozen=True, slots=True)
 class GivenUp:
-    """Offsets `first_offset` up to `next_offset`, which readers skip.
+    """A range that an operator gave up as lost: readers skip offsets `first_offset` up to `next_offset`.
 
-    They were between two positions of the segment with this base offset; `NO_SEGMENT` when no file has them.
+    `start` and `end` are its positions in the segment with base offset `segment` (`NO_SEGMENT` if missing).
     """
 
     segment: int
@@ -61,13 +61,13 @@ class PartitionNotes:
     """Gaps below this offset come from compactions that wrote no notes."""
     reaches: Mapping[int, int] = field(default_factory=dict)
     """Maps the base offset of a compacted segment to the offset after the last one it covers. A segment that
-    a follower wrote with gaps has its own base offset here: it explains no gap behind its last batch."""
+    a follower wrote with gaps maps to its own base offset, which allows no gap after its last batch."""
     given_up: tuple[GivenUp, ...] = ()
 
     def with_reach(self, base_offset: int, end_offset: int, present: Container[int] = ()) -> PartitionNotes:
-        """Note that one compacted segment covers these offsets and replaces all segments among them.
+        """Returns notes in which one compacted segment covers these offsets and replaces the segments there.
 
-        The notes of those still `present` stay, because the exchange may fail.
+        The entries of segments in `present` are kept, because the swap may still fail.
         """
         reaches = {
             base: end
@@ -77,7 +77,7 @@ class PartitionNotes:
         return dataclasses.replace(self, reaches=reaches)
 
     def starting_at(self, log_start_offset: int, first_segment: int) -> PartitionNotes:
-        """Forget what lies before the new start. Gaps and holes stay noted from `first_segment` on."""
+        """Returns the notes for a new log start. Gaps and holes from `first_segment` on are kept."""
         return dataclasses.replace(
             self,
             log_start_offset=log_start_offset,
@@ -94,7 +94,7 @@ class PartitionNotes:
         )
 
     def ending_at(self, active_base: int, log_end: int) -> PartitionNotes:
-        """The notes of a log that may have been truncated: they must not explain a gap in what comes next."""
+        """Returns the notes after a possible truncation, so that they allow no gap in later appends."""
         reaches = {base: end if base < active_base else base for base, end in self.reaches.items()}
         return dataclasses.replace(self, reaches=reaches, gaps_noted_from=min(self.gaps_noted_from, log_end))
 
@@ -186,7 +186,7 @@ def encode(notes: PartitionNotes) -> bytes:
 
 
 def decode(path: str, payload: bytes) -> PartitionNotes:
-    """Raises FramedFileDamaged."""
+    """Decode the payload of a `partition-notes` file. Raises FramedFileDamaged."""
     if len(payload) < _head.size:
         raise FramedFileDamaged(path, "is too short")
     log_start, gaps_from, reaches, given_up = _head.unpack_from(payload)

@@ -20,9 +20,9 @@ _log = logging.getLogger("rivven.log")
 
 
 class ProducerReplay:
-    """Continues `producers`, which has the state at offset `start`.
+    """Replays batches into `producers`, which holds the producer state at offset `start`.
 
-    Activity counts from `now_ms`, because expiry must not forget too early.
+    Replayed producers count as active at `now_ms`, so that none expires too early.
     """
 
     def __init__(
@@ -34,7 +34,7 @@ class ProducerReplay:
         self._start = self._expected = start
         self._now_ms = now_ms
         self.outdated = False
-        """A transaction that was open at the start may have lost its marker to compaction or retention."""
+        """True if compaction or retention may have removed the marker of a transaction open at `start`."""
 
     def run(self, segments: Sequence[Segment], end: int, high_watermark: int = LONG_MAX) -> None:
         """Replay the batches up to offset `end`. Raises StorageFailed and OSError."""
@@ -80,7 +80,7 @@ class ProducerReplay:
         if transactions is None or not transactions.open:
             return
         if any(part.first_offset < end and start < part.next_offset for part in self._notes.given_up):
-            # Their markers may have been there. The producer's next commit must not make them visible.
+            # The lost range may have held their markers. A later commit must not make their records visible.
             _log.warning(
                 "%s: %d transactions count as aborted, because they were open where offset %d was given up",
                 segment.data.path,

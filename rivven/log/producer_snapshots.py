@@ -1,7 +1,7 @@
-"""Producer state on disk: `<offset>.snapshot` says what producers had sent below that offset. Blocking.
+"""Producer snapshots: `<offset>.snapshot` holds the producer state below that offset. The calls block.
 
-Written at every roll and at shutdown. One beyond the end of the log is discarded, a damaged one ignored; what
-is missing since the newest good one is rebuilt from the batches.
+A snapshot is written at every roll and at shutdown. A snapshot beyond the log end is deleted, and a damaged
+one is ignored. The state after the newest usable snapshot is rebuilt from the batches.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def save_snapshot(
 ) -> None:
     """Write a snapshot durably, and remove older ones below `keep_from`. Raises OSError."""
     framed_file.write_whole(files, segment_path(directory, offset, "snapshot"), content).sync()
-    if keep_from != LONG_MAX:  # A tiered log deletes the segments from which it could be made again.
+    if keep_from != LONG_MAX:  # A tiered log deletes the segments that could rebuild this snapshot.
         files.sync_directory(directory)
     for old in snapshot_offsets(files.list(directory))[:-SNAPSHOTS_KEPT]:
         if old < keep_from:
@@ -164,7 +164,7 @@ def _replay(
         if following.base_offset > start:
             replay.run([segment], following.base_offset, committed)
             _save_indexes(files, plan.directory, producers, following.base_offset)
-            if plan.tiered and not replay.outdated:  # The crash has taken the snapshot of this roll.
+            if plan.tiered and not replay.outdated:  # The crash lost this roll's snapshot.
                 with suppress(OSError):
                     save_snapshot(files, plan.directory, following.base_offset, encode_snapshot(producers), 0)
     replay.run(segments[-1:], log_end, committed)

@@ -102,7 +102,7 @@ class Producers:
         return self.transactions
 
     def check(self, header: BatchHeader) -> SentBatch | None:
-        """The earlier batch this one repeats, or None when it may be appended. Raises SequenceRefused."""
+        """Returns the original of a duplicate batch, or None for a new batch. Raises SequenceRefused."""
         entry = self._entries.get(header.producer_id)
         if entry is None:
             return None
@@ -131,8 +131,8 @@ class Producers:
     def check_marker(self, producer_id: int, epoch: int, marker: Marker, transaction_version: int) -> None:
         """Raises SequenceRefused for a marker of a fenced producer or coordinator.
 
-        From version 2 on every marker raises the epoch. One with the epoch of the open transaction is
-        therefore a late copy of the marker before it (KIP-1228).
+        From transaction version 2 on, every marker raises the producer epoch. A marker with the epoch of the
+        open transaction is therefore a late copy of the previous marker (KIP-1228).
         """
         entry = self._entries.get(producer_id)
         if entry is None:
@@ -156,7 +156,7 @@ class Producers:
         if (first := header.base_sequence) >= 0:
             delta = header.last_offset_delta
             sent = first, (first + delta) & _SEQUENCE_MASK, base_offset, base_offset + delta, timestamp
-            # The constructors of named tuples are Python code, and nearly every batch comes by here.
+            # tuple.__new__ skips the slow Python constructor, because nearly every batch takes this path.
             batches = (*batches[1 - WINDOW_BATCHES :], tuple.__new__(SentBatch, sent))
         state = NO_TRANSACTION if old is None else old.transaction
         if header.attributes & TRANSACTIONAL and state.first_offset < 0:

@@ -62,7 +62,7 @@ T = TypeVar("T")
 
 
 class CandidateBatch(NamedTuple):
-    """A batch that may hold the answer, opened if it was sealed, and the offset after it."""
+    """A batch, decrypted if needed, that may hold the result of a timestamp lookup, and its next offset."""
 
     batch: bytes
     next_offset: int
@@ -80,10 +80,10 @@ class LogReader:
     def read(
         self, offset: int, max_bytes: int, upper_bound: int, *, at_least_one: bool, spans: bool = False
     ) -> ReadResult | None:
-        """Whole batches from the one containing or following `offset`, from memory; None when that would
-        block.
+        """Returns whole batches from the one containing or following `offset`, or None if the read would
+        block on the disk.
 
-        At most `max_bytes`, but the first batch whole if `at_least_one`; never a batch reaching
+        The result has at most `max_bytes`, but includes the first batch if `at_least_one`. No batch reaches
         `upper_bound`. With `spans`, a `FileSpan` may stand in for a buffer, and the bound must not exceed the
         high watermark. Raises OFFSET_OUT_OF_RANGE, KAFKA_STORAGE_ERROR.
         """
@@ -146,7 +146,7 @@ class LogReader:
     async def read_cold(
         self, offset: int, max_bytes: int, upper_bound: int, *, at_least_one: bool
     ) -> ReadResult:
-        """Like `read`, from the segments' byte sources if necessary."""
+        """Like `read`, but runs on a reader thread, so it also reads bytes that are not in memory."""
         self._readable(offset)
         if offset >= upper_bound:
             return ReadResult([], 0, offset, offset)
@@ -183,9 +183,9 @@ class LogReader:
     async def with_aborted(
         self, start: int, end: int, buffers: list[Buffer], forgotten_end: int
     ) -> tuple[list[Aborted], list[Buffer]]:
-        """The aborted transactions among the batches read for `start..end`, and the batches to send.
+        """Returns the aborted transactions among the batches read for `start..end`, and the batches to send.
 
-        `forgotten_end` is that of the log's transactions before the read. Raises KAFKA_STORAGE_ERROR.
+        `forgotten_end` is `PartitionTransactions.forgotten_end` before the read. Raises KAFKA_STORAGE_ERROR.
         """
         loaded = self._store.usable()
         transactions, notes = loaded.producers.with_transactions(), loaded.notes
@@ -236,8 +236,8 @@ class LogReader:
             loaded.touched = True
 
     def bytes_available(self, from_offset: int, upper_bound: int, cap: int) -> int:
-        """About how many bytes lie between two offsets, at most `cap`: by index, without reading; 0 only
-        if none."""
+        """Estimate the bytes between two offsets from the index, without reading, up to `cap`. Returns 0 only
+        if there is nothing to read."""
         if from_offset >= upper_bound or self._store.offline_reason is not None:
             return 0
         loaded = self._store.usable()
@@ -350,7 +350,7 @@ def _read_from_sources(
     request: ReadRequest,
     interval: int,
 ) -> tuple[Segment, SegmentRead, Exception | None]:
-    """On a reader thread: the segment that was read last, what was found, or why it could not be read."""
+    """Read on a reader thread. Returns the last segment read, the result, and the error if it failed."""
     for segment in segments:
         try:
             if start is None:

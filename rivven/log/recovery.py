@@ -53,7 +53,7 @@ _log = logging.getLogger("rivven.log")
 
 
 def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartition:
-    """Compare sizes and scan nothing, which is quick enough for the loop. Raises as `recover` does."""
+    """Open a cleanly closed log. It only compares sizes, so it may run on the loop. Raises like `recover`."""
     saved, directory = plan.saved, plan.directory
     names = finish_pending(files, directory)
     notes, noted = notes_of(files, plan, names)
@@ -151,7 +151,7 @@ class _Recovery:
         )
 
     def _finish_truncation(self, kept: list[Segment], log_end: int) -> LeaderEpochs:
-        """Durably drop what notes and epochs say about offsets behind the end, and return the epochs."""
+        """Durably drop the notes and leader epochs beyond the log end, and return the epochs."""
         notes = self._notes.ending_at(kept[-1].base_offset, log_end)
         if notes != self._notes and self._noted:
             partition_notes.save(self._files, self._directory, notes)
@@ -165,9 +165,9 @@ class _Recovery:
         return epochs
 
     def _as_in_batches(self, epochs: LeaderEpochs, log_end: int) -> LeaderEpochs:
-        """Correct the epochs by the batches.
+        """Correct the leader epochs to match the batch headers.
 
-        A replicated log's file may be behind or ahead of them (`epoch_saver`).
+        A replicated log's epoch file may be behind or ahead of its batches (`epoch_saver`).
         """
         before = epochs.entries
         for epoch, start, first, last in self._epoch_runs:
@@ -214,7 +214,7 @@ class _Recovery:
         return False
 
     def _scan_tail(self, segments: list[Segment]) -> tuple[list[Segment], int]:
-        """Verify every segment that reaches the recovery point; the segments kept and the log's end."""
+        """Verify each segment that reaches the recovery point. Returns the kept segments and the log end."""
         kept: list[Segment] = []
         expected = self._start
         if segments:
@@ -353,12 +353,12 @@ class _Recovery:
         return expected, None
 
     def _cut_off(self, kept: list[Segment], file: File, log_end: int) -> None:
-        """Cut the last segment kept at its verified end."""
+        """Truncate the last kept segment at its verified end, and save the rest in a cut file."""
         segment = kept[-1]
         position = segment.written_position
         if position == 0:
             segment.sealed = None
-        # Behind a gap, the name of an empty file is all that says where the log ends.
+        # After an offset gap, only the name of the empty segment file records the log end offset.
         behind_gap = len(kept) > 1 and self._notes.explains(kept[-2].base_offset, log_end - 1, log_end)
         if position == 0 and not behind_gap:
             self._put_aside(kept[:-1], [segment], log_end)
@@ -372,7 +372,7 @@ class _Recovery:
         file.sync()
 
     def _put_aside(self, kept: list[Segment], segments: list[Segment], log_end: int) -> None:
-        """Keep the segments at and after a cut whole, under other names."""
+        """Rename the segments at and after a cut to cut files, so that their bytes are kept."""
         for segment in segments:
             if self._files.size(segment.data.path):
                 self._raise_epoch(kept, log_end)

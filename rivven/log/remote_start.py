@@ -1,7 +1,7 @@
-"""The file `remote-start` says that the records from an offset up to the local start are in a bucket.
+"""The file `remote-start` holds the offset from which the records below the local log start are in a bucket.
 
-A replica writes it before it deletes or skips the first such record. It therefore knows where the whole log
-starts while the bucket is down, and can tell a head that has vanished from one that was never written.
+A replica writes the file before it deletes or skips the first such record. It therefore knows the log start
+offset while the bucket is down, and can tell lost remote records from records that were never written.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class RemoteStart(NamedTuple):
 
 
 def load(files: Files, directory: str, era: int) -> int | None:
-    """The start of the whole log, None if it has no remote part. An unreadable file gives up no record."""
+    """Returns the tiered log's start offset: None without a remote part, 0 if the file is unreadable."""
     path = f"{directory}/{REMOTE_START_NAME}"
     try:
         found = framed_file.read(files, path, REMOTE_START_MAGIC, REMOTE_START_VERSION)

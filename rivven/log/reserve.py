@@ -36,7 +36,7 @@ They hold about 800 audit lines, or thousands of metadata changes.
 """
 
 WITHOUT: Final = (".index", ".timeindex", ".txnindex", ".snapshot", ".cleaned", ".swap")
-"""Files that may not use the reserve, because they can be rebuilt from the records at any time."""
+"""The suffixes of files that may not use the reserve, because they can be rebuilt from the records."""
 
 T = TypeVar("T")
 _log = logging.getLogger("rivven.log")
@@ -54,11 +54,11 @@ class DiskReserve:
         self._entropy = entropy
         self._lock = threading.Lock()
         self.full = False
-        """The disk ran full, and its free space has not yet returned to the size of the reserve."""
+        """True from when the disk ran full until the reserve is refilled and 1 MiB more is free."""
         self.became_full: Callable[[], None] = lambda: None
-        """Called on whatever thread notices, before the first block is lent."""
+        """Called when the disk is found full, on that thread, before the reserve frees its first block."""
         self.was_used: Callable[[], None] = lambda: None
-        """Called on the thread that used the reserve, while the unused freed blocks are still free."""
+        """Called on the thread that used the reserve, so that leftover freed blocks are reclaimed at once."""
         self.served: set[str] = set()
         """Directories of the partitions that hold audit lines. Their records may use the reserve too."""
 

@@ -1,8 +1,8 @@
-"""Deciding where a log starts: by age, by size or on request.
+"""Retention: advances the log start offset by age, by size or on request (DeleteRecords).
 
 The new start is durable before a file is removed, so a crash can bring back files but never records. Nothing
-at or above the high watermark is deleted. A segment is as old as its largest timestamp. It is as old as its
-file if it has no timestamp, or if that lies in the future and the bucket keeps the records.
+at or above the high watermark is deleted. A segment's age comes from its largest timestamp. The file's mtime
+is used instead if there is no timestamp, or if it lies in the future and the bucket keeps the records.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ async def delete_expired(log: PartitionLog, now_ms: int, remote_end: int | None 
 
 
 async def retained_start(log: PartitionLog, now_ms: int, remote_end: int | None) -> int:
-    """Where the local log begins once its expired segments are gone. Raises KAFKA_STORAGE_ERROR."""
+    """Returns the local log start offset after expired segments are deleted. Raises KAFKA_STORAGE_ERROR."""
     loaded = log.usable()
     if log.config.deletes_locally and not loaded.replacing:
         await _learn_timestamps(log, loaded)
@@ -78,8 +78,8 @@ async def retained_start(log: PartitionLog, now_ms: int, remote_end: int | None)
 
 
 def _nothing_is_due(log: PartitionLog, now_ms: int) -> bool:
-    """Whether nothing is due by age or size, judged without opening the log. Its producers expire after its
-    next use."""
+    """Whether retention can skip this log, judged without opening it. The producers of an unopened log expire
+    after its next use."""
     if log.loaded is not None:
         return False
     if log.size_bytes == 0 or not log.config.deletes_locally:
@@ -121,7 +121,7 @@ def _load_timestamps(context: LogContext, segments: Sequence[Segment], interval:
 
 
 def _new_start(log: PartitionLog, loaded: LoadedLog, now_ms: int, bound: int) -> int:
-    """Where the log begins once expired segments are gone; rolls when even the active one is expired."""
+    """Returns the log start offset after retention. Rolls the active segment if it has expired too."""
     age_max, size_max = log.config.local_retention
     excess = _committed_bytes(log, loaded) - size_max if size_max >= 0 else 0
     start, stays_remote = log.log_start_offset, log.config.remote_storage_enable and bound < LONG_MAX
@@ -130,8 +130,8 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, now_ms: int, bound: int) ->
         too_old = age_max >= 0 and _expired(log, segment, now_ms, stays_remote=stays_remote)
         too_much = size_max >= 0 and excess >= segment.end_position > 0
         if not (too_old or segment.end_position):
-            # An emptied segment goes with a later one. Moving the start for it alone would reset the
-            # consumers whose offsets lie in it.
+            # An empty segment is deleted only with a later one. Moving the log start for it alone would reset
+            # the consumers whose offsets lie in it.
             continue
         if end > log.committed_end or not (too_old or too_much):
             break
@@ -151,7 +151,7 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, now_ms: int, bound: int) ->
 
 
 def _committed_bytes(log: PartitionLog, loaded: LoadedLog) -> int:
-    """What is not committed may be cut off, so it pushes nothing out. The index is exact enough."""
+    """Estimates the committed bytes by index. Only they count for retention, as the rest may be truncated."""
     if log.committed_end >= log.log_end_offset:
         return log.size_bytes
     tail = loaded.segments[loaded.number_of(log.committed_end) :]

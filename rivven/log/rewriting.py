@@ -1,9 +1,9 @@
 """Reads closed segments batch by batch and writes a new one, plain or sealed, in a worker process.
 
-Compaction and re-encryption use it. Every batch is checked before it is used, a sealed one by the CRC-32C of
-its frame, by its key and by its own CRC; damage is CorruptMessage with file and position. The new segment is
-another incarnation under another data key. It must not know where keys come from or decide what a new segment
-holds.
+Compaction and re-encryption use this module. Every batch's CRC is checked before use, and for a sealed batch
+also its frame's CRC-32C and authentication tag. Damage raises CorruptMessage with file and position. A new
+sealed segment gets a new incarnation and data key. The module must not know where keys come from, or decide
+what a new segment holds.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from rivven.log.scanning import Hole, past_holes
 from rivven.records.batch import HEADER_BYTES, BatchHeader, CorruptBatch, crc_matches, parse_header
 
 READ_BYTES = 4 * 1024 * 1024
-"""Bytes per read: enough to make calls cheap, and little beside the key map of a compaction."""
+"""Bytes per read: enough to amortize system calls, yet small compared with a compaction's key map."""
 
 WRITE_BYTES = 4 * 1024 * 1024
 WRITE_BUFFERS = 512
@@ -71,7 +71,7 @@ class Read(NamedTuple):
 
 
 def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterator[Read]:
-    """The batches of a segment in order from a position, each checked and opened.
+    """Yield a segment's batches from `position` on, each checked, and decrypted if it is sealed.
 
     Raises CorruptMessage with file and position, KeyUnavailable and OSError.
     """
@@ -101,7 +101,7 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
 
 
 def _seal_of(file: File, source: SourceSegment) -> Seal | None:
-    """The seal that opens a source's frames, or None if the source is plain."""
+    """Returns the header and cipher that decrypt the source's frames, or None if the source is plain."""
     if source.size_bytes == 0:
         return None
     try:
@@ -135,7 +135,7 @@ def _checked(stored: memoryview, position: int, seal: Seal | None) -> tuple[memo
 
 
 def seal_for(target: Target) -> Seal | None:
-    """The seal for a target's frames, or None if the target stays plain."""
+    """Returns the header and cipher that encrypt the target's frames, or None if the target stays plain."""
     if target.header is None or target.key is None:
         return None
     header = parse_segment_header(target.header)
@@ -155,9 +155,9 @@ class SegmentWriter:
         self._waiting_bytes = 0
 
     def add(self, batch: memoryview | bytearray) -> None:
-        """Place one batch, behind the header of a sealed segment if it is the first.
+        """Append one batch. The first batch of a sealed segment is preceded by the segment header.
 
-        Raises StorageFailed when an index could not point behind it, and OSError.
+        Raises StorageFailed if the position is too large for an index, and OSError.
         """
         if self._seal is not None and self._position + self._waiting_bytes == 0:
             self._put(self._seal.header.encode())

@@ -91,7 +91,7 @@ def forged(segment: ClosedSegment) -> CorruptMessage:
 def fields_of(
     segment: ClosedSegment, header: SegmentHeader | None, keys: RewritingKeys | None
 ) -> SourceFields:
-    """What a worker needs to read a segment with this header. Raises CorruptMessage, KeyUnavailable."""
+    """Returns a worker's arguments for reading a segment. Raises CorruptMessage, KeyUnavailable."""
     try:
         key = None if header is None else _required(keys, segment.path).export(header)
     except FrameRefused:

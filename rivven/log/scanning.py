@@ -90,7 +90,7 @@ def past_holes(position: int, holes: Sequence[Hole]) -> int:
 
 
 def parts_between(position: int, end: int, holes: Sequence[Hole]) -> Iterator[tuple[int, int]]:
-    """What is left of [position, end) without the holes."""
+    """Yield the (start, end) ranges of [position, end) that lie outside the holes."""
     for start, stop in holes:
         if stop <= position or start >= end:
             continue

@@ -48,9 +48,9 @@ def base_offset_of(name: str, suffix: str = "log") -> int | None:
 
 
 class Segment:
-    """`end_position` counts queued bytes too; `written_position` only what is in the file.
+    """One log segment. `end_position` includes queued bytes; `written_position` only those in the file.
 
-    The header of a sealed segment is written with its first frame: at position 0 nothing is there at all.
+    The header of a sealed segment is written with its first frame, so an empty segment has no header.
     """
 
     __slots__ = (
@@ -104,22 +104,22 @@ class Segment:
         self.only_sealed = False
         """True if the topic has only sealed segments, so that this one is a forgery if it is plain."""
         self.seal: Seal | None = None
-        """The seal for new frames. Only the active segment has one."""
+        """The header and cipher for encrypting new frames. Only the active segment has them."""
         self.seals = 0
-        """The known number of uses of the data key, which random nonces limit."""
+        """How often the data key is known to have been used. Random nonces limit this to `SEALS_MAX`."""
 
     def __repr__(self) -> str:
         return f"Segment({self.data.path}, {self.end_position} bytes)"
 
     @property
     def start(self) -> int:
-        """The position of the first batch. The segment's kind must be known."""
+        """The position of the first batch. `sealed` must have been read from the file."""
         assert self.sealed is not UNREAD
         return 0 if self.sealed is None else SEGMENT_HEADER_BYTES
 
     @property
     def overhead(self) -> int:
-        """The bytes that storing adds to each batch. The segment's kind must be known."""
+        """The bytes that encryption adds to each batch. `sealed` must have been read from the file."""
         assert self.sealed is not UNREAD
         return 0 if self.sealed is None else FRAME_OVERHEAD_BYTES
 
@@ -137,7 +137,7 @@ class Segment:
             self.sealed = None
 
     def takes(self, size: int, last_offset: int, segment_bytes: int, interval: int) -> bool:
-        """Whether a batch still fits by size, offset span and index entries; an empty one takes any size."""
+        """Whether a batch fits by size, offset span and index entries. An empty segment takes any size."""
         if last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
             return False
         if self.end_position + size > segment_bytes and self.end_position > 0:

@@ -88,10 +88,10 @@ def _read(files: Files, segment: Segment) -> SegmentIndex | None:
 
 
 def _adopt(cache: FileCache, segment: Segment, index: SegmentIndex) -> bool:
-    """Take over an index and find the segment's largest timestamp; False when it does not fit the batches.
+    """Attach an index to the segment and find its largest timestamp. False if it does not fit the batches.
 
-    Checks the last entries of both; others are checked when used. What follows the last entry is walked, so
-    an index that ends too early costs time, nothing else.
+    Only the last offset entry and time entry are checked here; the others are checked when used. The batches
+    after the last entry are scanned, so an index that ends too early only costs time.
     """
     last_time = index.last_time() or (-1, -1)
     try:

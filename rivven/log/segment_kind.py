@@ -32,9 +32,9 @@ class PlainRefused(SegmentRefused):
 
 
 def learn(cache: FileCache, segment: Segment) -> SegmentHeader | None:
-    """The header of a sealed segment, None for a plain one. Blocking.
+    """Read and cache a segment's header. Returns None for a plain segment. Blocking.
 
-    Raises BatchDamaged, PlainRefused where none may be plain, and OSError.
+    Raises BatchDamaged, OSError, and PlainRefused if the topic has only sealed segments.
     """
     sealed = segment.sealed
     if isinstance(sealed, Unread):
@@ -44,7 +44,7 @@ def learn(cache: FileCache, segment: Segment) -> SegmentHeader | None:
 
 
 def learn_cached(segment: Segment, content: Buffer | None) -> bool:
-    """Learn the kind from the page cache; False if too little of the file's beginning is cached."""
+    """Set `segment.sealed` from cached bytes. Returns False if too little of the file's start is cached."""
     if isinstance(segment.sealed, Unread):
         if content is None or len(content) < min(SEGMENT_HEADER_BYTES, segment.written_position):
             return False

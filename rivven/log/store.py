@@ -119,7 +119,7 @@ class LoadedLog:
         self.never_plain = False
         """The directory has the mark of `encryption.plain_history`."""
         self.touched = False
-        """Index and producers differ from what a clean shutdown left on disk."""
+        """True if the index or the producer state differs from the files of the last clean shutdown."""
 
     @property
     def active(self) -> Segment:
@@ -136,9 +136,9 @@ class LoadedLog:
         return self.segments[following].base_offset if following < len(self.segments) else log_end_offset
 
     def locate(self, offset: int) -> tuple[int, int, int] | None:
-        """(number of the segment, position to scan forward from, last offset an index claims for it or -1).
+        """Returns (segment number, position to scan from, last offset that the index gives there or -1).
 
-        None when the segment's index is not in memory.
+        Returns None when the segment's index is not in memory.
         """
         known = self.positions.get(offset)
         number = self.number_of(offset)
@@ -235,11 +235,11 @@ class LogStore:
         self.tombstones_end = saved.tombstones_end
         """Below this offset, compaction has dropped tombstones here or in the leader's log."""
         self.shared_end = 0
-        """Below this offset, answers and sockets may share the pages of the files (`file_spans`)."""
+        """Below this offset, unsent responses and sockets may share the files' pages (`file_spans`)."""
         self.copied_end: int | None = None
         """The log end of a follower that is catching up. Compaction stays below it."""
         self.remote_end: Callable[[], int] | None = None
-        """Where the uploaded part ends, if the log has one. Compaction stays below it."""
+        """Returns the end offset of the log's uploaded part, if any. Compaction stays below it."""
         self.written_listener: Callable[[], None] | None = None
         """Called on the loop when the written end has moved, before those bytes are synced."""
         self.size_bytes = saved.size_bytes
@@ -255,18 +255,18 @@ class LogStore:
         """Called on the loop when appends that had returned could not be written, or were truncated. The
         log ends at this offset again and stays online."""
         self.hot_tail: HotTail | None = None
-        """The newest batches of sealed segments; the writer makes it."""
+        """The plaintext cache of the newest encrypted batches. The writer creates it on first use."""
         self.loaded: LoadedLog | None = None
         """The open log, or None before its first use."""
         self.high_watermark: Callable[[], int] = _nothing_committed
-        """The owner of the log hands this in, because only the owner knows what other replicas have."""
+        """Returns the high watermark. The log's owner sets it, because only the owner knows the replicas."""
 
     def __repr__(self) -> str:
         return (
             f"PartitionLog({self.topic_id}-{self.partition}, {self.log_start_offset}..{self.log_end_offset})"
         )
 
-    # -- what it is ------------------------------------------------------------------------------------------
+    # -- state -----------------------------------------------------------------------------------------------
 
     @property
     def key(self) -> PartitionKey:
@@ -288,9 +288,9 @@ class LogStore:
 
     @property
     def acknowledgeable_end(self) -> int:
-        """Offsets below may be acknowledged and read: durable, or only written under relaxed flushing.
+        """The offset below which records may be acknowledged and read.
 
-        Transactional batches and markers must always be durable.
+        It is the durable end, or the written end under relaxed flushing; transactional data must be durable.
         """
         if self.config.flush_messages == 1:
             return self.durable_end
@@ -310,18 +310,18 @@ class LogStore:
 
     @property
     def committed_end(self) -> int:
-        """The high watermark as far as this disk has it. Nothing above is deleted or rewritten."""
+        """The high watermark, capped at `acknowledgeable_end`. Nothing above it is deleted or rewritten."""
         return min(self.high_watermark(), self.acknowledgeable_end)
 
     @property
     def disk_bytes(self) -> int:
-        """The size of its files, including those that recovery has put aside."""
+        """The size of the partition's segments, plus the cut files that recovery has put aside."""
         noted = self.context.durable_ends.get(self.key)
         return self.size_bytes + (0 if noted is None else noted.kept_bytes)
 
     @property
     def recovery_point(self) -> int:
-        """Everything below is durable, indexes of full segments included."""
+        """The offset below which all batches, and the indexes of full segments, are durable."""
         loaded, point = self.loaded, self.durable_end
         if loaded is not None and loaded.finishing:
             point = min(point, loaded.finishing[0].segment.base_offset)
@@ -444,7 +444,7 @@ class LogStore:
         self.log_end_offset = self.written_end = self.durable_end = opened.log_end_offset
         self.size_bytes = sum(segment.written_position for segment in loaded.segments)
         if self.context.replicated:
-            # All epochs are kept, because a follower that ends near the log start is compared by them.
+            # All epochs are kept, to find the divergence point of a follower that ends near the log start.
             self.leader_epoch = loaded.epochs.current
         else:
             self.leader_epoch = max(self.leader_epoch, loaded.epochs.current)
@@ -468,7 +468,7 @@ class LogStore:
         return loaded
 
     def _open_clean(self) -> None:
-        """Open what a clean shutdown left. A lasting failure takes the log offline."""
+        """Open a log that was shut down cleanly. Any failure but a descriptor shortage takes it offline."""
         context = self.context
         try:
             self.adopt(open_clean(context.files, context.cache, self.open_plan(self.checkpoint_entry)))
@@ -479,7 +479,7 @@ class LogStore:
             raise StorageFailed("the log of this partition is offline") from error
 
     def take_offline(self, reason: str) -> None:
-        """Answer nothing more from this log until the next start."""
+        """Take the log offline: it refuses all requests until the broker restarts."""
         if self.offline_reason is None:
             self.offline_reason = reason
             _log.error("partition %s-%d is offline: %s", self.topic_id, self.partition, reason)
@@ -487,7 +487,7 @@ class LogStore:
             self.tell_progress()
 
     def delete(self) -> None:
-        """Answer nothing more from this log and close its files, so that their space becomes free."""
+        """Mark the log as deleted, so that it refuses requests, and close its files to free their space."""
         self.deleted = True
         self.drop_decrypted()
         loaded = self.loaded
@@ -515,7 +515,7 @@ class LogStore:
     # -- notes -----------------------------------------------------------------------------------------------
 
     async def save_file(self, save: Callable[[Files, str], None], action: str) -> None:
-        """Run `save(files, directory)` on a thread, after earlier ones. Raises KAFKA_STORAGE_ERROR."""
+        """Run `save(files, directory)` on a thread, after earlier saves. Raises KAFKA_STORAGE_ERROR."""
         context = self.context
         if self.deleted:
             return  # a new replica may have its directory by now
@@ -536,7 +536,7 @@ class LogStore:
         loaded.notes_saved = loaded.notes_saved or notes is loaded.notes
 
     def begin_epoch(self, epoch: int, offset: int) -> None:
-        """Let a replicated log carry `epoch` from its end on. Raises ValueError if that goes back."""
+        """Start leader epoch `epoch` at `offset` in a replicated log. Raises ValueError for a lower epoch."""
         loaded = self.loaded or self.usable()
         loaded.epochs = loaded.epochs.continued(epoch, offset)
         since, saved = loaded.unsaved_epochs or (offset, self.leader_epoch)
@@ -618,7 +618,7 @@ class LogStore:
             self.context.durable_ends.put(self.key, noted._replace(kept_bytes=size))
 
     def forget(self, loaded: LoadedLog, segments: Sequence[Segment]) -> None:
-        """Keep nothing in memory for these segments, nor their files open."""
+        """Retire these segments: drop their indexes from memory and close their files."""
         for segment in segments:
             segment.retired = True
             loaded.dirty.discard(segment)
@@ -681,7 +681,7 @@ class LogStore:
         if self.context.replicated and prepared.tombstones_end:
             mark = swap.raised_mark(self.tombstones_end, prepared.tombstones_end)
             if mark > self.high_watermark():
-                return False  # In-sync followers must not end below the mark.
+                return False  # In-sync followers must not end below `tombstones_end`.
             self.tombstones_end = mark
         loaded.replacing = True
         return await self.context.to_its_end(self._replace(loaded, replaced, prepared))
@@ -705,7 +705,7 @@ class LogStore:
                 context.threads, context.janitor, partial(_commit, files, self.path, prepared)
             )
             new = self._switch(loaded, replaced, prepared)
-            # Until the swap is finished, the names of the segment and its indexes mean the old files.
+            # Until the swap is finished, the segment's and its indexes' paths still name the old files.
             new.data.pinned = file
             await on_worker(context.threads, context.janitor, finish)
             new.data.pinned = None
@@ -750,7 +750,7 @@ def _nothing_committed() -> int:
 
 
 def _segments_with(loaded: LoadedLog, old: Sequence[int], prepared: PreparedSegment) -> list[Segment]:
-    """The closed segments with these base offsets, empty unless all are there, one after the other."""
+    """Returns the closed segments with the base offsets `old`, or [] unless all exist and are adjacent."""
     bases = [segment.base_offset for segment in loaded.segments[:-1]]
     if not old or old[0] not in bases:
         return []
@@ -769,7 +769,7 @@ def _commit(files: Files, directory: str, prepared: PreparedSegment) -> File:
 
 
 def _rename_away(files: Files, paths: Sequence[str]) -> None:
-    """Rename first, as a later segment may need the name. The next start removes what a crash leaves."""
+    """Rename files to `.deleted`, as a new segment may need their names. A start removes leftovers."""
     for path in paths:
         try:
             if files.exists(path):

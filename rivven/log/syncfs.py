@@ -1,8 +1,8 @@
 """Linux' syncfs(2), which Python does not offer: one call syncs a whole file system.
 
-It is used only where it does that and reports a failed write-back: Linux 5.8 and later, on file systems known
-to do both. FUSE returns at once and syncs nothing, an overlay does not report what its upper layer lost;
-there, as on unknown file systems, the caller syncs file by file.
+syncfs is used only where it really syncs and reports a failed write-back: on Linux 5.8 and later, on known
+file systems. FUSE returns at once and syncs nothing, and an overlay does not report what its upper layer
+lost. There, as on unknown file systems, the caller syncs file by file.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The interface to threads. The log decides on the event loop and blocks on workers; tests run both in one
 thread.
 
-A worker of one thread runs its jobs in order, and a larger one serves principals in turn. A job ends by
-posting its result to the loop. Nothing here knows what a job does.
+A single-threaded worker runs its jobs in order, and a larger one schedules principals round-robin. A job ends
+by posting its result to the loop. Nothing here knows what a job does.
 """
 
 from __future__ import annotations
@@ -114,8 +114,8 @@ class ThreadWorker:
 
 
 class SharedThreads:
-    """Daemon threads that serve principals in turn. One principal gets `size` of them, and there is one
-    more, so that another principal need not wait."""
+    """A pool of daemon threads that serves principals round-robin. One principal may use `size` threads; the
+    pool has one more, so that another principal need not wait."""
 
     def __init__(self, name: str, size: int) -> None:
         self._name = name
@@ -196,7 +196,7 @@ async def on_worker(threads: Threads, worker: Worker, function: Callable[[], T])
 
 
 def settle(future: asyncio.Future[Any], error: Exception | None, result: object = None) -> None:
-    """Give a future its outcome, unless its waiter has gone."""
+    """Set a future's result or exception, unless the future is already done or cancelled."""
     if future.done():
         return
     if error is None:

@@ -25,8 +25,8 @@ class PartitionTransactions:
         self.open: dict[int, int] = {}
         """Maps producer ids to first offsets, the oldest first."""
         self._ending: list[tuple[int, int]] = []
-        """(marker's offset, first offset) of transactions whose marker may not be committed yet. One that
-        ends while an older one is open needs no entry, so nothing piles up behind a hanging transaction."""
+        """(marker offset, first offset) of transactions whose marker may not be committed yet. A transaction
+        that ends while an older one is open needs no entry, so none pile up behind a hanging transaction."""
         self.indexes: list[AbortedIndex] = []
         self._resident: list[AbortedIndex] = []
         self.forgotten_end = 0
@@ -35,7 +35,7 @@ class PartitionTransactions:
         """Until the log is durable to `strict_end`, nothing unsynced from `held_at` on is acknowledged."""
 
     def stable_end(self, high_watermark: int) -> int:
-        """The first offset of the oldest transaction without a committed marker, or the high watermark."""
+        """Returns the last stable offset: the oldest undecided transaction's start, or the high watermark."""
         ending = self._ending
         if ending and ending[0][0] < high_watermark:
             del ending[: bisect_left(ending, (high_watermark, -1))]
@@ -59,7 +59,7 @@ class PartitionTransactions:
         self.open = dict(sorted(self.open.items(), key=itemgetter(1)))
 
     def cut(self, end: int) -> None:
-        """Forget the markers from this offset on, after `open` was set back. They could not be written."""
+        """Forget the markers from offset `end` on, whose write failed. Roll `open` back before the call."""
         self.sort_open()
         del self._ending[bisect_left(self._ending, (end, -1)) :]
         self.strict_end = min(self.strict_end, end)
@@ -94,7 +94,7 @@ class PartitionTransactions:
         return gone
 
     def encode(self) -> bytes:
-        """The beginning of a snapshot. The open transactions are stored with their producers."""
+        """Returns the transaction part of a producer snapshot. Open transactions go with their producers."""
         parts = [_ending.pack(*pair) for pair in self._ending] + [index.summary for index in self.indexes]
         return _counts.pack(len(self._ending), len(self.indexes)) + b"".join(parts)
 

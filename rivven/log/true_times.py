@@ -42,7 +42,7 @@ class TrueTimes(NamedTuple):
 
 
 def times_path(segment_path: str) -> str:
-    """The file beside a segment's file."""
+    """Returns the path of the `.times` file that belongs to a segment."""
     return f"{segment_path.removesuffix('.log')}.times"
 
 

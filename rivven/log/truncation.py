@@ -1,4 +1,4 @@
-"""The work on files when a log is cut back to an offset (`writer.LogWriter.truncate_to`). It blocks.
+"""The file operations that truncate a log to an offset (`writer.LogWriter.truncate_to`). They block.
 
 Segments are removed from the newest to the oldest, each durably, so a crash at any moment leaves a prefix of
 the old log. Recovery then corrects epochs, producers, indexes and notes, with or without a crash in between.
@@ -36,8 +36,8 @@ def find_cut(cache: FileCache, segment: Segment, offset: int) -> Cut:
 
 
 def check_room_for_copy(files: Files, directory: str, segment: Segment) -> None:
-    """A cut of shared pages writes the whole segment again. Raises OSError while the log is still whole, so
-    that the follower can try again later, and the copy does not fill the disk of other partitions."""
+    """Check for room to copy the segment, as truncating shared pages requires. Raises OSError before the log
+    changes, so that the follower can retry later and the copy does not fill other partitions' disk."""
     if files.free_bytes(directory) < segment.end_position:
         raise OSError(errno.ENOSPC, f"the cut needs room for {segment.end_position} bytes")
 

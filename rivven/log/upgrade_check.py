@@ -153,7 +153,7 @@ class Examiner:
         return log.key in self._waiting
 
     def unreadable(self) -> int:
-        """Stored batches that nobody can read."""
+        """Returns the number of undecodable batches that consumers can still reach."""
         if not self._unreadable:
             return 0
         logs = {log.key: log for log in self._logs()}

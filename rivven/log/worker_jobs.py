@@ -68,11 +68,11 @@ class WorkerLost(WorkerFailed):
 
 
 class JobTooLong(WorkerLost):
-    """A job was given up because its time was over."""
+    """A job was aborted because it exceeded its time limit."""
 
 
 class WorkersBusy(WorkerFailed):
-    """The principal has its share of the waiting jobs."""
+    """The job is refused, because its principal already has its full share of the queue."""
 
 
 def answer_ready() -> None:
@@ -102,7 +102,7 @@ def find_job(name: str) -> Callable[..., Any]:
 
 
 def failure(error: Exception) -> tuple[str, Any]:
-    """A failed job as plain values."""
+    """Convert a job's exception to plain values that can cross the pipe. `raised` converts them back."""
     if isinstance(error, InvalidRecord):
         return "invalid-record", (error.message, error.record_errors, int(error.code))
     if isinstance(error, CorruptMessage):

@@ -1,10 +1,9 @@
-"""Worker processes for whatever loops over records, seen from the event loop.
+"""Pools of worker processes for jobs that loop over records, as the event loop uses them.
 
-A pool starts a process with the first job and ends it after an idle time, which gives its memory back. A job
-that fails, a process that dies and a queue that is full are typed errors; nothing is tried twice. Work that
-clients wait for and work that runs for minutes belong in different pools, or the first waits for the second.
-
-Principals are served in turn (`core.fair_queue`). A job belongs to the principal whose request asks for it.
+A pool starts a process with the first job and ends it after an idle time, to free its memory. A failed job, a
+dead process and a full queue raise typed errors; nothing is retried. Jobs that clients wait for need another
+pool than jobs that run for minutes, or clients would wait for those. Principals are served round-robin
+(`core.fair_queue`). A job belongs to the principal whose request asks for it.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ T = TypeVar("T")
 
 
 def worker_environment(more: Iterable[str] = ()) -> dict[str, str]:
-    """The environment of a worker, with these variables beside the harmless ones."""
+    """Returns a worker's environment: the variables in `_KEPT_ENVIRONMENT` and `more`, and PYTHONPATH."""
     environment = {name: os.environ[name] for name in (*_KEPT_ENVIRONMENT, *more) if name in os.environ}
     return environment | {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 
@@ -117,7 +116,7 @@ class WorkerPool:
 
     @property
     def processes(self) -> int:
-        """Workers serving now (a starting one counts)."""
+        """The number of worker processes, including those that are starting."""
         return self._serving
 
     async def run(self, name: str, *args: Any) -> Any:

@@ -682,7 +682,7 @@ class LogWriter:
         store.log_end_offset = store.written_end
         if store.transactions is not None:
             store.transactions.cut(store.log_end_offset)
-            # Acknowledgements of earlier batches may wait for these.
+            # Acknowledgements of earlier batches may have been waiting for the failed ones to be synced.
             self._context.committer.mark_dirty(self)
         self._take_back(loaded, batches)
         self._drop_epochs_behind_end()

@@ -51,7 +51,7 @@ class CleaningRules:
 
 
 class Kept(Enum):
-    """What became of a batch."""
+    """The outcome of compaction for one batch."""
 
     UNCHANGED = 1
     REWRITTEN = 2
@@ -61,7 +61,7 @@ class Kept(Enum):
 
 
 class Cleaned(NamedTuple):
-    """The outcome for one batch; `batch` is None when the original bytes stay or nothing does."""
+    """Compaction's result for one batch. `batch` is None if the batch is unchanged or dropped."""
 
     kept: Kept
     batch: bytearray | None = None
@@ -73,7 +73,7 @@ _UNCHANGED = Cleaned(Kept.UNCHANGED)
 
 
 def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, needed: bool) -> Cleaned:
-    """Clean a committed batch whose CRC is right. Raises nothing for what a client may have written."""
+    """Compact a committed batch with a valid CRC. Records that do not parse are kept, and raise no error."""
     if header.base_offset >= rules.end_offset:
         return _with_correct_header(batch, header)
     if header.record_count == 0:
@@ -97,14 +97,14 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
 
 
 def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
-    """The outcome for a batch of an aborted transaction. One that is `needed` stays without records."""
+    """Compact a batch of an aborted transaction: drop it, or keep it without records if it is `needed`."""
     if not needed:
         return Cleaned(Kept.DROPPED, None, header.record_count)
     return Cleaned(Kept.EMPTIED, _empty(header), header.record_count) if header.record_count else _UNCHANGED
 
 
 def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, needed: bool) -> Cleaned:
-    """The outcome for a marker. Its delete horizon begins with the first pass in which it is not `needed`."""
+    """Compact a transaction marker. Its delete horizon starts in the first pass where it is not `needed`."""
     if needed or not header.is_transactional or header.base_offset >= rules.end_offset:
         return _UNCHANGED
     if header.delete_horizon_ms is not None:
@@ -161,7 +161,7 @@ def _empty(header: BatchHeader) -> bytearray:
 
 
 def _rewrite(header: BatchHeader, body: bytes, chosen: _Chosen, horizon: int | None) -> bytearray:
-    """The batch with the chosen records in its own codec, their offsets and timestamps as they were."""
+    """Returns the batch with only the chosen records, keeping its codec, offsets and timestamps."""
     out = bytearray()
     shift = 0 if horizon is None else header.base_timestamp - horizon
     for stays, span in zip(chosen.flags, batch_spans(header, body), strict=True):

@@ -41,7 +41,7 @@ class MappedKeys(NamedTuple):
 
 
 class Rewritten(NamedTuple):
-    """A group after cleaning. With `changed` False nothing was removed and no file is left behind."""
+    """The result of compacting a group of segments. If `changed` is False, no new file is left behind."""
 
     changed: bool
     size_bytes: int
@@ -78,7 +78,7 @@ class CompactionPass:
         self._rules = self._rules_until(0)
         self._aborted = AbortedBatches(decode_entries(settings.aborted))
         self._unmarked: set[int] = set()
-        """Producers of which this pass has met a transactional batch, and no marker since."""
+        """Ids of the producers for which this pass has seen a transactional batch but not yet its marker."""
 
     def map_keys(
         self, segments: Sequence[SourceSegment], first_dirty_offset: int, end_offset: int

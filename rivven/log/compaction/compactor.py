@@ -1,10 +1,10 @@
-"""The background task that keeps compacted partitions compact: topics in turn, dirtiest first.
+"""The background task that compacts partitions. It alternates between topics, dirtiest partition first.
 
-It plans on the loop, works in a worker process, and asks the log to put each finished segment in place;
+The task plans on the event loop, rewrites in a worker process, and asks the log to swap each new segment in;
 appends and reads never wait for it. A topic whose pass takes long moves to a second lane with its own worker,
-so that it holds up no quick pass. A partition whose data is damaged is not touched again
-until restart; any other failure is logged, counted and left for a later round. It must not decide about
-records or file names.
+so that it delays no quick pass. A partition whose data is damaged is not touched again until restart; any
+other failure is logged, counted and left for a later round. This module must not decide about records or file
+names.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class CleanableLog(Protocol):
     def deleted(self) -> bool: ...
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
-        """The closed part of a compacted, online log; None when there is nothing to look at."""
+        """Returns the closed segments of a compacted, online log, or None if none can be compacted now."""
         ...
 
     async def aborted_entries(self, start: int, end: int) -> bytes:
@@ -92,7 +92,7 @@ class CleanableLog(Protocol):
 
 
 class Workers(Protocol):
-    """Runs a named function on plain values elsewhere (`workers.WorkerPool` of one process)."""
+    """Runs a named job in a worker process (a `workers.WorkerPool` with one process)."""
 
     async def run(self, name: str, *args: Any) -> Any: ...
 
@@ -113,7 +113,7 @@ class CompactionTotals:
 
 @dataclass(slots=True, eq=False)
 class _Lane:
-    """Runs one pass at a time."""
+    """A compaction worker and its time limit. A lane runs one pass at a time."""
 
     workers: Workers
     seconds_max: float | None
@@ -121,12 +121,12 @@ class _Lane:
 
 
 class Compactor:
-    """Compacts the logs, on the event loop. `logs` is called in each round; `dedupe_buffer_bytes` bounds the
-    key map.
+    """Schedules compaction on the event loop. `logs` is called in each round; `dedupe_buffer_bytes` bounds
+    the key map.
 
-    `keys` opens and seals segments where there is encryption. `claims` are the partitions whose segments
-    someone is rewriting now: shared with re-encryption, so that neither puts back what the other removed.
-    Without `quick_workers` there is only one lane.
+    `keys` decrypts and encrypts segments. `claims` holds the partitions whose segments are being rewritten.
+    Re-encryption shares that set, so that neither task restores data that the other removed. Without
+    `quick_workers` there is only one lane.
     """
 
     def __init__(
@@ -147,7 +147,7 @@ class Compactor:
         self._quick = None if quick_workers is None else _Lane(quick_workers, QUICK_SECONDS_MAX)
         self._slow_topics: set[UUID] = set()
         self._gives_way_until: dict[UUID, float] = {}
-        """By topic: until when it lets others go first. That lasts as long as its last pass took."""
+        """By topic: the time until which other topics go first. The delay equals its last pass's duration."""
         self._files = files
         self._keys = keys
         self._claims = claims
@@ -310,7 +310,7 @@ class Compactor:
     async def _sweep(
         self, lane: _Lane, tag: str, log: CleanableLog, view: CleanableView, plan: CleaningPlan
     ) -> int | None:
-        """Map, then rewrite every group in offset order: a tombstone must not go before what it deletes."""
+        """Map the keys, then rewrite in offset order, so that no tombstone goes before its key's values."""
         sources = await asyncio.to_thread(
             source_fields, self._files, self._keys, log.topic_id, log.partition, plan.segments
         )
@@ -335,7 +335,7 @@ class Compactor:
         sources: tuple[SourceFields, ...],
         aborted: bytes,
     ) -> int:
-        """The offset up to which the worker's key map reaches."""
+        """Build the key map in the worker process, and return the offset up to which it reaches."""
         settings = (
             self._clock.now_ms(),
             view.config.delete_retention_ms,
@@ -405,7 +405,7 @@ class Compactor:
             self._files.remove(path)
 
     async def _end(self, lane: _Lane, tag: str) -> None:
-        """Free the worker's memory; a worker that is gone has freed it already."""
+        """End the pass in the worker process to free its memory. A dead worker is no error."""
         try:
             await lane.workers.run("compaction_end", tag)
         except RivvenError as error:

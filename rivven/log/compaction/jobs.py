@@ -82,7 +82,7 @@ def compaction_clean(
 
 
 def compaction_end(tag: str) -> None:
-    """Forget a pass and give its memory back; unknown passes are fine."""
+    """End a compaction pass and free its key map. An unknown `tag` is ignored."""
     running = _passes.pop(tag, None)
     if running is not None:
         running.compaction.close()

@@ -18,7 +18,7 @@ LOAD_MAX = 0.7
 SLOTS_FIRST = 1024
 """The initial table size, which is enough for a partition with a few hundred keys."""
 SLOTS_MIN = 16
-"""A pass must be able to map something, whatever the configured memory."""
+"""The smallest table, so that a pass maps some keys however little memory is configured."""
 
 
 class KeyMap:
@@ -48,16 +48,16 @@ class KeyMap:
         return True
 
     def last_offset(self, key: bytes) -> int:
-        """The offset of the last record of `key` that was put, -1 for none."""
+        """Returns the offset of the latest mapped record of `key`, or -1 if the key is not in the map."""
         return self._find(blake2b(key, digest_size=16, key=self._secret).digest())[1]
 
     def close(self) -> None:
-        """Give the memory back."""
+        """Free the table's memory."""
         self._table.close()
 
     def _find(self, digest: bytes) -> tuple[int, int]:
-        """(position of the entry or of the free slot for it, its offset or -1). There is always a free
-        slot."""
+        """Returns the position of the digest's entry and its offset, or the position of a free slot and -1.
+        The table always has a free slot."""
         table = self._table
         end = self._slots * ENTRY_BYTES
         position = int.from_bytes(digest[:8], "little") % self._slots * ENTRY_BYTES

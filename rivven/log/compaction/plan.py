@@ -66,10 +66,10 @@ class CleaningPlan:
 
 
 def plan_cleaning(view: CleanableView, first_dirty_offset: int, now_ms: int) -> CleaningPlan | None:
-    """The pass that is due, None when there is none.
+    """Returns the plan for the partition's next compaction pass, or None if no pass is due.
 
-    Due means: a part is dirty and older than min.compaction.lag.ms, and either its share of the log reaches
-    min.cleanable.dirty.ratio or its oldest record is older than max.compaction.lag.ms.
+    A pass is due if some dirty segments are older than min.compaction.lag.ms, and either their share of the
+    log reaches min.cleanable.dirty.ratio or their oldest record is older than max.compaction.lag.ms.
     """
     config = view.config
     segments = _old_enough(view.segments, now_ms, config.min_compaction_lag_ms)

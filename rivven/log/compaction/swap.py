@@ -69,7 +69,7 @@ def commit(files: Files, directory: str, prepared: PreparedSegment) -> str:
     """Switch to the new segment and return the path that it has until `finish`. Raises OSError."""
     path = swap_path(directory, prepared.base_offset, prepared.end_offset)
     if prepared.max_timestamp < 0:
-        with suppress(OSError):  # With its own time, the segment merely expires later.
+        with suppress(OSError):  # If this fails, the segment keeps its new mtime and expires later.
             _inherit_time(files, directory, prepared)
     files.rename(prepared.path, path)
     files.sync_directory(directory)
@@ -88,7 +88,7 @@ def _inherit_time(files: Files, directory: str, prepared: PreparedSegment) -> No
 
 
 def finish(files: Files, directory: str, base_offset: int, end_offset: int) -> None:
-    """Remove what a committed swap replaces and give it its final name. Safe to repeat. Raises OSError."""
+    """Remove the segments that a committed swap replaces, and rename it. Idempotent. Raises OSError."""
     _finish(files, directory, base_offset, end_offset, files.list(directory))
 
 
@@ -129,7 +129,7 @@ def _finish(files: Files, directory: str, base_offset: int, end_offset: int, nam
 
 
 def load_first_dirty_offset(files: Files, directory: str) -> int:
-    """Where cleaning starts; 0 without a checkpoint or with a damaged one, which only costs a longer pass."""
+    """Returns the first dirty offset, or 0 if the checkpoint is missing or damaged (a longer pass)."""
     path = f"{directory}/{CHECKPOINT_NAME}"
     try:
         found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
@@ -143,19 +143,19 @@ def load_first_dirty_offset(files: Files, directory: str) -> int:
 
 
 def store_first_dirty_offset(files: Files, directory: str, offset: int) -> None:
-    """Durably remember that the log below `offset` is clean; only after every swap of the pass has finished.
+    """Durably record that the log below `offset` is compacted. Call it only after all of the pass's swaps.
 
-    A checkpoint that lags is harmless; one ahead of the swaps would let tombstones go before what they
-    delete.
+    A lagging checkpoint is harmless. A checkpoint ahead of the swaps would let compaction drop tombstones
+    before the records that they delete.
     """
     content = framed_file.encode(CHECKPOINT_MAGIC, CHECKPOINT_VERSION, _offset.pack(offset))
     framed_file.replace(files, f"{directory}/{CHECKPOINT_NAME}", content)
 
 
 def raised_mark(mark: int, dropped_end: int) -> int:
-    """A log's `tombstones_end` after a drop.
+    """Returns a log's new `tombstones_end` after compaction dropped tombstones below `dropped_end`.
 
-    It rises even for a drop below it, because a follower that fetches the whole log again compares marks to
-    learn whether it missed a drop.
+    The value rises even if `dropped_end` is lower, because a follower that fetches the whole log again
+    compares this value to learn whether it missed a dropped tombstone.
     """
     return max(mark + 1, dropped_end)

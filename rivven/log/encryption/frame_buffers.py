@@ -15,7 +15,7 @@ SMALLEST_BYTES = 4096
 
 
 class FrameBuffers:
-    """Buffers in sizes of powers of two."""
+    """A pool of reusable buffers for encrypted frames, in sizes that are powers of two."""
 
     def __init__(self) -> None:
         self._free: dict[int, list[bytearray]] = {}

@@ -1,7 +1,7 @@
 """Finds and decrypts whole frames in a sealed segment, as `batch_search` finds batches in a plain one.
 
-Pure apart from the `read` function it is given. Limits count the plain bytes a client gets. A frame that does
-not open is never skipped and never returned.
+The only I/O is the caller's `read` function. Limits count the plaintext bytes that a client gets. A frame
+that fails to decrypt is never skipped and never returned.
 """
 
 from __future__ import annotations
@@ -55,11 +55,11 @@ def read_frames(
     *,
     passed_max: int,
 ) -> SegmentRead | None:
-    """Like `batch_search.read_batches`, with at most `frames_max` frames in the result, which is plain.
+    """Like `batch_search.read_batches`, but decrypts, and returns at most `frames_max` batches.
 
-    Frames on the way to the first are opened too, or a changed offset would make a reader skip records
-    silently; None if there are more than `passed_max` of them. Raises BatchDamaged where no frame is or one
-    does not open, IndexWrong when the index is wrong.
+    Skipped frames are decrypted too, or a tampered offset would make a reader miss records silently. Returns
+    None if more than `passed_max` must be skipped. Raises BatchDamaged for a missing frame or one that fails
+    to decrypt, and IndexWrong when the index is wrong.
     """
     passed = 0
     chunk_bytes = min(max(request.max_bytes, READ_BYTES_MIN), CHUNK_BYTES_MAX) + FRAME_OVERHEAD_BYTES
@@ -93,7 +93,7 @@ def read_frames(
 
 
 def _frame_at(chunk: Buffer, at: int, chunk_position: int) -> tuple[int, int, int]:
-    """(base offset, last offset, bytes of the frame)"""
+    """Returns the frame's (base offset, last offset, size in bytes). Raises BatchDamaged."""
     beginning, size, base, length, delta = _clear.unpack_from(chunk, at)
     if beginning != _BEGINNING or size != length + _LENGTH_AFTER + FRAME_OVERHEAD_BYTES:
         raise BatchDamaged(chunk_position + at, "no frame begins here")
@@ -143,10 +143,10 @@ def _opened(frames: _Frames, total: int, seal: Seal) -> list[Buffer]:
 
 
 def open_at(seal: Seal, position: int, frame: memoryview) -> list[Buffer]:
-    """The batch of the frame that was read at a position: its header, its records. Raises BatchDamaged."""
+    """Decrypt the frame read at `position`; returns its batch's header and records. Raises BatchDamaged."""
     try:
         return open_frame(seal.sealer, seal.header, position, frame)
     except FrameRefused:
-        # The checksum is checked only after a failure, because a valid tag proves more than it does.
+        # The CRC is checked only after a failure, because a valid authentication tag proves more.
         reason = "a frame does not open with its key" if frame_intact(frame) else "CRC-32C does not match"
         raise BatchDamaged(position, reason) from None

@@ -114,7 +114,7 @@ class HotTail:
         return ReadResult(buffers, total, request.offset, next_offset)
 
     def bytes_between(self, from_offset: int, upper_bound: int) -> int | None:
-        """Plain bytes between two offsets; None when they are not known here."""
+        """Returns the plaintext bytes between two offsets, or None if either is not in the cache."""
         first = self._entries.get(from_offset)
         if first is None:
             return None
@@ -125,7 +125,7 @@ class HotTail:
         return None if end is None else end.before - first.before
 
     def clear(self) -> None:
-        """Forget everything: the partition is deleted, rewritten or cut."""
+        """Drop all cached batches, because the partition was deleted, rewritten or truncated."""
         for entry in self._entries.values():
             self._memory.drop(entry)
         self._entries.clear()

@@ -34,7 +34,7 @@ _log = logging.getLogger("rivven.log")
 
 
 class MarkKeys(Protocol):
-    """The part of `keys.topic_keys.TopicKeys` that is needed here."""
+    """The methods of `keys.topic_keys.TopicKeys` that mark a topic as having only sealed segments."""
 
     def unmarked(self) -> set[UUID]:
         """Topics whose new segments are all sealed, but which may still have plain ones."""
@@ -45,12 +45,12 @@ class MarkKeys(Protocol):
         ...
 
     async def mark_only_sealed(self, topic_id: UUID) -> bool:
-        """Store the mark durably; False if the topic is no longer encrypted. Raises RivvenError."""
+        """Durably mark the topic as only sealed; False if it is no longer encrypted. Raises RivvenError."""
         ...
 
 
 class SealedSurvey:
-    """Marks topics periodically. `logs` names every partition of the broker, also those offline."""
+    """Periodically marks topics that have only sealed segments. `logs` includes offline partitions."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class SealedSurvey:
             await self._pause(LOOK_SECONDS)
 
     async def look(self) -> None:
-        """Mark every topic that can be marked now."""
+        """Mark each encrypted topic that has no plaintext segment left as only sealed."""
         unmarked = self._keys.unmarked()
         topics: dict[UUID, list[PartitionLog]] = {}
         for log in self._logs():

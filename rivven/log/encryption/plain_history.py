@@ -17,17 +17,17 @@ MARK_NAME = "never-plain"
 
 
 def make_mark(files: Files, directory: str) -> None:
-    """Create the mark in an empty directory. It is durable once the directory is synced. Raises OSError."""
+    """Create `never-plain` in an empty directory. Durable once the directory is synced. Raises OSError."""
     files.open(f"{directory}/{MARK_NAME}", "create")
 
 
 def take_away(files: Files, directory: str) -> None:
-    """Remove the mark. This is durable once the directory is synced. Raises OSError."""
+    """Remove the file `never-plain`. Durable once the directory is synced. Raises OSError."""
     if files.exists(f"{directory}/{MARK_NAME}"):
         files.remove(f"{directory}/{MARK_NAME}")
 
 
 def had_plain(names: Iterable[str], log_end_offset: int) -> bool:
-    """Whether something plain may ever have been written, from the names in a partition's directory."""
+    """Whether the partition may ever have stored plaintext, judged by the file names in its directory."""
     names = set(names) - {NOTES_NAME}
     return MARK_NAME not in names and (bool(names) or log_end_offset > 0)

@@ -1,8 +1,8 @@
 """The background task that rewrites a topic's old segments, plain ones too, under its newest key.
 
-The segments themselves show what is left to do, so a crash loses only the work on the current segment.
-Copying happens in a worker process, part by part at a bounded pace; the log puts each finished segment in
-place. It must not make keys, and never writes plaintext.
+The segments' headers show which work is left, so a crash loses only the work on the current segment. A worker
+process copies each segment in chunks at a limited rate, and the log swaps the copy in. This module must not
+create keys, and never writes plaintext.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ from rivven.log.threads import on_worker
 PART_BYTES = 16 << 20
 """Bytes per job. They take less than a second, so compaction in the same worker process is not held up."""
 PART_BYTES_MIN = 64 << 10
-"""At a low rate a part is one second's bytes, but at least this, because each part opens two files."""
+"""At a low rate a job copies one second's bytes, but at least this many, because it opens two files."""
 ROUND_SECONDS = 5.0
 """Interval between retries of topics with a partition that was being compacted or was paused."""
 FAILURE_PAUSE_MS = 60_000
 FAILURE_PAUSE_MS_MAX = 16 * FAILURE_PAUSE_MS
-"""How long a partition is left alone after a failure, doubled with each further one: a full disk or a key
-provider does not heal at once, and every try may copy a segment for nothing."""
+"""The longest backoff of a partition; the pause doubles with each failure. A full disk or a failing key
+provider does not recover at once, and every attempt may copy a segment for nothing."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -162,7 +162,7 @@ class Reencryptor:
             await wait_for_event(self._asked, ROUND_SECONDS)
 
     async def run_round(self) -> None:
-        """Advance every topic as far as is possible now."""
+        """Advance the re-encryption of every requested topic as far as is possible now."""
         topics = self._keys.rewriting()
         for topic_id in topics:
             await self._reencrypt_topic(topic_id)
@@ -204,7 +204,7 @@ class Reencryptor:
             await self._finish(topic_id, progress)
 
     def _problem_of(self, log: PartitionLog) -> str:
-        """Why a partition cannot be worked on now, "" when it can."""
+        """Returns why the partition cannot be re-encrypted now, or "" if it can."""
         if not log.online:
             return f"partition {log.partition} is offline: {log.offline_reason}"
         paused = self._paused.get(log.key)
@@ -274,7 +274,7 @@ class Reencryptor:
         return len(unused)
 
     async def _mark(self, topic_id: UUID) -> bool:
-        """Mark the topic as only sealed, unless it allows plain segments again. False means not yet."""
+        """Mark the topic as only sealed, unless it allows plain segments again. False means retry later."""
         logs = self._logs_of(topic_id)
         if not all(log.config.encryption_enabled for log in logs) or self._keys.only_sealed(topic_id):
             return True
@@ -283,7 +283,7 @@ class Reencryptor:
     # -- a partition -----------------------------------------------------------------------------------------
 
     async def _reencrypt_partition(self, log: PartitionLog, progress: ReencryptionProgress) -> None:
-        """Rewrite every segment that is not current, the active one after rolling it.
+        """Rewrite every segment that is not under the newest key. The active segment is rolled first.
 
         Raises CorruptMessage, RivvenError and OSError.
         """
@@ -403,7 +403,7 @@ class Reencryptor:
         return await on_worker(context.threads, context.readers, job) if segments else []
 
     def _is_current(self, log: PartitionLog, header: SegmentHeader | None) -> bool:
-        """Whether the segment is sealed like a new one, or is plain in an unencrypted topic."""
+        """Whether the segment uses the newest topic key, or is plaintext in an unencrypted topic."""
         if header is None:
             return not log.config.encryption_enabled
         return header.topic_key_id == self._keys.newest(log.topic_id)

@@ -94,7 +94,7 @@ class Sealer(Protocol):
         ...
 
     def open(self, nonce: Buffer, sealed: Buffer, associated: bytes) -> bytes:
-        """The plain bytes. Raises FrameRefused when the tag does not fit."""
+        """Returns the plaintext. Raises FrameRefused if the authentication tag does not match."""
         ...
 
 
@@ -111,7 +111,7 @@ class SegmentHeader(NamedTuple):
 
     @property
     def binding(self) -> bytes:
-        """Associated data of the wrapped data key, and the beginning of that of every frame."""
+        """The associated data of the wrapped data key, and the prefix of every frame's associated data."""
         return _binding.pack(FORMAT_VERSION, self.topic_id.bytes, self.partition, self.incarnation)
 
     def encode(self) -> bytes:
@@ -151,15 +151,15 @@ class SealedMarks(Protocol):
 
 
 class SegmentKeys(SealedMarks, Protocol):
-    """Where a log directory gets the keys of its segments. All but `prepare` never wait for a provider and
-    may be called from any thread."""
+    """The source of a log directory's segment keys. Only `prepare` waits for a key provider; the other
+    methods may be called from any thread."""
 
     async def prepare(self, topics: Mapping[UUID, str | None]) -> None:
         """Load the keys of these topics; called before their partitions are opened or reconfigured.
 
-        The value is the topic's `encryption.key` ("" for the default), for which a topic key is made if there
-        is none; None for a topic that seals nothing new: its mark is removed. Never raises for a key:
-        `create` and `sealer` do, until a retry in the background has got it.
+        Each value is the topic's `encryption.key` ("" for the default); a missing topic key is created. None
+        means that the topic encrypts no new data, and removes its only-sealed mark. An unavailable key raises
+        nothing here: `create` and `sealer` raise until a background retry has loaded it.
         """
         ...
 
@@ -168,8 +168,8 @@ class SegmentKeys(SealedMarks, Protocol):
         ...
 
     def sealer(self, header: SegmentHeader) -> Sealer:
-        """The sealer of an existing segment. Raises KeyUnavailable, FrameRefused when the data key in the
-        header does not open."""
+        """Returns the cipher of an existing segment. Raises KeyUnavailable, or FrameRefused if the data key
+        in the header cannot be unwrapped."""
         ...
 
     def newest(self, topic_id: UUID) -> bytes | None:
@@ -178,7 +178,7 @@ class SegmentKeys(SealedMarks, Protocol):
 
 
 class SealedTooNew(CorruptBatch):
-    """A whole header that this version does not understand. A crash cannot cause this."""
+    """An intact segment header with an unknown format version or algorithm. A crash cannot cause this."""
 
 
 def parse_segment_header(content: Buffer) -> SegmentHeader | None:
@@ -203,7 +203,7 @@ def parse_segment_header(content: Buffer) -> SegmentHeader | None:
 
 
 def seal_batch(sealer: Sealer, header: SegmentHeader, position: int, batch: memoryview) -> bytearray:
-    """The frame of a batch whose offsets, epoch and timestamps are final, for a position of the segment."""
+    """Encrypt a batch into the frame for `position`. Its offsets, epoch and timestamps must be final."""
     frame = bytearray(len(batch) + FRAME_OVERHEAD_BYTES)
     seal_into(sealer, header, position, batch, memoryview(frame), *new_nonces(1))
     return frame
@@ -222,9 +222,9 @@ def new_nonces(count: int) -> list[bytes]:
 def seal_into(
     sealer: Sealer, header: SegmentHeader, position: int, batch: memoryview, frame: memoryview, nonce: bytes
 ) -> list[Buffer]:
-    """Like `seal_batch`, into memory of exactly the frame's size, with one of `new_nonces`.
+    """Like `seal_batch`, but writes into `frame`, which has the exact size, with a nonce from `new_nonces`.
 
-    Returns the batch as buffers of their own (header, records): sealing has to copy it anyway.
+    Returns a plaintext copy of the batch (header, records), which encryption has to make anyway.
     """
     frame[_FRAME_HEADER_BYTES:_NONCE_AT] = batch[:HEADER_BYTES]
     crc_at = _FRAME_HEADER_BYTES + _CRC_AT
@@ -256,7 +256,7 @@ def _joined(batch: memoryview) -> bytes:
 
 
 def parse_frame(content: Buffer, at: int) -> tuple[BatchHeader, int]:
-    """(header of the batch, without CRC; size of the frame). Raises CorruptBatch; needs FRAME_CLEAR_BYTES."""
+    """Returns the batch header (without CRC) and frame size. Needs FRAME_CLEAR_BYTES. Raises CorruptBatch."""
     if len(content) - at < FRAME_CLEAR_BYTES:
         raise CorruptBatch("a frame is cut short")
     magic, version, _, _, size, _ = _frame.unpack_from(content, at)
@@ -277,7 +277,7 @@ def frame_intact(frame: memoryview) -> bool:
 
 
 def open_frame(sealer: Sealer, header: SegmentHeader, position: int, frame: memoryview) -> list[Buffer]:
-    """The batch of a whole frame as two buffers: its header, its records. Raises FrameRefused."""
+    """Decrypt a whole frame; returns its batch's header and records as two buffers. Raises FrameRefused."""
     clear = bytes(frame[_FRAME_HEADER_BYTES:_NONCE_AT])
     associated = _associated(header, position, clear)
     plain = memoryview(sealer.open(frame[_NONCE_AT:_SEALED_AT], frame[_SEALED_AT:], associated))

@@ -1,4 +1,4 @@
-"""Finds the traces of topics on the disk. Sealed segments show that a topic had keys that are now missing.
+"""Finds which topics have directories and sealed segments on disk. Those reveal a topic whose keys are lost.
 
 Reads the first bytes of files. Blocking. It must not ask for keys, nor change anything.
 """
@@ -23,7 +23,7 @@ class Traces:
 
 
 def traces_of(files: Files, partitions_path: str, topic_ids: Collection[UUID]) -> Traces:
-    """Find the traces of these topics. Raises OSError."""
+    """Returns which of these topics have partition directories, and sealed segments. Raises OSError."""
     asked = {str(topic_id): topic_id for topic_id in topic_ids}
     found = Traces()
     for name in files.list(partitions_path):

@@ -1,5 +1,5 @@
-"""Offline dump of a segment (`rivven log dump`): headers, and records if asked for, up to what cannot be
-read.
+"""Offline dump of a segment (`rivven log dump`): batch headers, and records on request, up to the first
+unreadable position.
 
 It only reads and has no keys, so it shows only the headers of sealed batches. It blocks and loops in Python,
 so the broker's process must not run it.
@@ -28,8 +28,8 @@ SEALED = "they are sealed"
 
 @dataclass(frozen=True, slots=True)
 class DumpedBatch:
-    """One batch. `unreadable` says why its records could not be opened. If it is sealed, the header's CRC is
-    not the batch's, and `crc_matches` is about the frame."""
+    """One batch of a dump. `unreadable` says why its records could not be decoded. For a sealed batch, the
+    header's CRC field is not the batch's CRC, and `crc_matches` refers to the frame."""
 
     position: int
     header: BatchHeader

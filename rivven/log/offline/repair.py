@@ -44,7 +44,7 @@ from rivven.records.batch import BatchHeader
 
 
 class Loss(NamedTuple):
-    """Something that is damaged or missing, with what giving it up costs."""
+    """A damaged or missing part of a log. `part` has the bytes and offsets that giving it up would lose."""
 
     path: str
     reason: str
@@ -52,7 +52,7 @@ class Loss(NamedTuple):
 
 
 class Known(NamedTuple):
-    """What is recorded about a partition outside its directory."""
+    """A partition's checkpoint entry and durable end offset, which are stored outside its directory."""
 
     saved: CheckpointEntry
     durable_end: int | None
@@ -60,7 +60,7 @@ class Known(NamedTuple):
 
 
 def known_of(files: Files, root: str, partitions: Iterable[str]) -> dict[str, Known]:
-    """Read what the data directory records. Raises FramedFileDamaged, FormatTooNew and OSError."""
+    """Read each partition's checkpoint and durable end. Raises FramedFileDamaged, FormatTooNew, OSError."""
     keys = {partition: _key_of(partition) for partition in partitions}
     path = f"{root}/{CHECKPOINT_NAME}"
     found = framed_file.read(files, path, CHECKPOINT_MAGIC, CHECKPOINT_VERSION)
@@ -106,7 +106,7 @@ def find_losses(files: Files, directory: str, notes: PartitionNotes, known: Know
     losses = search.losses
     notes = dataclasses.replace(notes, given_up=(*notes.given_up, *(loss.part for loss in losses)))
     for base, position, reason in epoch_faults(files, directory, notes, known.saved):
-        with suppress(BatchDamaged):  # Recovery cuts that batch, like all that the search did not reach.
+        with suppress(BatchDamaged):  # Recovery cuts this batch and all that the search did not reach.
             loss = batch_at(files, directory, base, position)
             if base <= loss.part.first_offset < search.expected:
                 losses.append(loss._replace(reason=reason))
@@ -134,7 +134,7 @@ def epoch_faults(
 
     epochs = read_epochs(files, directory) or rebuild_epochs((batch[2] for batch in batches()), saved, names)
     check = EpochCheck(epochs, max(notes.log_start_offset, saved.log_start_offset))
-    # Behind the recovery point of a replicated log, the file may not have the epochs yet.
+    # Above the recovery point of a replicated log, the epoch file may not have the epochs yet.
     known = (
         each for each in batches() if saved.high_watermark < 0 or each[2].last_offset < saved.recovery_point
     )
@@ -206,7 +206,7 @@ class Repair:
         self._log_start = log_start
 
     def losses(self, position: int | None) -> list[Loss]:
-        """List the losses. With a position, the loss is the batch there, whatever is wrong with it."""
+        """Returns the damaged or missing parts. With `position`, returns the batch there, damaged or not."""
         for partition, known in known_of(self._files, self._root, self._partitions).items():
             directory = f"{self._root}/partitions/{partition}"
             notes = self._notes_in(directory, known)
@@ -348,13 +348,13 @@ class _LossSearch:
         return True
 
     def _cut_by_recovery(self, whole_behind: int | None) -> bool:
-        """Whether nothing at or behind the next offset was ever acknowledged."""
+        """Whether no record from the expected offset on was acknowledged, so that recovery cuts them all."""
         if self._durable_end is None:
             return whole_behind is None
         return self.expected >= self._durable_end
 
     def missing_until(self, offset: int, path: str) -> None:
-        """Record the offsets below `offset` that no file has as a loss."""
+        """Record a loss for the offsets between the expected offset and `offset`, which no file has."""
         expected = self._notes.past_given_up(self.expected)
         if expected < offset:
             part = GivenUp(NO_SEGMENT, 0, 0, expected, offset)

@@ -106,7 +106,7 @@ def verify(files: Files, path: str) -> LogReport:
 
 
 def further_directories(files: Files, path: str) -> list[str]:
-    """The data directories of the further processes that belong to this one."""
+    """Returns the data directories of the broker's additional processes, which lie inside `path`."""
     folder = f"{path}/{PROCESSES_NAME}"
     names = sorted(filter(str.isdigit, files.list(folder))) if files.exists(folder) else []
     return [f"{folder}/{name}" for name in names if files.exists(f"{folder}/{name}/{PARTITIONS_NAME}")]
@@ -138,7 +138,7 @@ def base_of(path: str) -> int:
 
 
 def _known(files: Files, root: str, partitions: list[str]) -> dict[str, Known]:
-    """Read what the data directory records. A partition that was copied elsewhere is verified without it."""
+    """Read the partitions' checkpoint entries and durable ends. For a copied partition they are unknown."""
     try:
         return known_of(files, root, partitions)
     except (FramedFileDamaged, FormatTooNew, OSError, ValueError):
@@ -176,7 +176,7 @@ class _Partition:
         self._before = NO_SEGMENT
 
     def take_notes(self, names: list[str]) -> None:
-        """Read which gaps and damage of this partition are accepted, and report them as such."""
+        """Load the partition's notes on accepted gaps and damage, and report given-up ranges as hints."""
         path = f"{self._directory}/{NOTES_NAME}"
         try:
             found = partition_notes.load(self._files, self._directory)
