@@ -38,8 +38,9 @@ WIDE = {
     ApiKey.DELETE_TOPICS,
     ApiKey.DESCRIBE_CONFIGS,
 }
+IN_CI = (ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.LIST_OFFSETS, ApiKey.METADATA)
 REQUESTS = [
-    pytest.param(key, name, id=key.name)
+    pytest.param(key, name, id=key.name, marks=[pytest.mark.nightly] * (key not in IN_CI))
     for key, name, _, _ in wide_requests(0)
     if key in WIDE and name != "forgotten_topics_data"
 ]

@@ -15,7 +15,7 @@ from tests.conformance.wire import Refused
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import api_of, make_tenant
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+pytestmark = [pytest.mark.nightly, pytest.mark.cluster]
 
 
 def listeners(node_id):

@@ -13,7 +13,7 @@ from tests.conformance.client import Client
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import admin_of, api_of, make_tenant
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster]
+pytestmark = [pytest.mark.nightly, pytest.mark.cluster]
 
 
 def answers(api):

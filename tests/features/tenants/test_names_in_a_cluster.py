@@ -14,7 +14,7 @@ from tests.conformance.transactional import worst
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import api_of, make_tenant, rivven_as
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
 
 TOPIC = "n" * 249
 
