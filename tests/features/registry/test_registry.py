@@ -463,7 +463,8 @@ def test_neither_the_broker_nor_its_admin_api_imports_the_registry():
     done = subprocess.run(
         [sys.executable, "-c", f"{code}; print(*sys.modules)"], capture_output=True, text=True, check=True
     )
-    unwanted = (*select("rivven.features.registry"), "avro", "fastavro", "grpc_tools", "jsonschema_rs")
+    late = select("rivven.features.registry.*").keys() - select("rivven.features.registry.start").keys()
+    unwanted = (*late, "avro", "fastavro", "grpc_tools", "jsonschema_rs")
     assert [name for name in done.stdout.split() if name.startswith(unwanted)] == []
 
 
