@@ -1,4 +1,4 @@
-"""Consumer groups and committed offsets: one pure machine per partition of `__consumer_offsets`.
+"""Consumer groups and committed offsets: one pure state machine per partition of `__consumer_offsets`.
 
-`groups` is the machine, and `service` finds the machine of a group.
+`groups` has the state machine, and `service` routes each group to its state machine.
 """

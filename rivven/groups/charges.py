@@ -1,10 +1,10 @@
-"""Who pays for the members and records of a machine's groups, and whether a decision fits their shares. Pure.
+"""Charges the memory of groups and members to principals, and refuses changes beyond their shares. Pure.
 
-A member is charged to the principal that last spoke for it. A group is charged to the principal that made
-it, and a stored generation or a share partition to whoever changed it last. Offsets are in `offset_charges`.
-
-Whatever is new must fit the principal's share. What exists may grow a quarter beyond it, so that the members
-of a principal at its limit still rebalance. A decision that adds no bytes always fits, and anybody may leave.
+A member is charged to the principal that sent its last request, and a group to the principal that created it.
+A stored generation or share partition is charged to whoever changed it last; for offsets see
+`offset_charges`. New state must fit the principal's share. Existing state may grow a quarter beyond it, so
+that a principal at its limit can still rebalance. A change that adds no bytes always fits, and any member may
+leave.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from rivven.shards.pools import ShardLedger
 
 
 class Pool(Enum):
-    """The values are the settings or words that a refusal names."""
+    """The memory pools of groups. Each value is the setting or phrase that a refusal's message names."""
 
     MEMBERS = "group.members.max.bytes"
     STORED = "group.offsets.max.bytes"
@@ -41,11 +41,11 @@ class Pool(Enum):
 
 
 Room = Callable[[Pool, str, bool], int]
-"""The bytes that a principal may still take of a pool, for something new (True) or for growth (False)."""
+"""Returns the bytes a principal may still take from a pool, for new state (True) or for growth (False)."""
 
 
 class _Part(Enum):
-    """The parts of a holding besides the records of groups that the broker assigns."""
+    """The kinds of cost in a `_Holding`, other than the records of broker-assigned groups."""
 
     LIVE = auto()
     STORED = auto()
@@ -59,7 +59,7 @@ _GROUP, _GENERATION = "", None
 
 _Change = tuple[_Key, object, Cost | None]
 _SetKey = tuple[str, int, int]
-"""A principal, and the identity and size of a set of topics."""
+"""The key of a shared set of topic names: (principal, the set's `id`, its size in bytes)."""
 
 
 class _Holding(NamedTuple):
@@ -72,14 +72,14 @@ _BESIDE_A_MEMBER = frozenset({_Part.RESOLVED, _Part.REPORT})
 
 
 class Charges:
-    """`classic` are the machine's live groups. The machine calls `apply` before it changes them."""
+    """Memory accounting for a `GroupMachine`, which calls `apply` before changing its `classic` groups."""
 
     def __init__(self, classic: Mapping[str, Group]) -> None:
         self.ledgers = {pool: ShardLedger() for pool in Pool}
         self._classic = classic
         self._holdings: dict[_Key, _Holding] = {}
         self._sets: dict[_SetKey, int] = {}
-        """How many holdings share each set. They keep it alive, so its identity stays unique."""
+        """Reference counts of the topic sets. The holdings keep each set alive, so its `id` is unique."""
 
     def apply(self, event: object) -> None:
         if isinstance(event, MemberCharged):
@@ -90,19 +90,19 @@ class Charges:
             self._put(key, _Holding(getattr(event, "principal", "") or self._payer(key), parts))
 
     def signed(self, event: Any) -> Any:
-        """A durable event with the principal that pays for it now."""
+        """Returns the durable event with `principal` set to the principal that is charged for it now."""
         return _signed(event, self._payer)
 
     def judge(
         self, outcome: Outcome, principal: str, room: Room | None, speaker: _Key | None = None
     ) -> Outcome | Pool:
-        """The outcome with a principal on all that it makes, or the pool that has no room for it.
+        """Returns the outcome with its new state charged to principals, or the pool that has no room for it.
 
-        `speaker` is the member that asks. Without `room`, nothing is refused.
+        `speaker` is the member that sent the request. Without `room`, nothing is refused.
         """
         after = self._after([*outcome.events, *outcome.volatile])
         if speaker and (member := self._holdings.get(speaker)):
-            principal = principal or member.principal  # The leaders of partitions ask for share members.
+            principal = principal or member.principal  # Partition leaders act for share members.
             if member.principal != principal:
                 after.setdefault(speaker, member.parts)
             if not after.get(speaker, member.parts):
@@ -135,7 +135,7 @@ class Charges:
             if _is_member(key) or key[1] == _GROUP:
                 added[pool] += bool(parts) - bool(before)
             if before and not writes and _Part.RESOLVED in parts.keys() - before.keys():
-                continue  # The member was loaded, and gets back what it had before.
+                continue  # A member loaded from the log only regains its former resolved topics.
             for step, some in ((1, parts), (-1, before)):
                 for cost in some.values():
                     growth[pool, who] += step * cost.size
@@ -150,7 +150,7 @@ class Charges:
         return None
 
     def _payer(self, key: _Key) -> str:
-        """Who is charged for a key.
+        """Returns the principal that is charged for a key.
 
         State without a requester, such as a loaded member, is charged like its group.
         """
@@ -173,7 +173,7 @@ class Charges:
             self._holdings[key] = new
 
     def _after(self, events: list[Any]) -> dict[_Key, dict[object, Cost]]:
-        """The parts that the holdings have after these events, for those that the events touch."""
+        """Returns the costs that each holding affected by these events will have after them."""
         after: dict[_Key, dict[object, Cost]] = {}
         for event in events:
             for key, part, cost in self._changes(event):
@@ -209,7 +209,7 @@ class Charges:
                 yield from self._moved(group)
             case GroupRested(group_id):
                 yield from self._moved(Group(group_id))
-            case _ if hasattr(event, "resolved"):  # Only groups that the broker assigns import `MemberSeen`.
+            case _ if hasattr(event, "resolved"):  # `MemberSeen` is imported only for broker-assigned groups.
                 yield from self._seen(event)
 
     def _moved(self, new: Group) -> Iterator[_Change]:
@@ -221,7 +221,7 @@ class Charges:
             yield (name, _GROUP), _Part.LIVE, costs.revived_group(new.protocol_type)
         else:
             yield (name, _GROUP), _Part.LIVE, costs.classic_group(name, new.protocol_type)
-        # A group that is not a copy of the live one was restored from its record, or has come to rest.
+        # `changed` is valid only for a copy of the live group, not for a restored or an idle group.
         changed = new.changed if old.members and new.members else old.members.keys() | new.members.keys()
         for member_id in changed | (old.pending.keys() ^ new.pending.keys()):
             if member_id in new.members:

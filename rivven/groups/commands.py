@@ -1,7 +1,7 @@
-"""The commands and replies of a group machine. Declarations only.
+"""The commands and replies of a group's state machine. Declarations only.
 
-Texts and bytes come from clients; the machine checks them. `fresh_id` is entropy from outside: a suffix no
-member ever had. Answers carry error codes of the Kafka protocol; a refusal is a value here, not an
+Strings and bytes come from clients, and the state machine validates them. `fresh_id` is a random suffix for
+new member ids, which the caller supplies. Replies carry Kafka error codes: a refusal is a value here, not an
 exception.
 """
 
@@ -20,7 +20,7 @@ from rivven.shards.transactional import ProducerEpoch
 
 
 class JoinGroup(Struct, frozen=True):
-    """A client wants to be, or stay, a member. The answer may be held until the rebalance completes."""
+    """A request to join or rejoin a classic group. The reply may be held until the rebalance completes."""
 
     group_id: str
     member_id: str
@@ -29,7 +29,7 @@ class JoinGroup(Struct, frozen=True):
     client_host: str
     session_timeout_ms: int
     rebalance_timeout_ms: int
-    """-1: as long as the session (JoinGroup v0)."""
+    """-1 means the session timeout (JoinGroup v0)."""
     protocol_type: str
     protocols: Protocols
     instance_id: str | None = None
@@ -40,7 +40,7 @@ class JoinGroup(Struct, frozen=True):
 
 
 class JoinedMember(NamedTuple):
-    """A member as the leader sees it."""
+    """A member's entry in the JoinGroup response that the group leader gets."""
 
     member_id: str
     instance_id: str | None
@@ -78,7 +78,7 @@ class SyncReply(Struct, frozen=True):
 
 
 class Heartbeat(Struct, frozen=True):
-    """A member is alive; answered with an `ErrorCode`."""
+    """A classic member's heartbeat. Answered with an `ErrorCode`."""
 
     group_id: str
     generation: int
@@ -98,7 +98,7 @@ Partitions = Mapping[Any, frozenset[int]]
 
 
 class ConsumerHeartbeat(Struct, frozen=True):
-    """The request of a member of the new protocol (KIP-848). A field with its default has not changed."""
+    """A ConsumerGroupHeartbeat request (KIP-848). A field that has its default value has not changed."""
 
     group_id: str
     member_id: str
@@ -132,22 +132,22 @@ class Resolved(Struct, frozen=True):
     subscription: Subscription
     topics: frozenset[str]
     matches: Mapping[str, frozenset[str]] = {}
-    """All topics that its pattern, and other patterns of the group, matched at that time."""
+    """By regex: all topics that this and the group's other patterns matched when this was resolved."""
 
     def same_topics(self, other: Resolved | None) -> bool:
         return other is not None and (other.topics is self.topics or other.topics == self.topics)
 
 
 class MemberRequest(Struct, frozen=True):
-    """A JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat for a group of either type.
+    """A JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat for a classic or a broker-assigned group.
 
-    The machine leaves long work to the caller, who then asks again. It replies with a `Subscription` to have
-    it resolved, with `Unassigned` to have the targets computed, and with `Unprepared` for other steps.
+    The state machine leaves long work to the caller, who then resubmits. A `Subscription` reply must be
+    resolved, `Unassigned` asks for a target assignment, and `Unprepared` has other steps to run.
     """
 
     command: Any
     rights: object
-    """Differs whenever the caller, its rights or the topics may have changed."""
+    """A version token that changes whenever the principal, its ACLs or the topics may have changed."""
     resolved: Resolved | None = None
     assigned: bool = False
     writable: bool = True
@@ -166,7 +166,7 @@ class ShareRequest(Struct, frozen=True):
 
 
 class MemberRefused(Struct, frozen=True):
-    """A group of type `consumer` may answer any `MemberRequest` with this."""
+    """An error reply, which a group of type `consumer` may give to any `MemberRequest`."""
 
     message: str
     error: ErrorCode
@@ -174,28 +174,28 @@ class MemberRefused(Struct, frozen=True):
 
 class Unassigned(Struct, frozen=True):
     command: Any
-    """What to ask afterwards."""
+    """The command to resubmit once the target assignment is computed."""
 
 
 class Unprepared(Struct, frozen=True):
     steps: Generator[None, None, Any]
-    """Their result is `prepared` in the next request."""
+    """Steps for the caller to run. It passes their result as `prepared` in the next request."""
 
 
 class Reshuffle(Struct, frozen=True):
-    """For tests of clients: the members of a group that the broker assigns revoke all, and get it again."""
+    """For testing clients: makes a broker-assigned group's members revoke and regain all partitions."""
 
     group_id: str
 
 
 class PlanTargets(Struct, frozen=True):
-    """Answered with a `consumer.planning.Plan`, or with None if the targets are up to date."""
+    """Asks for a `consumer.planning.Plan` of the target assignment. The reply is None if that is current."""
 
     group_id: str
 
 
 class DescribeStreams(Struct, frozen=True):
-    """Answered with a `streams.group.Description`, or with None if there is no such streams group."""
+    """Describes a streams group. Answered with a `streams.group.Description`, or None if there is none."""
 
     group_id: str
 
@@ -209,7 +209,7 @@ class OffsetToCommit(NamedTuple):
 
 
 class CommitOffsets(Struct, frozen=True):
-    """Answered with one `ErrorCode` per offset, in order."""
+    """Commits offsets for a group. Answered with one `ErrorCode` per offset, in order."""
 
     group_id: str
     offsets: tuple[OffsetToCommit, ...]
@@ -226,22 +226,22 @@ class CommitOffsets(Struct, frozen=True):
 
 
 class DeleteOffsets(Struct, frozen=True):
-    """Answered with an `ErrorCode` for all, or a tuple of one per partition, in order."""
+    """Deletes committed offsets. Answered with one `ErrorCode`, or a tuple of one per partition, in order."""
 
     group_id: str
     partitions: tuple[tuple[str, int], ...]
 
 
 class DeleteGroup(Struct, frozen=True):
-    """Answered with an `ErrorCode`, or with None if a part is deleted and the command must be repeated."""
+    """Deletes a group. Answered with an `ErrorCode`, or None if it is partly deleted and must be repeated."""
 
     group_id: str
     with_members: bool = False
-    """Set when the group's namespace ends."""
+    """Delete the group even if it has members. Set when the group's namespace is deleted."""
 
 
 class DescribeGroup(Struct, frozen=True):
-    """Answered with a `GroupDescription`, or None when there is no such group."""
+    """Describes a classic group. Answered with a `GroupDescription`, or None if there is no such group."""
 
     group_id: str
 
@@ -264,7 +264,7 @@ class GroupDescription(Struct, frozen=True):
 
 
 class ListGroups(Struct, frozen=True):
-    """Answered with a tuple of `GroupListing`, for the groups whose ids begin with `prefix`."""
+    """Lists the groups whose ids begin with `prefix`. Answered with a tuple of `GroupListing`."""
 
     prefix: str = ""
 
@@ -297,7 +297,7 @@ class ForgetTopics(Struct, frozen=True):
 
 
 class MoveOffsets(Struct, frozen=True):
-    """Let the offsets of these groups follow kept and restored topics; answered with whether all have."""
+    """Move these groups' offsets to the new names of kept and restored topics. Answers True once done."""
 
     group_ids: tuple[str, ...]
 

@@ -1,7 +1,7 @@
-"""How many bytes each piece of a group counts for. Pure.
+"""The bytes that each part of a group is charged against the memory pools. Pure.
 
-The numbers estimate the memory of both copies of a machine, with all indexes and timers. Names count wherever
-a record repeats them, so that the bounds hold for the log too.
+The numbers estimate the memory of both copies of a state machine, with all indexes and timers. Names count
+wherever a record repeats them, so that the bounds hold for the log too.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from rivven.shards.pools import text_bytes
 
 GROUP = 3_072
 MEMBER = 3_072
-"""This includes the request of a member that waits for a rebalance."""
+"""The bytes charged per member, including its request while it waits for a rebalance."""
 TABLE = 512
-"""A dictionary or a small record."""
+"""The bytes charged for a dictionary or a small record."""
 ENTRY = 192
-"""An item of a collection, with the objects that it is made of."""
+"""The bytes charged for an item of a collection, including the objects that it is made of."""
 OFFSET = 256
 HELD = 320
-"""A partition that a member holds, with its entries in the indexes of the group."""
+"""The bytes charged for a partition that a member holds, with its entries in the group's indexes."""
 SLOT = 64
-"""An item of a set that refers to an object that exists anyway."""
+"""The bytes charged for a set entry that refers to an object that exists anyway."""
 
 FREE_TEXT = 64
-"""This much of an offset's text is not counted, so that short texts can change while the pool is full."""
+"""This many bytes of offset metadata are free, so that short metadata can change while the pool is full."""
 
 FREE_RUNS = 4
-"""A partition of a share group always pays for so many runs, so that its records flow at a full pool."""
+"""A share partition is always charged for this many runs, so that delivery works at a full pool."""
 
 
 class Cost(NamedTuple):
@@ -41,7 +41,7 @@ class Cost(NamedTuple):
 
 
 def offset_text(metadata: str) -> int:
-    """A text counts twice, because it lies in the log as well as in memory."""
+    """The bytes charged for offset metadata. It counts twice, as it is in the log as well as in memory."""
     return 2 * max(0, text_bytes(metadata) - FREE_TEXT) if metadata else 0
 
 
@@ -50,7 +50,7 @@ def offset(group_id: str, topic: str, committed: CommittedOffset) -> int:
 
 
 def offset_table(name: str) -> int:
-    """The offsets of a group are a table of topics, and each topic is a table of partitions."""
+    """The bytes charged for one table of offsets: a group's table of topics, or a topic's of partitions."""
     return TABLE + text_bytes(name)
 
 
@@ -63,7 +63,7 @@ def classic_group(group_id: str, protocol_type: str | None) -> Cost:
 
 
 def revived_group(protocol_type: str | None) -> Cost:
-    """A stored group that has members again. It fits a full pool, unless its protocol type is long."""
+    """The cost of a stored group that gets members again. It is 0 unless the protocol type is long."""
     return Cost(offset_text(protocol_type or ""))
 
 
@@ -72,13 +72,13 @@ def pending_id(group_id: str, member_id: str) -> Cost:
 
 
 def classic_member(group_id: str, member: Member) -> Cost:
-    """Its assignment is counted in `generation`."""
+    """The cost of a classic group's member, without its assignment, which `generation` counts."""
     texts = text_bytes(group_id, member.member_id, member.instance_id, member.client_id)
     return Cost(MEMBER + texts + _protocols(member.protocols))
 
 
 def generation(stored: GroupStored) -> Cost:
-    """The stored members of a classic group. They stay until the next generation, whoever leaves."""
+    """The cost of a classic group's stored members, until the next generation even if they leave."""
     size = text_bytes(stored.group_id, stored.protocol)
     for each in stored.members:
         size += ENTRY + text_bytes(each.member_id, each.instance_id, each.client_id)

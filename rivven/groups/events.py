@@ -26,9 +26,9 @@ class CommittedOffset(NamedTuple):
     commit_ms: int
     expire_ms: int = -1
     principal: str = ""
-    """Whose share of the pool it uses. The other durable events name theirs in the same way."""
+    """The principal that is charged for the offset's memory. Other durable events have the same field."""
     topic_id: UUID | None = None
-    """The offset does not count for another topic of the same name. Older versions stored none."""
+    """The topic's id, so that the offset is void for a recreated topic. Older versions stored none."""
 
 
 class GroupRemoved(Struct, frozen=True):
@@ -55,14 +55,14 @@ class OffsetRemoved(Struct, frozen=True):
 
 
 class OffsetStaged(Struct, frozen=True):
-    """Durable: an offset that counts once this producer's transaction is committed."""
+    """Durable: a transactional offset, which takes effect once this producer's transaction commits."""
 
     producer: ProducerEpoch
     offset: OffsetStored
 
 
 class Key(IntEnum):
-    """The records of a group that the broker assigns. Those of type `consumer` begin with this number."""
+    """The record types of a broker-assigned group. In a `consumer` group, the key begins with this number."""
 
     EPOCH = 3
     MEMBER = 5
@@ -70,29 +70,29 @@ class Key(IntEnum):
     TARGET = 7
     ASSIGNMENT = 8
     TOPOLOGY = 100
-    """Only streams groups have this and the next."""
+    """Only streams groups have `TOPOLOGY` and `RUN` records."""
     RUN = 101
 
 
 class ConsumerStored(Struct, frozen=True):
-    """Durable: one such record has a new value, or is gone if that is None."""
+    """Durable: one record of a `consumer` group has a new value, or is deleted if `value` is None."""
 
     group_id: str
     key: Key
     member_id: str
-    """Empty for what belongs to the whole group."""
+    """Empty in the records that belong to the whole group."""
     value: Any
     record: JournalRecord | None = None
-    """Set if the event was encoded ahead, outside the machine."""
+    """The encoded record, if the event was encoded ahead of time, outside the state machine."""
     principal: str = ""
 
 
 class StreamsStored(ConsumerStored, frozen=True):
-    """Durable: the same for a group of type `streams`."""
+    """Durable: like `ConsumerStored`, for a group of type `streams`."""
 
 
 SHARE_KEY, STREAMS_KEY = 1000, 1001
-"""The numbers that the keys of these groups begin with. They are far from those that Kafka uses."""
+"""The numbers that begin the record keys of share and streams groups, far from those that Kafka uses."""
 
 
 class ShareStored(Struct, frozen=True):
@@ -118,19 +118,19 @@ DurableEvent = (
 
 
 class GroupMoved(Struct, frozen=True):
-    """Volatile: the group as it now stands, waiting tickets and deadlines included."""
+    """Volatile: a classic group's new in-memory state, including waiting requests and deadlines."""
 
     group: Group
 
 
 class GroupRested(Struct, frozen=True):
-    """Volatile: nothing is known about the group beyond what is durable."""
+    """Volatile: the group's in-memory state is dropped, and only its durable state remains."""
 
     group_id: str
 
 
 class SessionRenewed(Struct, frozen=True):
-    """Volatile: a member showed that it is alive. This does not affect one that waits for an answer."""
+    """Volatile: a member's session is extended, unless the member is waiting for a response."""
 
     group_id: str
     member_id: str
@@ -144,7 +144,7 @@ class DeadlineSeen(Struct, frozen=True):
 
 
 class ShareMemberSeen(Struct, frozen=True):
-    """Volatile: a member of a share group stays until `deadline`."""
+    """Volatile: the session of a share group's member is extended until `deadline`."""
 
     group_id: str
     member_id: str

@@ -1,4 +1,4 @@
-"""A classic consumer group: its members, the state of its rebalance, and who waits for an answer.
+"""A classic consumer group: its members, the state of its rebalance, and its waiting requests.
 
 A `Group` holds what is durable (members, generation, assignments) and what is not (waiting tickets and
 deadlines); `stored` returns the durable part. Decisions are made in `transition` and `rebalance`.
@@ -17,7 +17,7 @@ Protocols = tuple[tuple[str, bytes], ...]
 
 
 class GroupState(StrEnum):
-    """Kafka's names, as DescribeGroups and ListGroups show them."""
+    """The states of a group, with the names that Kafka's DescribeGroups and ListGroups show."""
 
     EMPTY = "Empty"
     PREPARING = "PreparingRebalance"
@@ -108,7 +108,7 @@ class Group:
     initial_delay_left_ms: int | None = None
     """Set while a group that was empty waits for more members (group.initial.rebalance.delay.ms)."""
     newcomer: bool = False
-    """Whether somebody joined during the present slice of that wait."""
+    """Whether a new member joined during the current interval of the initial rebalance delay."""
     changed: set[str] = field(default_factory=set, compare=False)
     """The members that were put or dropped since this copy was made."""
 
@@ -130,7 +130,7 @@ class Group:
     # -- asking ----------------------------------------------------------------------------------------------
 
     def next_deadline(self) -> int | None:
-        """The earliest moment at which something about this group must be decided."""
+        """Returns the group's earliest session, join or sync deadline, or None."""
         times = [*self.deadlines.values(), *self.pending.values()]
         times += [time for time in (self.join_deadline, self.sync_deadline) if time is not None]
         return min(times, default=None)
@@ -140,7 +140,7 @@ class Group:
         return max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
 
     def supports(self, protocol_type: str, protocols: Protocols) -> bool:
-        """Whether somebody with these assignors can be a member beside the present ones."""
+        """Whether a client with this protocol type and these assignors is compatible with all members."""
         if not protocol_type or not protocols:
             return False
         if not self.members:
@@ -168,7 +168,7 @@ class Group:
 
     @property
     def idle(self) -> bool:
-        """Whether nothing about this group would be lost by forgetting what is not durable."""
+        """Whether the group is empty and has no pending member, so that its volatile state can go."""
         return self.state is GroupState.EMPTY and not self.members and not self.pending
 
     # -- keeping the indexes true ----------------------------------------------------------------------------
@@ -213,7 +213,7 @@ class Group:
     # -- durable part ----------------------------------------------------------------------------------------
 
     def stored(self) -> GroupStored:
-        """The durable part, as of now."""
+        """Returns the group's current durable state as a `GroupStored` event."""
         return GroupStored(
             group_id=self.group_id,
             protocol_type=self.protocol_type or "",
@@ -226,7 +226,7 @@ class Group:
 
 
 def restored(stored: GroupStored, now_ms: int) -> Group:
-    """The group after a restart. Every member begins a full session."""
+    """Rebuild a group from its stored record, as after a restart. Every member begins a full session."""
     group = Group(
         group_id=stored.group_id,
         state=GroupState.STABLE if stored.members else GroupState.EMPTY,

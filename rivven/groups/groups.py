@@ -78,8 +78,8 @@ if TYPE_CHECKING:
     from rivven.groups.share.groups import ShareGroup, ShareGroups
 
 GROUPS_PER_WAKE = 64
-"""Groups whose deadlines are handled in one turn of the event loop; the next wake, a millisecond later,
-goes on. A thousand groups losing their sessions at once must not stall everybody else."""
+"""Most groups whose deadlines are handled in one event loop iteration; the next wake, a millisecond later,
+continues. A thousand groups losing their sessions at once must not stall other clients."""
 
 INT64_MAX = (1 << 63) - 1
 """A client may ask for any int64 of milliseconds as retention. The expiry must still fit an int64."""
@@ -88,9 +88,9 @@ _NO_OFFSETS: OffsetTable = {}
 
 
 class GroupMachine:
-    """`decide` never changes the state, and `apply` only changes the state.
+    """The state machine of one `__consumer_offsets` partition: `decide` only reads, `apply` only changes.
 
-    `neighbours` gives the machines of the node, which share its pools.
+    `neighbours` gives the node's state machines, which share its memory pools.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class GroupMachine:
         self.pending = PendingOffsets(self.charges.ledgers[Pool.PENDING])
         self._timers = Timers[str]()
         self.consumer_groups: dict[str, ConsumerGroup] = {}
-        """Streams groups are among them."""
+        """The groups of type `consumer` and `streams`, by id."""
         self.share_groups: dict[str, ShareGroup] = {}
 
     @cached_property
@@ -146,7 +146,7 @@ class GroupMachine:
         return any(group_id in each for each in (*classic, self.consumer_groups, self.share_groups))
 
     def group(self, group_id: str, now_ms: int) -> Group | None:
-        """The classic group as it stands; the caller must not change it. None when there is none."""
+        """Returns the classic group, or None if there is none. The caller must not change it."""
         group = self._groups.get(group_id)
         if group is not None:
             return group
@@ -161,14 +161,14 @@ class GroupMachine:
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
         outcome = self._decide(command, ticket, now_ms)
-        if isinstance(command, CommitOffsets):  # It has charged its offsets one by one.
+        if isinstance(command, CommitOffsets):  # `_commit` has charged the offsets one by one.
             return outcome
         if isinstance(command, MemberRequest | ShareRequest):
             group_id = command.group_id if isinstance(command, ShareRequest) else command.command.group_id
             member_id = getattr(command.command, "member_id", "")
             speaker = (group_id, member_id) if member_id else None
             judged = self.charges.judge(outcome, command.principal, self._room, speaker)
-        else:  # Of the other commands only `SetTargets` adds much. Time passes and members leave at any rate.
+        else:  # Of the other commands only `SetTargets` adds much. Timeouts and leaves are never refused.
             judged = self.charges.judge(outcome, "", self._room if hasattr(command, "targets") else None)
         if isinstance(judged, Pool):
             message = f"the user has its share of the broker's {judged.value}"
@@ -376,7 +376,7 @@ class GroupMachine:
             committed = CommittedOffset(
                 offset.offset, epoch, offset.metadata, now_ms, expire_ms, command.principal, topic_id
             )
-            if topic_id is None and offset.topic in image.former_names:  # It was deleted meanwhile.
+            if topic_id is None and offset.topic in image.former_names:  # The topic was just deleted.
                 codes.append(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
                 continue
             stored = OffsetStored(command.group_id, offset.topic, offset.partition, committed)
@@ -586,7 +586,7 @@ def _renewal(group: Group, member_id: str, now_ms: int) -> SessionRenewed:
 
 
 def _description(group: Group) -> GroupDescription:
-    """Metadata and assignments are shown only while they belong to the present generation."""
+    """Describe a classic group. Metadata and assignments are included only while the group is stable."""
     stable = group.state is GroupState.STABLE
     return GroupDescription(
         group_id=group.group_id,

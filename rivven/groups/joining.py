@@ -16,7 +16,7 @@ from rivven.groups.transition import Transition
 
 
 def check(command: JoinGroup, group: Group | None, settings: GroupSettings) -> ErrorCode:
-    """The checks that do not change the group, which is None if it is missing. NONE allows the join."""
+    """Validate a JoinGroup without changing the group, which is None if missing. NONE allows the join."""
     if not command.group_id or not group_id_fits(command.group_id):
         return ErrorCode.INVALID_GROUP_ID
     error = _check_sizes(command)
@@ -52,7 +52,7 @@ def _check_sizes(command: JoinGroup) -> ErrorCode:
 
 
 def check_member(group: Group, member_id: str, instance_id: str | None) -> ErrorCode:
-    """Whether this is a member, and still the one that owns its instance id."""
+    """Check that `member_id` is a member and is not fenced from its instance id. Returns NONE if so."""
     if instance_id is not None:
         owner = group.statics.get(instance_id)
         if owner is None:
@@ -81,7 +81,7 @@ def join(transition: Transition, command: JoinGroup, ticket: int | None) -> None
 
 
 def _has_room(command: JoinGroup, group: Group, settings: GroupSettings) -> bool:
-    """Ids given out and unused count as members: otherwise their number would have no bound."""
+    """Whether the group has room for the member. Pending ids count too, or they would be unbounded."""
     known = command.member_id in group.members or command.member_id in group.pending
     if known or command.instance_id in group.statics:
         return True
@@ -105,7 +105,7 @@ def _join_static(transition: Transition, command: JoinGroup, ticket: int | None)
     transition.rename_static(old_id, member_id)
     group.put(_updated(group.members[member_id], command))
     if group.state is GroupState.STABLE and group.select_protocol() == group.protocol:
-        # A restart within the session: the assignment stays, nobody else notices, but the new id is durable.
+        # A static member restarted within its session: no rebalance is needed, but its new id is stored.
         transition.renew_session(member_id)
         transition.store()
         transition.answer(
@@ -119,8 +119,8 @@ def _join_static(transition: Transition, command: JoinGroup, ticket: int | None)
 def _returned_static(
     transition: Transition, member_id: str, old_leader: str | None, can_skip: bool
 ) -> JoinReply:
-    """The answer without a rebalance. A leader that cannot skip assigning must not think that it leads, so
-    it is told the old leader id (KIP-814)."""
+    """The JoinGroup reply for a static member that returns without a rebalance. A leader that cannot skip the
+    assignment is told the old leader id, so that it does not act as the leader (KIP-814)."""
     reply = transition.generation_for(
         member_id, skip_assignment=can_skip and transition.group.leader == member_id
     )
@@ -149,7 +149,7 @@ def _join_again(transition: Transition, command: JoinGroup, ticket: int | None) 
 
 
 def _updated(member: Member, command: JoinGroup) -> Member:
-    """What a member may change when it joins again."""
+    """Returns the member with the protocols and timeouts of its new JoinGroup request."""
     return replace(
         member,
         protocols=command.protocols,
@@ -171,8 +171,8 @@ def member_of(command: JoinGroup, member_id: str) -> Member:
 
 
 def _rebalance_timeout(command: JoinGroup) -> int:
-    """Version 0 has no rebalance timeout.
+    """Returns the request's rebalance timeout.
 
-    The session timeout is used, or rebalances would never end (KAFKA-8653).
+    Version 0 has none, so the session timeout is used, or rebalances would never end (KAFKA-8653).
     """
     return command.rebalance_timeout_ms if command.rebalance_timeout_ms >= 0 else command.session_timeout_ms

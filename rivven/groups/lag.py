@@ -1,4 +1,4 @@
-"""How far groups are behind, and which of those figures are kept when there are too many. Pure."""
+"""Computes consumer lag, and chooses which lags to report when there are too many. Pure."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class TopicLag(NamedTuple):
 
 
 def lag_of(committed: int, start: int, end: int) -> int:
-    """Records before the log's start are gone, so nobody has to read them."""
+    """Returns the lag in one partition. Records below the log start offset are gone and do not count."""
     return max(0, end - max(committed, start))
 
 
@@ -44,14 +44,14 @@ def lags_in(progress: Progress, bounds: Bounds) -> list[int | None]:
 
 
 class LargestLags:
-    """Keeps `most` lags. Owners take turns with their largest, so that one cannot crowd out the others."""
+    """Keeps `most` lags, taking each owner's largest round-robin so that no owner crowds out the others."""
 
     def __init__(self, most: int) -> None:
         self._most = most
         self._heaps: dict[str, list[TopicLag]] = {}
         self._added = 0
         self.unknown = 0
-        """Offsets whose lag is missing from the sums."""
+        """The number of partitions whose lag is unknown, and so missing from the sums."""
 
     @property
     def omitted(self) -> int:
@@ -67,7 +67,7 @@ class LargestLags:
             push(heap, TopicLag(sum(known), group, topic))
 
     def kept(self) -> Generator[None, None, list[TopicLag]]:
-        """It yields where other work may run."""
+        """Returns the lags to report. As a generator, it yields wherever other work may run."""
         kept: list[TopicLag] = []
         ordered = []
         for heap in self._heaps.values():

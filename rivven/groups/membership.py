@@ -17,7 +17,7 @@ from rivven.groups.transition import Transition
 
 
 def check_sync(command: SyncGroup, group: Group | None) -> ErrorCode:
-    """Whether the sync belongs to the present generation; NONE leads to `sync`."""
+    """Validate a SyncGroup against the current generation. After NONE, the caller calls `sync`."""
     error = heartbeat(command, group)
     if group is None or error not in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
         return error
@@ -114,7 +114,7 @@ def after_removal(transition: Transition, members_changed: bool) -> None:
 
 
 def deadlines_passed(transition: Transition) -> bool:
-    """Take every step that is due now; False when nothing was."""
+    """Expire the sessions and the join and sync deadlines that are due. Returns False if none was."""
     group, now = transition.group, transition.now_ms
     late_pending = [member_id for member_id, deadline in group.pending.items() if deadline <= now]
     late_members = [member_id for member_id, deadline in group.deadlines.items() if deadline <= now]

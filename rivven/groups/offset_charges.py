@@ -1,4 +1,4 @@
-"""Changes the tables of committed offsets, and counts who pays for them. Pure.
+"""Updates the tables of committed offsets, and charges their memory to principals. Pure.
 
 An offset is charged to the principal that committed it last, and a table to whoever pays for its last entry.
 """

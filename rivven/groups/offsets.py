@@ -22,10 +22,10 @@ CONSUMER = "consumer"
 
 
 def check_commit(command: CommitOffsets, group: Group | None) -> ErrorCode:
-    """Whether this committer may commit for the group now; NONE lets the offsets be stored.
+    """Check whether this client may commit offsets for the group now. NONE allows the commit.
 
-    Without generation, member and instance it is an administrator or a consumer that assigns itself, which is
-    accepted only while the group has no members.
+    A commit without generation, member id and instance id comes from an administrator or a manually assigned
+    consumer. It is accepted only while the group has no members.
     """
     if not group_id_fits(command.group_id):
         return ErrorCode.INVALID_GROUP_ID
@@ -75,17 +75,17 @@ def matched(
     pending: Mapping[tuple[str, int], Sequence[OffsetStaged]],
     image: MetadataImage,
 ) -> Iterator[OffsetStored | OffsetRemoved]:
-    """The events of `MatchTopicIds` for one group.
+    """Yield the events that `MatchTopicIds` produces for one group.
 
-    Any event for a partition also drops its offsets in open transactions. So the newest offset of a partition
-    decides about a removal, and a partition with an open transaction gets no id.
+    Any event for a partition also drops its offsets in open transactions. So a partition's newest offset
+    decides about a removal, and a partition with an open transaction gets no topic id.
     """
     newest = {(name, index): each for name, offsets in table.items() for index, each in offsets.items()}
     newest.update((key, staged[-1].offset.committed) for key, staged in pending.items())
     moved = []
     for (name, index), committed in newest.items():
         if name in image.former_names or is_kept(name):
-            continue  # `renaming` tells whose it is.
+            continue  # `renaming` decides which topic owns this offset.
         if (owner := renamed_owner(image, name, committed)) is not None:
             yield OffsetRemoved(group_id, name, index)
             if (name, index) not in pending and (owner, index) not in pending:
@@ -99,9 +99,9 @@ def matched(
 
 
 def renamed_owner(image: MetadataImage, name: str, committed: CommittedOffset) -> str | None:
-    """The name of an offset's topic, if the offset is stored under another one.
+    """Returns the current name of an offset's topic if the offset is stored under another, else None.
 
-    A backup can have offsets that followed `topic restore --as`, beside metadata from before it.
+    A backup can combine offsets from after `topic restore --as` with metadata from before it.
     """
     owner = None if committed.topic_id is None else image.topics_by_id.get(committed.topic_id)
     return None if owner is None or owner.name == name else owner.name
@@ -110,11 +110,11 @@ def renamed_owner(image: MetadataImage, name: str, committed: CommittedOffset) -
 def expired(
     group: Group, offsets: OffsetTable, settings: GroupSettings, now_ms: int, image: MetadataImage
 ) -> list[tuple[str, int]]:
-    """Offsets nobody has used for the retention time.
+    """Returns the (topic, partition) of each offset that was unused for the retention time.
 
-    Counted from when the group became empty; from the commit for groups that never had members, and for
-    topics that a stable consumer group no longer subscribes to. Other groups with members keep everything
-    (KIP-211).
+    The time counts from when the group became empty. It counts from the commit for groups that never had
+    members, and for topics that a stable consumer group no longer subscribes to. Other groups with members
+    keep all offsets (KIP-211).
     """
     keep: frozenset[str] = frozenset()
     since: int | None = None
@@ -135,7 +135,7 @@ def expired(
 def unused(
     offsets: OffsetTable, keep: frozenset[str] | None, since: int | None, settings: GroupSettings, now_ms: int
 ) -> list[tuple[str, int]]:
-    """The expired offsets outside the topics in `keep`. None keeps all topics. Kept topics keep theirs."""
+    """Returns the expired offsets, except in `keep` (None means all) and in deleted topics that are kept."""
     return [
         (topic, partition)
         for topic, partitions in offsets.items()

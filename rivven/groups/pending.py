@@ -14,7 +14,7 @@ from rivven.groups.events import CommittedOffset, OffsetStaged, OffsetStored
 from rivven.shards.pools import ShardLedger
 
 UNSTABLE = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-1)
-"""Stands for an offset that a transaction may still replace. It is compared by identity."""
+"""A sentinel for an offset that an open transaction may still replace. It is compared by identity."""
 
 
 class PendingOffsets:

@@ -47,7 +47,7 @@ def prepare_or_complete(transition: Transition) -> None:
 
 
 def complete_if_all_joined(transition: Transition) -> None:
-    """Complete the join unless somebody is missing or the first wait of the group still runs."""
+    """Complete the join phase, unless a member has yet to rejoin or the initial delay is still running."""
     group = transition.group
     if group.state is GroupState.PREPARING and group.initial_delay_left_ms is None and group.all_joined:
         complete(transition)

@@ -17,7 +17,7 @@ from rivven.groups.events import CommittedOffset, OffsetRemoved, OffsetStaged, O
 from rivven.groups.pending import UNSTABLE
 
 _Move = tuple[str, int, CommittedOffset, Topic | None]
-"""An offset with its topic's name and its partition, and the topic that owns it unless that is gone."""
+"""(stored topic name, partition, offset, the topic that owns the offset or None if it is gone)."""
 
 
 def owner_of(image: MetadataImage, name: str, topic_id: UUID | None) -> Topic | None:
@@ -43,7 +43,7 @@ def _misplaced_pending(image: MetadataImage, pending: Iterable[OffsetStaged]) ->
 
 
 def unsettled(image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]) -> set[str]:
-    """The names that a group's offsets have yet to leave or to reach. A commit there has to wait."""
+    """Returns the old and new topic names of offsets that have yet to move. Commits to them must wait."""
     moving = (*_misplaced(image, table), *_misplaced_pending(image, pending))
     return {each for name, _, _, owner in moving for each in (name, owner.name if owner else name)}
 
@@ -51,9 +51,9 @@ def unsettled(image: MetadataImage, table: OffsetTable, pending: Iterable[Offset
 def moves(
     image: MetadataImage, group_id: str, table: OffsetTable, pending: Iterable[OffsetStaged]
 ) -> list[OffsetRemoved | OffsetStored] | None:
-    """The events that give a group's offsets the present names of their topics.
+    """Returns the events that move a group's offsets to the current names of their topics.
 
-    None while an open transaction has an offset under an old name, because a move would drop that one.
+    Returns None while an open transaction has an offset under an old name, because a move would drop it.
     """
     if any(_misplaced_pending(image, pending)):
         return None

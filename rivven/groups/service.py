@@ -63,14 +63,14 @@ _Shard = Shard[GroupMachine]
 
 
 class _Planning(asyncio.Lock):
-    """Lets one request at a time compute a group's targets. Its rounds are numbered."""
+    """A lock that lets one request at a time compute a group's target assignment, and counts the rounds."""
 
     begun = done = 0
 
 
 class GroupCoordinator(Coordinator[GroupMachine]):
-    """`topic_exists` is asked once per topic after loading, so that offsets of topics deleted just before a
-    crash are removed."""
+    """This node's group coordinator. After loading, it calls `topic_exists` once per topic, to remove the
+    offsets of topics that were deleted just before a crash."""
 
     topic = GROUP_TOPIC
     contents = "groups"
@@ -94,7 +94,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         self.settings = settings
         self._topic_exists = topic_exists
         self._deleted: WeakKeyDictionary[_Shard, set[str]] = WeakKeyDictionary()
-        """Topics that were deleted while a shard loaded. Others may have their names by now."""
+        """Topics that were deleted while a shard was loading. New topics may have their names by now."""
         self._moving: dict[_Shard, bool] = {}
         """The shards whose offsets are being moved, and whether they need another pass."""
 
@@ -142,17 +142,17 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         return command.group_id if makes and not machine.has(command.group_id) else None
 
     def keys(self) -> Iterator[Iterable[str]]:
-        """The groups of each shard, as they are when the iterator gets to it."""
+        """Yield the group ids of each shard, read when the iterator reaches that shard."""
         return (shard.runner.deciding.group_ids() for shard in list(self._shards.values()))
 
     # -- groups ----------------------------------------------------------------------------------------------
 
     async def submit(self, command: Any) -> Any:
-        """The reply of the machine of `command.group_id`. Raises RivvenError with 14, 15 or 16."""
+        """Submit a command to its group's state machine and return the reply. Raises coordinator errors."""
         return await self.submit_to(self.shard_of(command.group_id), command)
 
     async def assign(self, group_id: str) -> None:
-        """Bring a group's targets up to date, in the caller's time slices.
+        """Recompute a group's target assignment if it is outdated, in the caller's time slices.
 
         All callers that arrive during one round share the next, so nobody waits for more than two.
         """
@@ -169,7 +169,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
             planning.done = planning.begun
 
     def writable(self, index: int) -> bool:
-        """False if a shard's disk was just full, or if too few of its copies are in sync."""
+        """Whether the shard is writable: False if its disk was just full or too few replicas are in sync."""
         shard = self._shard(index)
         try:
             if isinstance(shard.store, Term):
@@ -179,14 +179,14 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         return self._clock.monotonic() >= shard.writes_from
 
     def consumer_group(self, group_id: str) -> ConsumerGroup | None:
-        """The durable state of a group that the broker assigns. Raises RivvenError with 14, 15 or 16."""
+        """Returns a broker-assigned group's durable state, or None. Raises coordinator errors (14-16)."""
         return self._shard(self.shard_of(group_id)).check().committed.consumer_groups.get(group_id)
 
     def committed_offsets(self, group_id: str, *, stable: bool = False) -> OffsetTable:
-        """Durable offsets by topic and partition, empty for an unknown group; not to be changed.
+        """Returns a group's durable offsets by topic and partition, empty if unknown. Do not change them.
 
-        With `stable`, those that an open transaction may replace are `pending.UNSTABLE`.
-        Raises RivvenError with 14, 15 or 16.
+        With `stable`, offsets that an open transaction may replace are `pending.UNSTABLE`. Raises the
+        coordinator errors: loading (14), not available (15) or not coordinator (16).
         """
         machine = self._shard(self.shard_of(group_id)).check().committed
         table = machine.offsets_of(group_id)
@@ -197,13 +197,13 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         return machine.pending.masked(group_id, table) if stable else table
 
     async def list_groups(self, prefix: str = "") -> list[GroupListing]:
-        """Every group of this node. Raises RivvenError with 14 or 15 when any shard cannot answer."""
+        """List this node's groups. Raises RivvenError if any shard is loading (14) or unavailable (15)."""
         return await self._gather(ListGroups(prefix))
 
     def topics_deleted(self, topics: frozenset[str]) -> Coroutine[Any, Any, None]:
-        """Remove all offsets of topics that are gone. Shards that still load do so themselves afterwards.
+        """Remove all offsets of deleted topics. A shard that is still loading does so when it has loaded.
 
-        The shards are chosen at the call. One that comes later may have offsets of a new topic of that name.
+        The shards are chosen at the call, because a later one may have offsets of a recreated topic.
         """
         for shard in self._shards.values():
             if not shard.loaded:
@@ -219,7 +219,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
                     _log.error("offsets of deleted topics stay until the next start: %s", error)
 
     def topics_renamed(self) -> None:
-        """Let offsets follow the topics that are kept or restored. Shards that load do so afterwards."""
+        """Move offsets to the new names of kept or restored topics. Loading shards do so afterwards."""
         for shard in self._shards.values():
             if shard.loaded and (shard.runner.deciding.offsets or shard.runner.deciding.pending.by_group):
                 self._move_offsets(shard)
@@ -243,7 +243,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         self._moving[shard] = True
 
     async def clear(self, index: int, prefixes: tuple[str, ...]) -> None:
-        """Delete a shard's groups of namespaces that end, members and all. Raises RivvenError."""
+        """Delete a shard's groups in deleted namespaces, even if they have members. Raises RivvenError."""
         runner = self._shard(index).check()
         while found := [
             group_id
@@ -282,7 +282,7 @@ async def _forget(runner: Runner[GroupMachine], topics: frozenset[str]) -> None:
 
 
 def _slices(machine: GroupMachine) -> Iterator[tuple[str, ...]]:
-    """All groups in portions of bounded work."""
+    """Yield all group ids in chunks of about `EXPIRE_OFFSETS_PER_TURN` offsets each."""
     portion: list[str] = []
     work = 0
     for group_id in list(machine.group_ids()):

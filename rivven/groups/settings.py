@@ -25,7 +25,7 @@ GROUP_BYTES_MAX = 16 << 20
 """The limit for a group's metadata and assignments together, because they are written as one record."""
 
 PENDING_BYTES_MAX = 128 << 20
-"""The offsets in all open transactions of a node: about 100,000."""
+"""The memory limit for the offsets in all open transactions of a node: about 100,000 offsets."""
 
 
 def name_fits(name: str | None) -> bool:
@@ -39,7 +39,7 @@ def group_id_fits(group_id: str) -> bool:
 
 
 class GroupSettings(Struct, frozen=True):
-    """Defaults are Kafka's, except the sizes (see the broker settings table)."""
+    """The group coordinator's settings. Defaults are Kafka's, except the sizes (see the broker settings)."""
 
     session_min_ms: int = 6_000
     session_max_ms: int = 1_800_000
@@ -60,7 +60,7 @@ class GroupSettings(Struct, frozen=True):
 
 
 def group_settings(broker: Mapping[str, Any]) -> GroupSettings:
-    """From the broker settings by their Kafka names; KeyError when one is missing."""
+    """Build `GroupSettings` from the broker settings, by Kafka's names. Raises KeyError if one is missing."""
     return GroupSettings(
         session_min_ms=broker["group.min.session.timeout.ms"],
         session_max_ms=broker["group.max.session.timeout.ms"],

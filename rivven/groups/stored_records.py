@@ -69,7 +69,7 @@ def _headers(offset: OffsetStored) -> tuple[str, bytes]:
 
 @lru_cache(maxsize=4096)
 def _topic_id(header: bytes) -> UUID | None:
-    """The cache lets the offsets of a topic share one object."""
+    """Parse a topic id header. The cache lets the offsets of a topic share one UUID object."""
     return UUID(bytes=header) if header else None
 
 

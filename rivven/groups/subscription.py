@@ -14,12 +14,12 @@ _HEAD = struct.Struct(">hi")
 _LENGTH = struct.Struct(">h")
 
 SMALLEST_TOPIC_BYTES = 3
-"""A length and one letter: bounds the count by the bytes that are there."""
+"""The smallest encoded topic: a length and one letter. It bounds the topic count by the bytes present."""
 
 
 @lru_cache(maxsize=16)
 def interned(names: frozenset[str]) -> frozenset[str]:
-    """The members of a group mostly have the same topics, and so can share one set."""
+    """Returns a cached equal set, so that members with the same subscription share one object."""
     return names
 
 

@@ -22,7 +22,7 @@ given up after five minutes however long the rebalance takes (Kafka's value)."""
 
 
 class Transition:
-    """Takes a group that nothing else changes meanwhile, and yields `events`, `volatile` and `replies`."""
+    """One decision about a classic group. It changes a copy, and collects `events`, `volatile`, `replies`."""
 
     __slots__ = ("events", "group", "now_ms", "replies", "settings")
 
@@ -62,7 +62,7 @@ class Transition:
     # -- answers to members ----------------------------------------------------------------------------------
 
     def answer_join(self, member_id: str, ticket: int | None) -> None:
-        """The present generation as this member sees it: the leader gets everybody's metadata."""
+        """Answer a JoinGroup with the current generation. The leader also gets all members' metadata."""
         self.answer(ticket, self.generation_for(member_id))
 
     def generation_for(self, member_id: str, *, skip_assignment: bool = False) -> JoinReply:
@@ -96,7 +96,7 @@ class Transition:
         self.renew_session(member_id)
 
     def refuse_waiting(self, member_id: str, error: ErrorCode) -> None:
-        """Answer whatever this member waits for with an error."""
+        """Answer the member's held JoinGroup or SyncGroup request with an error."""
         group = self.group
         if member_id in group.joining:
             self.answer(group.joining.pop(member_id), JoinReply(error, member_id))
@@ -117,9 +117,9 @@ class Transition:
         group.deadlines[member.member_id] = self.now_ms + FIRST_JOIN_TIMEOUT_MS
 
     def rejoin(self, member: Member, ticket: int | None) -> None:
-        """A present member, maybe with new metadata, waits for the next generation.
+        """Hold an existing member's JoinGroup, possibly with new metadata, until the next generation.
 
-        A client that repeats its request has given up on the first one: that is answered so that it does
+        A client that repeats its request has given up on the first one, which gets an error so that it does
         not hang.
         """
         group, member_id = self.group, member.member_id

@@ -1,6 +1,6 @@
 """The assignors `uniform` and `range`. They are generators that yield wherever other work may run.
 
-Given its own result, an assignor changes nothing. So a new coordinator can compute the targets again.
+An assignor is idempotent on its own result, so a new coordinator can recompute the target assignment.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ Steps = Generator[None, None, T]
 
 
 def finish(steps: Steps[T]) -> T:
-    """Take all steps without a pause."""
+    """Run a generator of steps to its end without pausing, and return its result."""
     while True:
         try:
             next(steps)
@@ -28,14 +28,14 @@ def finish(steps: Steps[T]) -> T:
 
 
 class TopicPool(NamedTuple):
-    """Topics that have the same subscribers. A member is its position in the list of targets."""
+    """Topics that have the same subscribers. `members` holds indexes into the list of target assignments."""
 
     sizes: Mapping[UUID, int]
     members: Sequence[int]
 
 
 def by_range(pools: Sequence[TopicPool], before: Sequence[Partitions]) -> Steps[list[Partitions]]:
-    """Consecutive partitions of each topic, so that topics of the same size are split in the same way."""
+    """Assign consecutive partitions of each topic, so that topics of equal size are split alike."""
     targets: list[dict[UUID, frozenset[int]]] = [{} for _ in before]
     for pool in pools:
         for topic_id, size in pool.sizes.items():
@@ -49,7 +49,7 @@ def by_range(pools: Sequence[TopicPool], before: Sequence[Partitions]) -> Steps[
 
 
 def uniform(pools: Sequence[TopicPool], before: Sequence[Partitions]) -> Steps[list[Partitions]]:
-    """A partition stays where it is, unless another subscriber has at least two partitions fewer."""
+    """Assign evenly and stickily: a partition moves only if another subscriber has at least two fewer."""
     loads = [0] * len(before)
     shares = [_Shares(pool, loads) for pool in sorted(pools, key=lambda pool: len(pool.members))]
     for share in shares:
@@ -71,9 +71,9 @@ ASSIGNORS = {"uniform": uniform, "range": by_range}
 
 
 class _Shares:
-    """Who has which partitions of one pool. `loads` counts each member's partitions in all pools.
+    """The assignment of one topic pool's partitions. `loads` counts each member's partitions in all pools.
 
-    A partition is the number `index * topics + topic`. In that order the topics alternate, so a member that
+    A partition is encoded as `index * topics + topic`. In that order the topics alternate, so a member that
     gives up its last partitions gives up some of each topic.
     """
 

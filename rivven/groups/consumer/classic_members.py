@@ -1,7 +1,7 @@
-"""Members that speak the classic protocol in a group of type `consumer`.
+"""Members that use the classic protocol in a group of type `consumer`.
 
-None of them leads, and none waits for another. A member's generation is its epoch. Its join reports what it
-owns, its sync fetches its assignment, and its heartbeat tells it when to join again.
+They have no group leader and do not wait for each other. A member's generation is its epoch. JoinGroup
+reports its partitions, SyncGroup fetches its assignment, and Heartbeat tells it when to rejoin.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def heartbeat(
 
 
 def leave(transition: ConsumerTransition, command: LeaveGroup) -> tuple[ErrorCode, ...]:
-    """Administrators remove members of either protocol with this request."""
+    """Handle LeaveGroup, which administrators also use to remove members of either protocol."""
     errors, leaving = [], dict[str, None]()
     for named, instance_id in command.members:
         member_id = named or transition.group.static_member(instance_id) or ""

@@ -1,6 +1,6 @@
 """The subscriptions and assignments that classic consumers embed as bytes in their requests.
 
-The codec passes those bytes on, so the names in them are the local ones of the group's namespace.
+The codec does not translate these bytes, so their topic names are local to the group's namespace.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from rivven.protocol.schema import Data
 def read_member(
     group_id: str, member: classic.Member, image: MetadataImage
 ) -> tuple[ConsumerMember, Partitions]:
-    """A classic member in the new form, and the partitions that it owned when it joined."""
+    """Returns a classic member as a `ConsumerMember`, and the partitions that it owned when it joined."""
     read = _parse(ConsumerProtocolSubscription, member.protocols[0][1])
     translation = image.translation_for(group_id)
     converted = ConsumerMember(
@@ -43,7 +43,7 @@ def read_member(
 
 
 def read_assignment(group_id: str, data: bytes, image: MetadataImage) -> tuple[Partitions, bytes | None]:
-    """The partitions, and what the client's assignor added."""
+    """Parse a classic assignment. Returns its partitions, and the user data of the client's assignor."""
     if not data:
         return {}, None
     read = _parse(ConsumerProtocolAssignment, data)
@@ -53,7 +53,7 @@ def read_assignment(group_id: str, data: bytes, image: MetadataImage) -> tuple[P
 def write_assignment(
     group_id: str, partitions: Mapping[UUID, Collection[int]], image: MetadataImage
 ) -> bytes:
-    """Version 0, which every client reads. Later versions have the same fields."""
+    """Encode a classic assignment in version 0, which all clients read. Later ones have the same fields."""
     translation = image.translation_for(group_id)
     topics = [
         ConsumerProtocolAssignment.TopicPartition(
@@ -67,7 +67,7 @@ def write_assignment(
 
 
 def _parse(layout: type[Data], data: bytes) -> Any:
-    """Both layouts begin with a version and a count of topics. A newer version only appends fields."""
+    """Parse a subscription or assignment. Both begin with version and topic count; newer ones add fields."""
     version = min(int.from_bytes(data[:2], signed=True), layout.__versions__[1])
     if int.from_bytes(data[2:6]) <= TOPICS_MAX and len(data) <= MEMBER_BYTES_MAX:
         with suppress(ProtocolError):

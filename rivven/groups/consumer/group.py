@@ -25,7 +25,7 @@ Owned = Mapping[Any, Mapping[int, int]]
 
 
 class Classic(NamedTuple):
-    """What is known only of members that speak the classic protocol."""
+    """The session timeout and assignors of a member that uses the classic protocol."""
 
     session_timeout_ms: int
     protocols: Protocols
@@ -42,7 +42,7 @@ class ConsumerMember(Struct, frozen=True):
     classic: Classic | None = None
 
     def succeeds(self, other: ConsumerMember | None) -> bool:
-        """Whether it may take over what a former member with its instance id holds."""
+        """Whether this member may take over the assignment of `other`, a former holder of its instance id."""
         return other is not None
 
     def wants_same(self, other: ConsumerMember | None) -> bool:
@@ -63,7 +63,7 @@ class MemberProgress(IntEnum):
 
 
 class Assignment(Struct, frozen=True, dict=True):
-    """What a member holds now. Nobody else gets a partition that is in `assigned` or `revoking`."""
+    """A member's current assignment. No other member gets a partition in `assigned` or `revoking`."""
 
     epoch: int = 0
     previous_epoch: int = 0
@@ -82,7 +82,7 @@ class Assignment(Struct, frozen=True, dict=True):
 
 
 def hashed(topic_id: object) -> object:
-    """A key that is quick to look up. The hash of a UUID is a call in Python."""
+    """Returns a topic id as a key that hashes quickly. Hashing a UUID takes a call in Python."""
     return getattr(topic_id, "int", topic_id)
 
 
@@ -94,13 +94,13 @@ class TargetEpoch(NamedTuple):
 
 
 class Basis(NamedTuple):
-    """What the targets were last computed from."""
+    """The inputs from which the group's target assignment was last computed."""
 
     changes: int
     metadata_version: object
     sizes_hash: int
     outline: Any = None
-    """What else the plan of a streams group has found."""
+    """For a streams group: the task layout and hosts that the plan found (`streams.planning.Outline`)."""
 
 
 class ConsumerGroup:
@@ -133,14 +133,14 @@ class ConsumerGroup:
         """By member: the deadline for revoking its partitions or, for a classic member, for joining or
         syncing."""
         self.reports: dict[str, Any] = {}
-        """What the members of a streams group last said about their local state."""
+        """By member of a streams group: the task offsets that it last reported for its local state."""
         self.reshuffled = 0
-        """The members give up all their partitions before they reach this epoch."""
+        """The epoch of the last `Reshuffle`. Members revoke all partitions before they reach it."""
         self.changes = 0
-        """Rises with every change of members that could change the targets."""
+        """Counts the membership changes that could change the target assignment."""
         self.basis: Basis | None = None
         self.revision = object()
-        """Replaced by every part of a plan."""
+        """A token that each `SetTargets` replaces, so that the parts of a stale plan are ignored."""
 
     @property
     def epoch(self) -> int:
@@ -169,7 +169,7 @@ class ConsumerGroup:
         return max(offered, key=Counter(member.assignor for member in self.members.values()).__getitem__)
 
     def metadata_version(self, image: MetadataImage) -> object:
-        """Differs whenever the metadata may ask for other targets."""
+        """Returns a value that changes whenever the metadata may require a new target assignment."""
         return image.topics_version
 
     def key_of(self, topic: str, image: MetadataImage) -> object:
@@ -180,7 +180,7 @@ class ConsumerGroup:
         return member.subscription
 
     def subscribed_topics(self) -> frozenset[str] | None:
-        """None while some member's pattern has not been matched since the group was loaded."""
+        """Returns all members' subscribed topics, or None while a regex is unresolved since loading."""
         found = {resolved.topics for resolved in self.resolved.values()}
         for member_id, member in self.members.items():
             if member.subscription.pattern and member_id not in self.resolved:
@@ -189,7 +189,7 @@ class ConsumerGroup:
         return frozenset[str]().union(*found)
 
     def check_fetch(self, member_id: str, epoch: int) -> ErrorCode:
-        """Whether a caller that says it is this member may read the group's offsets."""
+        """Check the member id and epoch of an OffsetFetch. NONE allows it to read the group's offsets."""
         if member_id not in self.members:
             return ErrorCode.UNKNOWN_MEMBER_ID
         if epoch == self.assignments[member_id].epoch:
@@ -227,7 +227,7 @@ class ConsumerGroup:
 
     def resolve(self, member_id: str, resolved: Resolved) -> None:
         known, (names, pattern) = self.resolved.get(member_id), resolved.subscription
-        # A plan takes the names of a member that is not resolved, so the same names change nothing.
+        # A plan uses an unresolved member's subscribed names, so resolving to those is no change.
         same = resolved.same_topics(known) if known or pattern else resolved.topics == names
         if not same:
             self.changes += 1
@@ -235,9 +235,9 @@ class ConsumerGroup:
         self.resolved[member_id] = resolved
 
     def _spread(self, resolved: Resolved) -> None:
-        """Count the other members in for new topics that match their patterns, so that none gets too much.
+        """Add newly matching topics to other members with a regex, so that no member is assigned too much.
 
-        Such a member loses its `rights`: they are checked at its next request, before it gets a partition.
+        Their `rights` are cleared, so that their next request checks ACLs before they get a partition.
         """
 
         @cache

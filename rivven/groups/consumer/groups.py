@@ -104,7 +104,7 @@ class ConsumerGroups:
     def request(
         self, request: MemberRequest, classic: Group | None, ticket: int | None, now_ms: int
     ) -> Outcome:
-        """`classic` is the group of that name, if it is not of this type."""
+        """Decide a member's request. `classic` is the classic group of that name, if there is one."""
         command = request.command
         group = self._groups.get(command.group_id)
         kind = StreamsGroup if isinstance(command, StreamsHeartbeat) else ConsumerGroup
@@ -166,7 +166,7 @@ class ConsumerGroups:
         group = self._groups[command.group_id]
         transition = self._transition(group, now_ms)
         if command.epoch > group.target.epoch:
-            # After a crash between two parts, the group's epoch shows that the targets are not complete.
+            # After a crash between a plan's parts, the group epoch shows that the targets are incomplete.
             transition.store(Key.EPOCH, max(group.epoch, command.epoch))
             for member_id, target in command.targets.items():
                 if member_id in group.members:
@@ -190,7 +190,7 @@ class ConsumerGroups:
         return _outcome(list(transitions.values()), None, None, again)
 
     def check_commit(self, command: CommitOffsets) -> ErrorCode:
-        """An older epoch is good for partitions that the member has held ever since (KIP-1251)."""
+        """Check a commit's member epoch. An older one is valid for partitions held since then (KIP-1251)."""
         group, epoch, plain = self._groups[command.group_id], command.generation, command.producer is None
         anonymous = not command.member_id and command.instance_id is None
         if epoch < 0 and (not group.members or (anonymous and not plain)):

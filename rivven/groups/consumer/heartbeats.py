@@ -21,14 +21,14 @@ from rivven.groups.settings import GroupSettings, name_fits
 from rivven.protocol.namespaces import local
 
 JOIN, LEAVE, AWAY = 0, -1, -2
-"""Epochs with a meaning. A static member that is away keeps its partitions until its session ends."""
+"""Special member epochs. A static member that is `AWAY` keeps its partitions until its session ends."""
 
 TOPICS_AT_ONCE = 1_000
-"""A member with more topics in its assignment and target is reconciled outside the machine."""
+"""A member with more topics in its assignment and target is reconciled outside the state machine."""
 
 
 def check(command: ConsumerHeartbeat, settings: GroupSettings) -> None:
-    """Refuse what is wrong whatever the state of the group."""
+    """Validate a heartbeat's fields, independently of the group's state. Raises RivvenError."""
     for field in ("group_id", "member_id", "instance_id", "rack_id"):
         name = local(command.group_id) if field == "group_id" else getattr(command, field)
         if name is not None and not (name.strip() and name_fits(name)):
@@ -73,7 +73,7 @@ def advance(
     member: ConsumerMember,
     available: Available | None = None,
 ) -> tuple[Assignment, bool]:
-    """Move an admitted member towards its target. Returns its assignment, and whether it must be told."""
+    """Reconcile an admitted member with its target. Returns its assignment, and whether to send it."""
     command, member_id, group = request.command, request.command.member_id, transition.group
     before, after = group.assignments[member_id], transition.reconcile(member_id, command.owned, available)
     duty = None
@@ -95,7 +95,7 @@ def _is_long(group: ConsumerGroup, request: MemberRequest) -> bool:
 
 
 def _is_full(command: ConsumerHeartbeat) -> bool:
-    """A client sends every field when it joins, and after it may have missed an answer."""
+    """Whether the heartbeat has every field, as on a join or after a response may have been lost."""
     subscribes = command.names is not None or command.pattern is not None
     return subscribes and command.rebalance_timeout_ms != -1 and command.owned is not None
 
@@ -111,7 +111,7 @@ def caller(transition: ConsumerTransition, command: ConsumerHeartbeat) -> Consum
             raise RivvenError("give up all partitions and join again", ErrorCode.FENCED_MEMBER_EPOCH)
         return member if command.epoch != JOIN else ConsumerMember(member.instance_id)
     owner = group.static_member(command.instance_id)
-    # A classic member cannot say that it is away.
+    # A classic member cannot announce a temporary leave, so its instance id may be taken over.
     if owner is not None and group.assignments[owner].epoch != AWAY and not group.members[owner].classic:
         raise RivvenError("another member still uses this instance id", ErrorCode.UNRELEASED_INSTANCE_ID)
     return ConsumerMember(command.instance_id)

@@ -20,7 +20,7 @@ from rivven.groups.offsets import CONSUMER
 from rivven.groups.settings import GROUP_BYTES_MAX
 
 PLAIN_ASSIGNORS = frozenset({"range", "roundrobin", "sticky", "cooperative-sticky"})
-"""Assignors whose members need only the partitions, even if their assignments carry more."""
+"""Client assignors whose groups can be upgraded even if their assignments carry user data."""
 
 
 class _Converted(NamedTuple):
@@ -43,7 +43,7 @@ def check_upgrade(transition: ConsumerTransition, old: classic.Group) -> None:
 
 
 def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
-    """The records of a classic group's members in the new form. This runs outside the machine."""
+    """Convert a classic group's members to records of a `consumer` group, outside the state machine."""
     converted, epoch = _Converted(_basis(old, image), []), max(old.generation, 1)
     for member_id, member in old.members.items():
         try:
@@ -57,7 +57,7 @@ def convert(old: classic.Group, image: MetadataImage) -> Steps[_Converted]:
         revoking = _since(unrevoked(owned, assigned), epoch)
         progress = MemberProgress.UNREVOKED if revoking else MemberProgress.STABLE
         now = Assignment(epoch, epoch, progress, _since(assigned, epoch), revoking)
-        _ = now.held  # It is cached, so the machine need not compute it.
+        _ = now.held  # Fill the cache here, outside the state machine.
         for key, value in ((Key.MEMBER, new), (Key.TARGET, assigned), (Key.ASSIGNMENT, now)):
             event = ConsumerStored(old.group_id, key, member_id, value)
             converted.events.append(replace(event, record=encode(event)))
@@ -97,14 +97,14 @@ def upgrade(transition: ConsumerTransition, old: classic.Group, prepared: Any) -
 
 
 def unrevoked(owned: Partitions, assigned: Partitions) -> Partitions:
-    """A cooperative member may still read partitions that its leader has just taken away."""
+    """Returns partitions that a cooperative member may still read, although no longer assigned to it."""
     return {topic_id: indexes.difference(assigned.get(topic_id, ())) for topic_id, indexes in owned.items()}
 
 
 def downgrade(transition: ConsumerTransition) -> bool:
-    """Make the group classic if all its members are, and return whether that happened.
+    """Convert the group to classic if all its members use that protocol, and return whether it did.
 
-    It waits until they have the same epoch. That becomes the generation, so that no commit is refused.
+    All members must first have the same epoch. It becomes the generation, so that no commit is refused.
     """
     group, settings = transition.group, transition.settings
     if group.members and not (

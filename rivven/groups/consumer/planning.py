@@ -1,4 +1,4 @@
-"""Computes a group's targets outside the machine, in small steps, from a copy of its members."""
+"""Computes a group's target assignment in small steps, outside the state machine, from a copy of it."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from rivven.groups.consumer.assignors import ASSIGNORS, Steps, TopicPool
 from rivven.groups.consumer.group import Basis, ConsumerGroup
 
 TARGETS_AT_ONCE = 300
-"""Members and their topics in one command. Writing them takes a few milliseconds."""
+"""Most members plus topics in one `SetTargets` command. Writing them takes a few milliseconds."""
 
 
 class SetTargets(Struct, frozen=True):
-    """A part of a plan. It holds only differences, so it is ignored unless the group is at `follows`."""
+    """Part of a new target assignment, as a delta. It is ignored unless the group's revision is `follows`."""
 
     group_id: str
     follows: object
@@ -57,7 +57,7 @@ class Plan:
         return (yield from self._parts(zip(ids, after, strict=True), basis))
 
     def _unchanged(self, sizes_hash: int) -> list[SetTargets]:
-        """The whole plan, if only topics have changed that the group does not use."""
+        """Returns a plan without changes if only topics that the group does not use changed, else []."""
         if self._basis and (self._basis.changes, self._basis.sizes_hash) == (self._changes, sizes_hash):
             return [self._part(self._epoch, {}, self._basis._replace(metadata_version=self._version))]
         return []
@@ -109,8 +109,8 @@ class Plan:
         names, pattern = self._members[member_id].subscription
         if not pattern:
             return names
-        # Its rights are unknown until its next request, so its pattern stands for the topics it has, and for
-        # those that nobody has yet.
+        # The member's ACLs are unknown until its next request, so its regex stands for the topics in its
+        # target, and for matching topics that are in no target yet.
         topics = map(self._view.topics_by_id.get, self._targets.get(member_id, ()))
         return names.union((topic.name for topic in topics if topic is not None), self._new.get(pattern, ()))
 

@@ -1,4 +1,4 @@
-"""How one member gets from what it holds to its target: it revokes first, and then takes what is free.
+"""Reconciles a member's assignment with its target: the member first revokes, then takes free partitions.
 
 These rules alone keep a partition from having two owners. They hold for any targets, even overlapping ones.
 """
@@ -14,13 +14,13 @@ from rivven.groups.consumer.assignors import Steps
 from rivven.groups.consumer.group import Assignment, ConsumerGroup, MemberProgress, Owned, hashed
 
 Available = Callable[[Any, frozenset[int]], list[int]]
-"""Which of these partitions of a topic the member may take now."""
+"""Filters a topic's partitions down to those that the member may take now."""
 
 
 def reconcile(
     group: ConsumerGroup, member_id: str, reported: Partitions | None, available: Available
 ) -> Steps[Assignment]:
-    """The member's next assignment. `reported` is what it says it owns, or None if it does not say."""
+    """Returns the member's next assignment. `reported` has the partitions that it claims to own, if sent."""
     now, epoch, target = group.assignments[member_id], group.target.epoch, group.targets.get(member_id, {})
     # A static member that was away has a negative epoch.
     keeps = {} if max(now.epoch, 0) < group.reshuffled <= epoch else target
@@ -78,13 +78,13 @@ def still_owns(reported: Partitions | None, revoking: Owned) -> bool:
 
 
 def free(group: ConsumerGroup, own: Assignment, topic_id: object, indexes: frozenset[int]) -> list[int]:
-    """The partitions that no other member holds."""
+    """Returns those of the partitions `indexes` that no member other than the owner of `own` holds."""
     key, held = hashed(topic_id), {*own.revoking.get(topic_id, ()), *own.assigned.get(topic_id, ())}
     return sorted(index for index in indexes if group.holders.get((key, index), 0) == int(index in held))
 
 
 def may_continue(now: Assignment, epoch: int, reported: Partitions | None) -> bool:
-    """Whether a heartbeat's epoch is good. The previous one is, if only the last answer was lost."""
+    """Whether a heartbeat's member epoch is valid. The previous epoch is, if only one response was lost."""
     if epoch == now.epoch:
         return True
     if reported is None or not epoch == now.previous_epoch < now.epoch:

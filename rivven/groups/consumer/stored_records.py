@@ -1,4 +1,4 @@
-"""These groups as records of `__consumer_offsets`, in Kafka's layouts. All values have version 0."""
+"""Encodes `consumer` groups as records of `__consumer_offsets`, in Kafka's layouts with value version 0."""
 
 from __future__ import annotations
 
@@ -120,8 +120,8 @@ def _read(kind: Key, value: Any) -> Any:
 
 
 def _target_bytes(target: Partitions) -> bytes:
-    """Encode a target by hand, as the next function does, because most of thousands of topics have the same
-    partitions."""
+    """Encode a target assignment by hand, like `_owned_bytes`, to reuse the bytes of equal partition lists.
+    Most of thousands of topics have the same partitions."""
     tails = {indexes: _ints(sorted(indexes)) + _NO_TAGS for indexes in set(target.values())}
     return _array([key.bytes + tails[indexes] for key, indexes in target.items()]) + _NO_TAGS
 

@@ -1,4 +1,4 @@
-"""One decision about a group: the steps that members of both protocols share, and the events they make.
+"""One decision about a `consumer` group: the steps that both protocols share, and the events they produce.
 
 The group is not copied, because it may be large. So no step sees the events of an earlier one, and a request
 that changes its member is decided in two commands.
@@ -27,7 +27,7 @@ from rivven.groups.settings import GroupSettings
 
 
 class MemberSeen(Struct, frozen=True):
-    """Volatile: the member is removed at `deadline`, unless it is seen again."""
+    """A volatile event: the member is removed at `deadline`, unless it sends another request first."""
 
     group_id: str
     member_id: str
@@ -38,7 +38,7 @@ class MemberSeen(Struct, frozen=True):
 
 
 class PreparedAssignment(Struct, frozen=True):
-    """The next assignment of a member with many topics. It is good while `basis` is the same."""
+    """A precomputed assignment for a member with many topics. It is valid while `basis` is unchanged."""
 
     basis: tuple[object, ...]
     assignment: Assignment
@@ -47,7 +47,7 @@ class PreparedAssignment(Struct, frozen=True):
 
 
 class ConsumerTransition:
-    """A refusal is raised as RivvenError, and then nothing changes."""
+    """Collects one decision's events and replies. A refusal raises RivvenError and changes nothing."""
 
     def __init__(
         self, group: ConsumerGroup, settings: GroupSettings, image: MetadataImage, now_ms: int
@@ -73,7 +73,7 @@ class ConsumerTransition:
         return self.image.of(GroupConfigs).value(self.group.group_id, name, self.image.broker.static)
 
     def member(self, member_id: str, instance_id: str | None) -> ConsumerMember:
-        """The member, if it is one and still owns its instance id."""
+        """Returns the member. Raises RivvenError if it is unknown, or fenced from its instance id."""
         owner = member_id if instance_id is None else self.group.static_member(instance_id)
         if owner not in self.group.members:
             raise unknown_member()
@@ -84,7 +84,7 @@ class ConsumerTransition:
     def admit(
         self, request: MemberRequest, member_id: str, member: ConsumerMember
     ) -> Subscription | Unassigned | None:
-        """Store the member as it is now. Returns what must be done before it can be answered, if anything."""
+        """Store the member. Returns work that the caller must do before the reply, or None."""
         group, known = self.group, self.group.resolved.get(member_id)
         former_id = group.static_member(member.instance_id) or member_id
         former = group.members.get(former_id)
@@ -99,7 +99,7 @@ class ConsumerTransition:
             self._drop(former_id)
         self.store(Key.MEMBER, member, member_id)
         if member_id not in group.members:
-            # A static member takes over the partitions of its former self.
+            # A returning static member takes over the partitions of its former member id.
             inherited = group.assignments[former_id] if member.succeeds(former) else Assignment()
             self.store(Key.TARGET, group.targets.get(former_id), member_id)
             self.store(Key.ASSIGNMENT, replace(inherited, epoch=0, previous_epoch=0), member_id)
@@ -131,7 +131,7 @@ class ConsumerTransition:
         return after
 
     def prepare(self, member_id: str, reported: Partitions | None) -> Steps[PreparedAssignment]:
-        """The work of `reconcile` and `shown`, to be done outside the machine. It changes nothing."""
+        """Precompute `reconcile` and `shown` in steps, outside the state machine. Changes no state."""
         now, basis = self.group.assignments[member_id], self._basis(member_id)
         reconciling = reconcile(self.group, member_id, reported, partial(self._free, now))
 

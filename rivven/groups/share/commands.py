@@ -1,6 +1,6 @@
 """The commands inside a `ShareRequest`, and their replies. Those with a tag also travel between nodes.
 
-The machine may answer these for their first places only, so that one command is never long.
+The state machine may answer a tagged command for only its first partitions, so that no command runs long.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ class ShareMember(NamedTuple):
     client_host: str
     names: tuple[str, ...]
     assigned: tuple[tuple[UUID, int], ...]
-    """Each topic with its number of partitions. A member has all of them."""
+    """The assigned topics, as (topic id, partition count). A member is assigned all their partitions."""
 
 
 class Beat(Struct, frozen=True):
-    """Answered with the `ShareMember`, or with None if it leaves. A field that is None has not changed."""
+    """A share heartbeat; None fields are unchanged. Answered with the `ShareMember`, or None on leave."""
 
     member_id: str
     epoch: int
@@ -41,7 +41,7 @@ class Beat(Struct, frozen=True):
 
 
 class Describe(Struct, frozen=True):
-    """Answered with a copy of the `ShareGroup`."""
+    """Describes a share group. Answered with a copy of the `ShareGroup`."""
 
 
 class SetWindows(Struct, frozen=True):
@@ -51,32 +51,32 @@ class SetWindows(Struct, frozen=True):
 
 
 class SharePosition(NamedTuple):
-    """Where a leader should read. Both are None if the group has not begun with the partition."""
+    """Where a partition's leader should read for a share group. Both are None if there is no window yet."""
 
     offset: int | None
     leader_epoch: int | None
 
 
 class FindPositions(Struct, frozen=True, tag=1):
-    """Answered with a `SharePosition` for each place."""
+    """Asks where to read for a member. Answered with a `SharePosition` for each partition."""
 
     member_id: str
     places: list[Place]
 
 
 class Acquire(Struct, frozen=True, tag=2, omit_defaults=True):
-    """Answered with the locked runs of each offer."""
+    """Locks offered records for a member. Answered with the locked runs of each offer."""
 
     member_id: str
     offers: list[tuple[Place, Offer]]
     records_max: int
     exact: bool
     alone: bool = True
-    """False for the rest of a command that has locked records already. That rest never leaves its node."""
+    """False for the remainder of a command that has already locked records. It stays on its node."""
 
 
 class Acknowledge(Struct, frozen=True, tag=3):
-    """Answered with an `ErrorCode` for each place. `closing` also releases the member's other locks there."""
+    """Acknowledges records; each partition gets an `ErrorCode`. `closing` releases the other locks too."""
 
     member_id: str
     spans: list[tuple[Place, list[Span]]]

@@ -1,4 +1,4 @@
-"""Which records of one partition a share group has not finished, and who holds them. Pure.
+"""A share group's delivery state in one partition: the unfinished records, and their acquisition locks. Pure.
 
 Every range of offsets here includes its `first` and excludes its `end`.
 """
@@ -13,7 +13,7 @@ from msgspec import Struct
 
 
 class AcknowledgeType(IntEnum):
-    """What a member says about a record, with Kafka's codes."""
+    """The ways in which a member can acknowledge a record, with Kafka's codes."""
 
     GAP = 0
     ACCEPT = 1
@@ -26,7 +26,7 @@ class Span(NamedTuple):
     first: int
     end: int
     verdict: AcknowledgeType = AcknowledgeType.ACCEPT
-    """Only acknowledgements use it."""
+    """The acknowledgement type. It is ignored in spans that describe batches."""
 
 
 class Run(NamedTuple):
@@ -40,7 +40,7 @@ class Run(NamedTuple):
 
 
 class Window(NamedTuple):
-    """Records from `end` on were never delivered. Those below it are finished, unless they are in `runs`."""
+    """A share partition's state. Offsets from `end` on are undelivered; below it only `runs` are open."""
 
     end: int
     leader_epoch: int = -1
@@ -56,7 +56,7 @@ class Window(NamedTuple):
 
 
 class Offer(Struct, frozen=True):
-    """What a leader has found in its log: between `first` and `end`, only `batches` can be delivered."""
+    """The records that a partition's leader offers. From `first` to `end`, only `batches` are deliverable."""
 
     leader_epoch: int
     log_start: int
@@ -64,13 +64,13 @@ class Offer(Struct, frozen=True):
     end: int
     batches: tuple[Span, ...] = ()
     known_epoch: int | None = None
-    """The epoch that the window had when the leader looked, or None if there was no window."""
+    """The window's leader epoch when the leader read its position, or None if there was no window."""
     epoch_end: int | None = None
-    """Where that epoch ends in this leader's log, if it is an earlier one."""
+    """The end offset of `known_epoch` in this leader's log, if that is an earlier epoch."""
 
 
 class Terms(NamedTuple):
-    """A member, the time, and the settings of its group."""
+    """The requesting member, the current time, and the lock and delivery limits of its share group."""
 
     member_id: str
     now_ms: int
@@ -80,7 +80,7 @@ class Terms(NamedTuple):
 
 
 def current(window: Window, terms: Terms) -> Window:
-    """The window without the locks that have expired, and without records that had their last delivery."""
+    """Returns the window without expired locks, and without records that reached the delivery limit."""
     runs = (run if not run.holder or run.until_ms > terms.now_ms else Run(*run[:3]) for run in window.runs)
     return window._replace(runs=_joined(run for run in runs if not exhausted(run, terms)))
 
@@ -109,8 +109,8 @@ def next_offset(window: Window, terms: Terms) -> int | None:
 
 
 def halvings(deliveries: int, terms: Terms) -> int:
-    """How often a fetch is halved for records that were delivered so often. As in Kafka, the throttling
-    begins when half of the allowed deliveries are used."""
+    """How many times to halve a fetch of records with this delivery count. As in Kafka, the throttling begins
+    when half of the allowed deliveries are used."""
     last = terms.deliveries_max - 1
     return max(0, deliveries + 1 - max(1, min(last, max(2, (terms.deliveries_max + 1) // 2))))
 
@@ -161,7 +161,7 @@ def acquire(
 
 
 def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
-    """Leave out what retention has removed, and what an unclean election has replaced by other records."""
+    """Returns the window's runs and end, without records lost to retention or to an unclean election."""
     end = window.end if offer.epoch_end is None else min(window.end, offer.epoch_end)
     runs = [
         run._replace(first=max(run.first, 0 if run.holder else offer.log_start), end=min(run.end, end))
@@ -171,7 +171,7 @@ def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
 
 
 def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> Window | None:
-    """None unless the member holds every record of `spans`, which ascend and do not overlap."""
+    """Apply ascending, disjoint acknowledgements. Returns None unless the member holds all their records."""
     runs, missing = [], size(spans)
     for run, span in _cut(window.runs, spans):
         if span is None:
@@ -195,7 +195,7 @@ def size(ranges: Iterable[Run | Span]) -> int:
 
 
 def _cut(runs: Iterable[Run], spans: Sequence[Span]) -> Iterator[tuple[Run, Span | None]]:
-    """The runs in pieces, each with the span that covers it, if there is one."""
+    """Split the runs at the spans' bounds, and yield each part with the span that covers it, or None."""
     index = 0
     for run in runs:
         first = run.first

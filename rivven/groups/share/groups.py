@@ -36,13 +36,13 @@ from rivven.machine.timers import Timers
 MEMBERS_PER_WAKE = 64
 
 RUNS_AT_ONCE = 1_000
-"""A command takes no further partition after so many runs, acknowledgements and batches."""
+"""A command handles no further partition after this many runs, acknowledgements and batches."""
 
 _LOADED = 0
 """The deadline of a member that was read from the log. Its session begins at the first wake."""
 
 _NOT_YET = SharePosition(None, growth.ADDED.leader_epoch)
-"""There is nothing to read, and the leader must not choose where the group begins."""
+"""The position of an added partition without a window: the leader neither reads nor picks a start offset."""
 
 _Changes = dict[str | Place | None, Any]
 """The keys and values of `ShareStored` events."""
@@ -59,7 +59,7 @@ class ShareGroup(Struct):
         return GroupState.STABLE if self.members else GroupState.EMPTY
 
     def windows_by_topic(self, image: MetadataImage, now_ms: int) -> Iterator[tuple[str, dict[int, Window]]]:
-        """The windows as they are at that time. The group may change between two topics."""
+        """Yield each topic's windows as of `now_ms`. The group may change between two topics."""
         terms, topics = terms_of(image, self.group_id, "", now_ms), dict[UUID, dict[int, Window]]()
         for (topic_id, index), window in self.windows.items():
             topics.setdefault(topic_id, {})[index] = window
@@ -83,14 +83,14 @@ class ShareGroup(Struct):
     def obsolete(self, image: MetadataImage) -> list[ShareStored]:
         """Tombstones for the windows of deleted topics, and for a group that has nothing else."""
         gone = [place for place in self.windows if place[0] not in image.topics_by_id]
-        del gone[windows_at_once(self.group_id) :]  # The next sweep goes on.
+        del gone[windows_at_once(self.group_id) :]  # The next sweep deletes the rest.
         if not self.members and len(gone) == len(self.windows):
             return self.tombstones()
         return [ShareStored(self.group_id, place, None) for place in gone]
 
 
 def windows_at_once(group_id: str) -> int:
-    """The key of every window repeats the group's name. So many of them stay below 1 MiB."""
+    """Returns how many window records fit in 1 MiB. The key of each repeats the group's name."""
     return max(1, (1 << 20) // (512 + len(group_id.encode())))
 
 
@@ -189,7 +189,7 @@ class ShareGroups:
         return self._acquire(group, command, changes, terms)
 
     def _around(self, group: ShareGroup, windows: dict[Place, Window | None]) -> dict[Place, Window]:
-        """The further windows that tell added partitions from the others, when an operator sets these."""
+        """Returns the extra windows that mark added partitions as such when an operator sets `windows`."""
         topics = self._image().topics_by_id
         chosen = {place: window for place, window in windows.items() if window and place[0] in topics}
         sizes = growth.known_sizes({topic_id for topic_id, _ in chosen}, (), chosen)
@@ -237,7 +237,7 @@ class ShareGroups:
                 offer.known_epoch != (old and old.leader_epoch) or offer.leader_epoch < window.leader_epoch
             )
             runs: tuple[Run, ...] = ()
-            # The window of a topic that this node has not heard of would be taken for an obsolete one.
+            # A window for a topic that this node does not know yet would be deleted as obsolete.
             if not outdated and place[0] in self._image().topics_by_id:
                 alone = command.alone and wanted == command.records_max
                 window = delivery.current(window, terms)
@@ -254,7 +254,7 @@ class ShareGroups:
 def _reassign(
     group: ShareGroup, member_id: str, sizes: dict[UUID, int], changes: _Changes
 ) -> tuple[tuple[UUID, int], ...]:
-    """The member's assignment. It has no added partition whose window is left to the next heartbeat."""
+    """Returns the member's assignment. An added partition without a window waits for the next heartbeat."""
     former = [group.members[member_id]] if member_id in group.members else []
     known = growth.known_sizes(sizes, chain(former, group.members.values()), group.windows)
     reached, added = growth.grow(sizes, known, group.windows, windows_at_once(group.group_id))
@@ -266,7 +266,10 @@ def _reassign(
 def _boundaries(
     group: ShareGroup, sizes: Iterable[tuple[UUID, int]], at_once: int = 1
 ) -> dict[Place, Window]:
-    """For the topics that one of `at_once` members gives up. Beyond the bound, a group delivers too much."""
+    """Returns windows that record the partition counts of the topics that a member gives up.
+
+    `at_once` members share one limit on these windows. Beyond it, the group later delivers too many records.
+    """
     room = max(1, windows_at_once(group.group_id) // at_once)
     return dict.fromkeys(growth.boundaries(sizes, group.windows)[:room], growth.ADDED)
 
@@ -274,7 +277,7 @@ def _boundaries(
 def _look(
     group: ShareGroup, member: ShareMember, places: list[Place], changes: _Changes, terms: Terms
 ) -> list[SharePosition]:
-    """A fetch may name an added partition before any heartbeat has told the group of it."""
+    """Returns the partitions' read positions. A fetch may name an added partition before any heartbeat."""
     places = [place for place, _ in _first(group, [(place, ()) for place in places])]
     sizes = {topic_id: index + 1 for topic_id, index in sorted(p for p in places if p not in group.windows)}
     known = dict(member.assigned) if sizes else {}

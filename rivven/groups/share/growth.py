@@ -1,8 +1,8 @@
-"""A partition that is added to a topic which the group reads begins at offset 0, whatever its setting. Pure.
+"""A share group reads a partition added to one of its topics from offset 0, whatever its reset setting. Pure.
 
-Such a partition gets its window as soon as the group hears of it. A member's assignment says how many
-partitions the group knows of a topic. Without a member, the topic's last window says so. If the group has not
-begun with the last partition, the next one therefore gets its window before it exists.
+An added partition gets its window as soon as the group learns of it. The group knows a topic's partition
+count from a member's assignment or, without a member, from the topic's last window. If the last partition has
+no window yet, the next partition therefore gets its window before it exists.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def known_sizes(
 def grow(
     sizes: Mapping[UUID, int], known: Mapping[UUID, int], windows: Windows, room: int
 ) -> tuple[dict[UUID, int], dict[Place, Window]]:
-    """The sizes that at most `room` new windows reach, and these windows."""
+    """Returns the partition counts that up to `room` windows for added partitions reach, and the windows."""
     reached, added = dict(sizes), dict[Place, Window]()
     for topic_id, count in sizes.items():
         for index in range(known.get(topic_id, count), count):
@@ -52,7 +52,7 @@ def grow(
 
 
 def boundaries(sizes: Iterable[tuple[UUID, int]], windows: Windows) -> list[Place]:
-    """The windows that keep these sizes known without a member, for topics that the group has begun."""
+    """Returns the partitions that need a window to record these counts, for topics the group has begun."""
     unmarked = [
         (topic_id, count)
         for topic_id, count in sizes

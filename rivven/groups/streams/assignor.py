@@ -35,17 +35,17 @@ def sticky(
 
 
 class _Placement:
-    """A member is its position in the list of candidates."""
+    """The working state of the `sticky` assignor. Members are indexes into the list of candidates."""
 
     def __init__(self, sizes: Mapping[str, int], members: Sequence[CandidateProcess]) -> None:
         self._members = members
         self._holders: dict[Task, list[int]] = {
             (key, index): [] for key, size in sizes.items() for index in range(size)
         }
-        """The first holder of a task is the active one."""
+        """By task: the members that hold it. The first has the active task, the others have standbys."""
         self._threads: defaultdict[str, list[int]] = defaultdict(list)
         self._loads: list[tuple[int, int, int]] = []
-        """Tasks, rank within the process, member. The rank makes the processes take turns."""
+        """By member: (task count, rank within its process, member). The rank alternates between processes."""
         for member, candidate in enumerate(members):
             self._loads.append((0, len(self._threads[candidate.process_id]), member))
             self._threads[candidate.process_id].append(member)

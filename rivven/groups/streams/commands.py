@@ -13,7 +13,7 @@ from rivven.groups.streams.topology import InternalTopic, StreamsStatus, Streams
 
 
 class TaskRole(NamedTuple):
-    """Tasks are kept like partitions, with this in the place of the topic id."""
+    """The key that replaces the topic id in a streams assignment, where tasks are stored like partitions."""
 
     subtopology: str
     active: bool
@@ -31,7 +31,7 @@ class TaskOffsets(NamedTuple):
 
 
 class StreamsHeartbeat(ConsumerHeartbeat, frozen=True):
-    """A join has a `topology`, and all its topics as `names`."""
+    """A StreamsGroupHeartbeat request. A join has a `topology`, and all its topics as `names`."""
 
     topology: StreamsTopology | None = None
     process_id: str | None = None
@@ -42,7 +42,7 @@ class StreamsHeartbeat(ConsumerHeartbeat, frozen=True):
 
 
 class Host(NamedTuple):
-    """Where interactive queries find the state that belongs to these partitions."""
+    """An endpoint for interactive queries, with the partitions whose active and standby state it has."""
 
     endpoint: tuple[str, int]
     active: dict[str, list[int]]
@@ -55,6 +55,6 @@ class StreamsReply(Struct, frozen=True):
     assignment: Owned | None = None
     statuses: dict[StreamsStatus, str] = {}
     missing: tuple[InternalTopic, ...] = ()
-    """The topics to create in the member's name."""
+    """The missing internal topics, which the caller creates with the member's permissions."""
     hosts_epoch: int = 0
     hosts: tuple[Host, ...] = ()

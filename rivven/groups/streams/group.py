@@ -34,7 +34,7 @@ class StreamsMember(ConsumerMember, frozen=True, omit_defaults=True):
 
 
 class ApplicationRun(NamedTuple):
-    """The time from an application's first member to its last."""
+    """The state of one run of a streams application, from its first member's join until its last leaves."""
 
     assign_from_ms: int = 0
     shutdown_by: str = ""
@@ -101,4 +101,4 @@ class StreamsGroup(ConsumerGroup):
         if event.key is Key.TOPOLOGY and event.value is not None:
             self.topology = event.value
             self._readers, self._subscription = self.topology.readers(), Subscription(self.topology.names())
-            self.basis, self.revision = None, object()  # A plan that is under way has the former topology.
+            self.basis, self.revision = None, object()  # Void any running plan: it has the old topology.

@@ -84,7 +84,7 @@ def _answer(
     member_id, (layout, hosts) = request.command.member_id, group.basis.outline
     member, statuses, missing = group.members[member_id], layout.problem.copy(), layout.missing
     if stale := member.topology_epoch < group.topology.epoch:
-        # Nothing may be created in its name, because it has not asked for these topics.
+        # A member with a stale topology did not ask for these topics, so none is created on its behalf.
         statuses[StreamsStatus.STALE_TOPOLOGY], missing = f"the topology has epoch {group.topology.epoch}", ()
     if delayed := transition.now_ms < run.assign_from_ms:
         statuses[StreamsStatus.ASSIGNMENT_DELAYED] = "the group waits for more members"
@@ -94,13 +94,16 @@ def _answer(
         )
     available = (lambda _role, _indexes: []) if stale or delayed else _available(group, member_id)
     now, tell = heartbeats.advance(transition, request, member, available)
-    tell |= request.command.owned is not None  # This is all that a client repeats after a lost answer.
+    tell |= request.command.owned is not None  # A client resends only `owned` after a lost response.
     interval_ms, assigned = transition.setting("heartbeat.interval.ms"), now.assigned if tell else None
     return StreamsReply(now.epoch, interval_ms, assigned, statuses, missing, group.target.epoch, hosts)
 
 
 def _available(group: StreamsGroup, member_id: str) -> Available:
-    """A task is active on one member only. A process has it only once, because it locks its directory."""
+    """Returns a filter for the tasks that the member may take now.
+
+    A task is active on one member only. A process holds a task only once, because it locks its directory.
+    """
 
     @cache
     def locked() -> dict[str, set[int]]:
@@ -113,7 +116,8 @@ def _available(group: StreamsGroup, member_id: str) -> Available:
 
     def available(role: TaskRole, indexes: frozenset[int]) -> list[int]:
         own, indexes = group.assignments[member_id], indexes - locked()[role.subtopology]
-        if own.epoch == group.target.epoch:  # It keeps its other role, even if the next target is known.
+        # A task keeps its role within an epoch, even if the next target is known.
+        if own.epoch == group.target.epoch:
             indexes = indexes.difference(own.assigned.get(TaskRole(role.subtopology, not role.active), ()))
         return free(group, own, role, indexes) if role.active else sorted(indexes)
 

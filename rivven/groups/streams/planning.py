@@ -1,4 +1,4 @@
-"""Computes the targets of a streams group outside the machine, and what all its members are told."""
+"""Computes a streams group's target assignment, task layout and hosts, outside the state machine."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class TaskPlan(Plan):
         return (yield from self._parts(((key, targets.get(key, {})) for key in self._threads), basis))
 
     def _hosts(self, layout: TaskLayout, targets: dict[str, Partitions]) -> Steps[tuple[Host, ...]]:
-        """One entry for each endpoint, because older clients keep only the last of several."""
+        """Returns the partitions by host: one entry per endpoint, as older clients keep only the last."""
         hosts: dict[tuple[str, int], Host] = {}
         for member_id, target in targets.items():
             if endpoint := self._threads[member_id].endpoint:

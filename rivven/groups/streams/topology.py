@@ -30,7 +30,7 @@ class StreamsStatus(IntEnum):
 
 
 class InternalTopic(NamedTuple):
-    """The broker chooses the numbers that are 0."""
+    """A repartition or changelog topic. The broker chooses `partitions` and `replication_factor` if 0."""
 
     name: str
     partitions: int = 0
@@ -39,7 +39,7 @@ class InternalTopic(NamedTuple):
 
 
 class Subtopology(NamedTuple):
-    """It has one task for each partition of its largest input."""
+    """A part of a streams topology. It has one task for each partition of its largest input topic."""
 
     sources: tuple[str, ...] = ()
     repartition_sources: tuple[InternalTopic, ...] = ()
@@ -69,7 +69,7 @@ class StreamsTopology(NamedTuple):
 
 
 class TaskLayout(Struct, frozen=True):
-    """A topology together with the topics that exist. It has no tasks while it has a problem."""
+    """A topology's partition and task counts, given the existing topics. A `problem` means no tasks."""
 
     sizes: dict[str, int] = {}
     tasks: dict[str, int] = {}
@@ -141,7 +141,7 @@ def lay_out(topology: StreamsTopology, topics: Mapping[str, Topic]) -> Steps[Tas
 
 
 def _input_sizes(topology: StreamsTopology, sources: dict[str, int]) -> Steps[dict[str, int]]:
-    """A repartition topic without a stated size is as large as the largest input of its writers."""
+    """Returns the inputs' partition counts. An unsized repartition topic gets its writers' largest."""
     readers, unvisited, sizes = topology.readers(), topology.parts.copy(), sources.copy()
     for part in topology.parts.values():
         sizes.update({topic.name: topic.partitions for topic in part.repartition_sources if topic.partitions})
