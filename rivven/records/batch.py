@@ -66,7 +66,7 @@ NO_PRODUCER_EPOCH = -1
 NO_SEQUENCE = -1
 
 LOCAL_PRODUCER_IDS = 2**48
-"""A cluster gives out the producer ids below this. The others are those of batches that bridges copy."""
+"""The cluster assigns producer ids below this. Higher ids belong to batches that bridges copy."""
 
 CODEC_MASK = 0x07
 LOG_APPEND_TIME = 0x08
@@ -90,7 +90,7 @@ class CorruptBatch(CorruptMessage):
 
 
 class CountsImpossible(CorruptBatch):
-    """A negative base offset, last offset delta or record count."""
+    """A batch header with a negative base offset, last offset delta or record count."""
 
 
 class BatchHeader(NamedTuple):
@@ -239,8 +239,8 @@ def batch_body(
 def batch_spans(
     header: BatchHeader, body: bytes, *, ordered: bool = True, headers: bool = True
 ) -> Iterator[RecordSpan]:
-    """Where the records of an uncompressed body lie. Raises RecordsUnreadable at the first malformed record;
-    see `record.spans` for `ordered` and `headers`."""
+    """Yield the position of each record in an uncompressed body. Raises RecordsUnreadable at the first
+    malformed record; see `record.spans` for `ordered` and `headers`."""
     return spans(body, header[12], header[6], header[7], ordered=ordered, headers=headers)
 
 
@@ -302,8 +302,7 @@ def build_batch(
 
 
 def seal_batch(header: BatchHeader, payload: BytesLike) -> bytearray:
-    """Header (its length and CRC are computed here) followed by `payload` in the codec the attributes
-    name."""
+    """Join a header and its already compressed `payload` into a batch, and compute length and CRC."""
     batch = bytearray(HEADER_BYTES)
     length = HEADER_BYTES - _LENGTH_AFTER + len(payload)
     HEADER.pack_into(batch, 0, *header._replace(batch_length=length, crc=0))

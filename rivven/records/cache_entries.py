@@ -1,4 +1,4 @@
-"""The entries of a cache as records. Pure; what loops over records runs in a worker process."""
+"""Encodes and reads a cache's entries as records. Pure; loops over records run in a worker process."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from rivven.records.search import STEP_BYTES, committed_batches
 
 TOPIC_PREFIX = "cache."
 EXPIRY_HEADER = "rivven-expires-ms"
-"""The time at which an entry ends, as a decimal number of milliseconds since 1970."""
+"""The record header with an entry's expiry, as a decimal number of milliseconds since 1970."""
 
 SMALL_BYTES, SMALL_RECORDS = 64 << 10, 32
-"""So much is read in less time than a worker's pipe takes."""
+"""Up to these sizes, reading records inline is faster than a round trip to a worker process."""
 
 _WORD = 0xFFFF_FFFF
 _MULTIPLIER = 0x5BD1E995
 
 
 def partition_of(key: bytes, partitions: int) -> int:
-    """Where the Java client puts a key: murmur2 with Kafka's seed."""
+    """Returns the partition that the Java client chooses for a key: murmur2 with Kafka's seed."""
     whole = len(key) // 4
     mixed = 0x9747B28C ^ len(key)
     for word in unpack_from(f"<{whole}I", key):
@@ -35,13 +35,13 @@ def partition_of(key: bytes, partitions: int) -> int:
 
 
 def entry_batch(key: bytes, value: bytes | None, now_ms: int, ttl_ms: int | None) -> bytearray:
-    """The batch of a put, or with no value that of a deletion."""
+    """Returns the batch that stores a cache entry, or deletes it if `value` is None."""
     headers = [] if ttl_ms is None else [(EXPIRY_HEADER, b"%d" % min(now_ms + ttl_ms, INT64_MAX))]
     return build_batch([Record(0, now_ms, key, value, headers)])
 
 
 def digest_of(key: bytes) -> bytes:
-    """What stands for a key in memory."""
+    """Returns the 20-byte hash that represents a cache key in memory."""
     return blake2b(key, digest_size=20).digest()
 
 
@@ -60,9 +60,9 @@ def is_small(data: bytes) -> bool:
 def cache_keys(
     data: bytes, start: int, aborted: list[tuple[int, int]], ttl_ms: int | None
 ) -> tuple[list[tuple[bytes, int, int]], int]:
-    """The digest, offset and expiry of each key from `start` on, oldest first, and the offset to go on from.
+    """Returns (digest, offset, expiry) of each key from `start` on, oldest first, and the next offset.
 
-    A deletion has the expiry 0. `aborted` has first offsets and producer ids.
+    A deletion has the expiry 0. `aborted` has (first offset, producer id) of the aborted transactions.
     """
     batches = list(iterate_batches(data))
     following, inflated = batches[-1][1].last_offset + 1, 0

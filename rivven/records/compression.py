@@ -40,14 +40,14 @@ linked blocks."""
 _LZ4_END = b"\x00\x00\x00\x00"
 _LZ4_BLOCK_BYTES = 64 * 1024
 _LZ4_BLOCK_BOUND = _LZ4_BLOCK_BYTES + 1024
-"""Data that cannot be compressed grows by 1 in 255."""
+"""The largest compressed lz4 block, because incompressible data grows by 1 byte in 255."""
 _LZ4_STORED = 0x80000000
 _LZ4_INDEPENDENT, _LZ4_BLOCK_SUMS, _LZ4_SIZED = 0x20, 0x10, 0x08
 _ZSTD_BLOCK_BYTES = 128 * 1024
 _BLOCKS_COUNTED_MAX = 32
 """Blocks inspected to estimate the output size: 2 MiB of lz4 as clients write it, or 4 MiB of zstd."""
 _SNAPPY_RATIO_MAX = 22
-"""Three bytes can stand for 64."""
+"""Snappy's largest compression ratio: three bytes can stand for 64."""
 _ZSTD_LEVEL = 3
 _GZIP_WINDOW_BITS = 31
 _OUTPUT_FIRST_BYTES = 1024 * 1024
@@ -120,7 +120,7 @@ def inflate_into(codec: int, data: memoryview, room: memoryview) -> Buffer:
 
 
 def lz4_is_linked(data: memoryview) -> bool:
-    """Whether a frame's blocks need each other, which Kafka's Java reader refuses."""
+    """Whether an lz4 frame has linked (dependent) blocks, which Kafka's Java reader refuses."""
     return len(data) >= len(_LZ4_HEADER) and not data[4] & _LZ4_INDEPENDENT
 
 
@@ -161,7 +161,7 @@ def _compress_snappy(data: memoryview) -> bytes:
 
 
 def _snappy_blocks(data: memoryview, limit: int) -> tuple[list[tuple[int, memoryview]], int]:
-    """Where the blocks of xerial frames in a row go, and their size together; other data is one block."""
+    """Returns each xerial block with its output position, and the total size. Raw snappy is one block."""
     import cramjam
 
     blocks = []
@@ -239,7 +239,7 @@ def _inflate_frames(codec: int, data: memoryview, limit: int) -> memoryview:
     believed = max(_OUTPUT_FIRST_BYTES, len(data) * _OUTPUT_GROWTH)
     try:
         size = min(limit, believed, _announced_lz4(data) if codec == LZ4 else _announced_zstd(data))
-    except (IndexError, struct_error):  # cut short: the decoder says how
+    except (IndexError, struct_error):  # The frame is truncated; the decoder reports that.
         size = min(limit, believed)
     while True:
         room = memoryview(uncleared(size))
@@ -252,7 +252,7 @@ def _inflate_frames(codec: int, data: memoryview, limit: int) -> memoryview:
 
 
 def _inflate_frame(codec: int, data: memoryview, room: memoryview) -> int | None:
-    """The bytes written, None when there is not room enough. Raises RecordsUnreadable."""
+    """Inflate into `room`. Returns the size, or None if `room` is too small. Raises RecordsUnreadable."""
     import cramjam
 
     decoder = cramjam.lz4 if codec == LZ4 else cramjam.zstd
@@ -265,7 +265,7 @@ def _inflate_frame(codec: int, data: memoryview, room: memoryview) -> int | None
 
 
 def _announced_lz4(data: memoryview) -> int:
-    """The most that a frame's first blocks can hold, or what its header says."""
+    """Returns an lz4 frame's uncompressed size from its header, or an upper bound from its blocks."""
     flags, position = data[4], 7
     if flags & _LZ4_SIZED:
         return int(_uint64_little.unpack_from(data, 6)[0])
@@ -282,7 +282,7 @@ def _announced_lz4(data: memoryview) -> int:
 
 
 def _announced_zstd(data: memoryview) -> int:
-    """The same for zstd (RFC 8878, 3.1.1)."""
+    """Returns a zstd frame's uncompressed size from its header, or a bound (RFC 8878, 3.1.1)."""
     flags = data[4]
     single, size_bytes = flags >> 5 & 1, (flags >> 5 & 1, 2, 4, 8)[flags >> 6]
     position = 5 + (not single) + (0, 1, 2, 4)[flags & 3]

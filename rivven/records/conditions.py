@@ -38,7 +38,7 @@ class FieldCondition:
         self._number = _number(self._value)
 
     def holds(self, document: bytes) -> bool:
-        """Whether any value at the path meets it. What is not JSON has no fields."""
+        """Whether any value at the path meets the condition. False if the document is not JSON."""
         try:
             value = json.loads(document, parse_int=_Digits, parse_float=_Digits)
             return any(map(self._meets, _values_at(value, self._path)))
@@ -71,7 +71,8 @@ def _number(text: str) -> Decimal | None:
 
 
 def _values_at(value: Any, path: str) -> Iterator[Any]:
-    """A name may hold dots itself. In a list, a number picks an element, and a name looks into all."""
+    """Yield the values at a dotted path. A field name may itself contain dots. In a list, a number selects
+    one element, and a name is looked up in all."""
     if isinstance(value, list):
         first, _, rest = path.partition(".")
         if first.isdecimal():

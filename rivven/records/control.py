@@ -22,7 +22,7 @@ class Marker(NamedTuple):
 
 
 def build_marker(producer_id: int, producer_epoch: int, marker: Marker, now_ms: int) -> bytearray:
-    """A negative coordinator epoch, which an operator's abort may have, is stored as 0."""
+    """Build a marker's batch. A negative coordinator epoch, as in an operator's abort, is stored as 0."""
     record = Record(0, now_ms, _key.pack(0, marker.commit), _value.pack(0, max(0, marker.coordinator_epoch)))
     return build_batch(
         [record], producer_id=producer_id, producer_epoch=producer_epoch, transactional=True, control=True

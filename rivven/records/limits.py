@@ -10,11 +10,11 @@ from typing import NamedTuple
 from rivven.records.record import RecordSpan, header_sizes, read_varint
 
 RECORD_ERRORS_MAX = 64
-"""Records named in one answer; the client needs to see what is wrong and where, not a copy of its batch."""
+"""Most record errors in one response. The client needs examples of the fault, not a copy of its batch."""
 
 
 class RecordLimits(NamedTuple):
-    """Sizes in bytes; None = no limit."""
+    """The operator's limits on each record. Sizes are in bytes, and None means no limit."""
 
     key_bytes_max: int | None = None
     key_required: bool = False
@@ -28,7 +28,7 @@ class RecordLimits(NamedTuple):
 
     @property
     def headers(self) -> bool:
-        """Whether headers must be looked at."""
+        """Whether any limit on record headers is set."""
         sizes = (self.headers_max, self.header_key_bytes_max, self.header_value_bytes_max)
         return any(size is not None for size in sizes)
 

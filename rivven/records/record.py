@@ -18,10 +18,10 @@ from typing import NamedTuple
 from rivven.records.unreadable import RecordsUnreadable
 
 VARINT_BYTES_MAX = 10
-"""A 64-bit zigzag varint never takes more; a longer one is refused instead of growing a Python integer."""
+"""The longest 64-bit zigzag varint. A longer one is refused instead of growing a Python integer."""
 
 RECORD_BYTES_MIN = 7
-"""Length, attributes, two deltas, two lengths and a header count, one byte each."""
+"""The smallest record: length, attributes, two deltas, two lengths and a header count, one byte each."""
 
 
 class Record(NamedTuple):
@@ -58,7 +58,7 @@ INT64_MAX = 2**63 - 1
 
 _new_span = RecordSpan._make
 _one_byte = [(byte >> 1) ^ -(byte & 1) if byte < 0x80 else None for byte in range(256)]
-"""The value of a number that is complete in its first byte, else None."""
+"""By first byte: the value of a one-byte varint, or None if more bytes follow."""
 
 
 def read_varint(data: bytes, position: int) -> tuple[int, int]:
@@ -226,7 +226,7 @@ def write_record(out: bytearray, record: Record, base_offset: int, base_timestam
 def write_record_tail(
     out: bytearray, timestamp_delta: int, offset_delta: int, tail: bytes | bytearray
 ) -> None:
-    """Append a record whose bytes after the offset delta are already there."""
+    """Append a record, given `tail`, its already encoded bytes after the offset delta."""
     head = bytearray(1)
     write_varint(head, timestamp_delta)
     write_varint(head, offset_delta)

@@ -24,11 +24,11 @@ LOOK_CLOSER = -2
 INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 
 RENUMBERED_RECORDS_MAX = 100_000
-"""Records of a batch whose offsets must be corrected: half a second of work. Wrong offsets compress to
-nothing, so that a few kilobytes could ask for minutes. Clients put 10,000 into a batch."""
+"""Most records in a batch whose offsets must be renumbered: half a second of work. Wrong offsets compress to
+nothing, so a few kilobytes could cost minutes. Clients put 10,000 into a batch."""
 
 HEADERS_MAX = 2_000_000
-"""Headers of a batch that are checked in Python: a second of work. They too compress to nothing."""
+"""Most headers checked in Python per batch: a second of work. Headers also compress to almost nothing."""
 
 
 class TooMuchWork(RivvenError):
@@ -56,7 +56,7 @@ class RecordRules(NamedTuple):
 
 
 class Checked(NamedTuple):
-    """`in_sequence` is False unless the offsets are 0, 1, 2, ... Others are corrected, not refused."""
+    """The result of `check_records`. Offsets that are not `in_sequence` (0, 1, 2, ...) get renumbered."""
 
     largest_timestamp: int
     in_sequence: bool
@@ -68,8 +68,8 @@ def compiled() -> bool:
 
 
 def largest_timestamp(body: BytesLike, start: int, header: BatchHeader, rules: RecordRules) -> int:
-    """The largest timestamp (-1 without any) of the records from `start` on when all of them are right, else
-    `LOOK_CLOSER`."""
+    """Check the records from `start` on in C. Returns their largest timestamp (-1 if none has one), or
+    `LOOK_CLOSER` if `check_records` must decide."""
     if _native is None or rules[3] is not None:
         return LOOK_CLOSER
     return _native(body, start, header[12], header[7], rules[1], rules[2], rules[0])
@@ -91,7 +91,8 @@ def check_records(
         if span.value_end + 1 != span.end or body[span.value_end]:
             count = read_varint(body, span.value_end)[0]
             headers += count
-            if headers > headers_max and 2 * count < span.end - span.value_end:  # Else it does not parse.
+            # A count too large for its record is left to `check_headers`, which reports it as unreadable.
+            if headers > headers_max and 2 * count < span.end - span.value_end:
                 raise TooMuchWork(f"the batch has more than {headers_max} headers")
             check_headers(body, span.value_end, span.end)
         timestamp = base + span.timestamp_delta
@@ -120,7 +121,7 @@ def check_records(
 
 
 def renumbered(header: BatchHeader, body: bytes) -> bytearray:
-    """The same records with the offsets 0, 1, 2, ..."""
+    """Returns the batch body with its records renumbered to the offset deltas 0, 1, 2, ..."""
     out = bytearray()
     for index, span in enumerate(batch_spans(header, body, ordered=False, headers=False)):
         write_record_tail(out, span.timestamp_delta, index, body[span.tail : span.end])

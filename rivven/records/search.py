@@ -24,7 +24,7 @@ Batch = tuple[int, BatchHeader]
 
 
 class Wanted(NamedTuple):
-    """At most `limit` messages from `low` to before `high`. In `text`, the case of ASCII is ignored."""
+    """A query for up to `limit` messages from offset `low` to before `high`. `text` ignores ASCII case."""
 
     low: int
     high: int
@@ -44,7 +44,7 @@ class SearchResult(NamedTuple):
     low: int
     high: int
     short_by: int = 0
-    """A search backwards cannot begin, because the batches end this many offsets before `high`."""
+    """If not 0, a backward search could not begin: the batches end this many offsets before `high`."""
     searched: int = 0
     unreadable: int = 0
     stored_bytes: int = 0
@@ -57,15 +57,15 @@ class SearchDecoder(Protocol):
     def has_schema(self, fields: list[bytes | None]) -> bool: ...
 
     def searched(self, fields: list[bytes | None]) -> list[bytes]:
-        """The key and the value as JSON. What cannot be decoded is empty."""
+        """Returns the key and the value as JSON to search in. A part that cannot be decoded is empty."""
         ...
 
     def shown(self, fields: list[bytes | None], part: int, limit: int) -> dict[str, Any]:
-        """What is added to the key (0) or the value (1) of a message."""
+        """Returns the decoded fields to add to a result's key (`part` 0) or value (`part` 1)."""
         ...
 
     def is_tired(self) -> bool:
-        """Whether no further batch should be opened."""
+        """Whether the decoder has used up its time, so that the search opens no further batch."""
         ...
 
 
@@ -111,7 +111,7 @@ def _search(
                     break
         except RecordsUnreadable:
             unreadable += header.record_count
-            inflated += STEP_BYTES  # It may have failed only at the limit of decompression.
+            inflated += STEP_BYTES  # The failure may have come only at the decompression limit.
         first, last = max(header.base_offset, wanted.low), min(header.last_offset, wanted.high - 1)
         if full := len(messages) == wanted.limit or shown >= STEP_BYTES:
             offset = messages[-1]["offset"]

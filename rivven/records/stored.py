@@ -35,7 +35,7 @@ def true_max_timestamp(batch: memoryview, header: BatchHeader) -> int:
     else:
         body, start = memoryview(inflated(batch, 0, header)), 0
     found = largest_timestamp(body, start, header, _ANY)
-    if found == LOOK_CLOSER:  # compaction leaves gaps in the offsets, if it is nothing worse
+    if found == LOOK_CLOSER:  # Often only gaps that compaction left in the offsets.
         spans = batch_spans(header, bytes(body[start:]))
         found = max(NO_TIMESTAMP, *(header.base_timestamp + span.timestamp_delta for span in spans))
     return header.max_timestamp if header.log_append_time else found
@@ -55,7 +55,7 @@ def with_true_timestamp(batch: memoryview, header: BatchHeader) -> bytearray | N
 
 
 def with_true_timestamps(batches: bytes) -> bytearray:
-    """The same for many batches. A damaged one stays as it is, because a new CRC would hide the damage."""
+    """Correct each batch's largest timestamp. Damaged ones stay, as a new CRC would hide the damage."""
     corrected, view = bytearray(batches), memoryview(batches)
     with suppress(CorruptBatch):
         for at, header in iterate_batches(batches):

@@ -65,13 +65,13 @@ worker process costs."""
 INLINE_HEADERS_MAX = 1024
 """Most headers of a batch that is checked inline. They take half a millisecond."""
 FAST_RECORDS_MAX = 20_000
-"""The same limit for the compiled checks, which then take up to half a millisecond."""
+"""Most records that the compiled checks handle on the event loop. They take up to half a millisecond."""
 INLINE_BYTES_MAX = 64 * 1024
-"""Compressed batches up to this size are inflated on the loop ..."""
+"""The largest compressed batch that is inflated on the event loop."""
 INLINE_INFLATED_MAX = 256 * 1024
-"""... as long as they stay below this one: some 100 µs, 500 µs with gzip."""
+"""The most bytes that a batch may inflate to on the event loop: some 100 µs, 500 µs with gzip."""
 INLINE_RATIO_MAX = 256
-"""... and do not grow by more than this factor, for one small request may have a hundred of them."""
+"""The highest compression ratio inflated on the event loop. One small request may have a hundred batches."""
 _SMALL_BYTES = INLINE_INFLATED_MAX // INLINE_RATIO_MAX
 
 _CRC_AT = 21
@@ -124,11 +124,11 @@ def validate_produce(
         if producer >= LOCAL_PRODUCER_IDS:
             raise InvalidRecord(f"producer id {producer} is not one that this cluster gives out")
         raise InvalidRecord("a producer id without a valid epoch and sequence")
-    return tuple.__new__(BatchHeader, fields)  # Its own constructor is Python code.
+    return tuple.__new__(BatchHeader, fields)  # Skips the slow Python constructor.
 
 
 def _refuse_framing(records: memoryview) -> NoReturn:
-    """Say why these bytes are not one whole batch."""
+    """Raise the error that says why these bytes are not exactly one whole batch."""
     size = len(records)
     if size > 16 and records[16] != MAGIC:
         raise InvalidRecord(f"record format {records[16]} is not accepted, only {MAGIC}")
@@ -139,7 +139,7 @@ def _refuse_framing(records: memoryview) -> NoReturn:
     except CountsImpossible as error:
         if crc32c(records[_CRC_AT:]) != int.from_bytes(records[_CRC_AT - 4 : _CRC_AT]):
             raise
-        raise InvalidRecord(error.message) from None  # not damaged on its way: trying again would not help
+        raise InvalidRecord(error.message) from None  # The CRC matches, so a retry would not help.
     raise InvalidRecord("a produced partition needs exactly one record batch, whole")
 
 
@@ -224,7 +224,7 @@ def check_inline(batch: memoryview, header: BatchHeader, rules: RecordRules, roo
 
 
 def _no_java_client_opens(header: BatchHeader, batch: BytesLike) -> bool:
-    """lz4 with linked blocks, which librdkafka and we read, and Kafka refuses."""
+    """Whether the batch is lz4 with linked blocks, which librdkafka and Rivven read but Java refuses."""
     return header[5] & CODEC_MASK == LZ4 and lz4_is_linked(memoryview(batch)[HEADER_BYTES:])
 
 
