@@ -171,7 +171,7 @@ APIS: Final[dict[ApiKey, Api]] = {
     ApiKey.ALTER_SHARE_GROUP_OFFSETS: _api(0, 0, 0),
     ApiKey.DELETE_SHARE_GROUP_OFFSETS: _api(0, 0, 0),
 }
-"""Every API this broker can decode, with the range of the first release."""
+"""Every API that this broker can decode, with its range of versions."""
 
 TELEMETRY_APIS: Final = frozenset({ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY})
 """These are offered only by a broker that has a collector for the metrics of clients."""

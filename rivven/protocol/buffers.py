@@ -11,10 +11,10 @@ from collections import deque
 from typing import Final
 
 SMALLEST: Final = 128 * 1024
-"""Below this an ordinary allocation is cheap: the allocator keeps such pieces itself."""
+"""The smallest pooled buffer. Below it allocation is cheap, as the allocator reuses such blocks itself."""
 
 LARGEST: Final = 16 * 1024 * 1024
-"""Above this frames are rare, and keeping them would only hold memory."""
+"""The largest pooled buffer. Larger frames are rare, and keeping their buffers would only hold memory."""
 
 KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
 """Most bytes that a pool keeps between requests for all its connections: two dozen usual Produce requests."""
@@ -24,7 +24,7 @@ LOOKED_AT_MAX: Final = 8
 
 
 class BufferPool:
-    """Belongs to one event loop."""
+    """A pool of receive buffers for large frames. It belongs to one event loop."""
 
     def __init__(self, kept_bytes_max: int = KEPT_BYTES_MAX) -> None:
         self._kept: deque[bytearray] = deque()
@@ -68,6 +68,6 @@ def _is_free(buffer: bytearray) -> bool:
 
 
 def _rounded(size: int) -> int:
-    """The next eighth of a power of two: requests of about one size then share buffers."""
+    """Round a size up to an eighth of its power of two, so that similar requests share buffers."""
     step = 1 << max(size.bit_length() - 4, 0)
     return -(-size // step) * step

@@ -50,7 +50,7 @@ _SIZE_AND_CORRELATION: Final = Struct(">ii")
 
 
 class EncodedBody(NamedTuple):
-    """A response body that is already in the bytes of its version (ApiVersions keeps such)."""
+    """A response body that is already encoded for its version, such as a cached ApiVersions response."""
 
     body: bytes
 
@@ -143,7 +143,7 @@ class _Codec:
         *,
         whole: bool = True,
     ) -> None:
-        """`whole`: bytes behind the last field are refused, not ignored."""
+        """With `whole`, bytes after a message's last field are refused instead of ignored."""
         self._layout = layout
         self._whole = whole
         self._compile_write = compile_write
@@ -280,12 +280,12 @@ def _data_layout(name: int | str, version: int) -> Layout:
 
 
 def _compile_response_write(layout: Layout) -> Write:
-    """Metadata answers may hold entries that are encoded already."""
+    """Compile a response's writer. That for Metadata also accepts topic entries that are already encoded."""
     return metadata_writer(layout.version) if layout.message is MetadataResponse else compile_write(layout)
 
 
 def _compile_response_in_pieces(layout: Layout) -> GatherInPieces:
-    """The same for answers that are written in pieces."""
+    """Like `_compile_response_write`, for a writer that is a generator and yields between chunks."""
     if layout.message is MetadataResponse:
         return metadata_writer_in_pieces(layout.version)
     return compile_gather_in_pieces(layout)

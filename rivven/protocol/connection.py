@@ -32,7 +32,7 @@ MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
 """Kafka's `socket.request.max.bytes`."""
 
 MAX_PIPELINED_UNAUTHENTICATED: Final = 16
-"""Requests in flight before authentication: clients wait for each answer there, this is generous."""
+"""Most requests in flight before authentication. Clients then wait for each response, so this is ample."""
 
 SCRATCH_BYTES: Final = 64 * 1024
 """Room for one read of small requests."""
@@ -41,7 +41,7 @@ FIRST_ALLOCATION_UNAUTHENTICATED: Final = 16 * 1024
 """The first allocation for a frame before authentication. The buffer then doubles as bytes arrive."""
 
 FIRST_ALLOCATION: Final = 1024 * 1024 + 64 * 1024
-"""The same after authentication: a Produce request of the usual `max.message.bytes` needs no second one."""
+"""The first allocation for a frame after authentication. A Produce of the usual `max.message.bytes` fits."""
 
 _SIZE: Final = Struct(">i")
 _TLS_HANDSHAKE: Final = b"\x16\x03"
@@ -165,7 +165,7 @@ class ProtocolCore:
         return [self._hand_out(frame)]
 
     def complete(self, sequence: int, buffers: Sequence[Buffer] | None) -> list[Buffer]:
-        """The answer of a request (None: it has none, as Produce with acks=0); returns what may be sent now.
+        """Record a request's response (None for Produce with acks=0); returns the buffers to send now.
 
         Raises ValueError for a sequence that was not handed out or is already answered.
         """

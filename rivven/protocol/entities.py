@@ -57,7 +57,7 @@ def entity_field(message: type[Struct], entity: str) -> EntityField:
 
 
 def unmarked(message: type[Struct]) -> list[str]:
-    """The strings of a message of which the declaration does not say whether they are names."""
+    """Returns the string fields of a message whose declaration does not say whether they hold names."""
     return [
         f"{struct.__qualname__}.{field.name}"
         for struct, field in _fields_within(message, message)
@@ -75,7 +75,7 @@ def entities_of(message: type[Struct]) -> set[str | ByType]:
 
 
 def own_names(part: Struct, entity: str | None, version: int) -> Iterator[tuple[str, str]]:
-    """(entity, name) for the part's own fields that have this mark. None stands for a `ByType`."""
+    """Yield (entity, name) for the struct's own fields marked `entity`. None selects `ByType` fields."""
     for field in _marked(part.__class__, entity, version):
         found = field.entity.entity(part) if isinstance(field.entity, ByType) else entity
         assert found is not None
@@ -98,7 +98,7 @@ def all_names(message: Struct, entity: str) -> Iterator[str]:
 
 
 def topic_key(part: Struct, version: int, ids_from: int) -> str | UUID:
-    """The name or else the id by which a part names its topic. Ids count from version `ids_from` on."""
+    """Returns a struct's topic name, or else its topic id. Ids count from version `ids_from` on."""
     fields = _marked(part.__class__, "topicName", version)
     name: str | None = getattr(part, fields[0].name) if fields else None
     if name:
@@ -114,7 +114,7 @@ def _values(part: Struct, field: Field) -> list[Any]:
 
 
 def _inner(message: type[Struct], field: Field) -> type[Struct]:
-    """The struct that a field holds or lists. For a primitive it is the one without fields."""
+    """Returns the struct class that a field holds or lists, or the empty `Struct` for a primitive."""
     return getattr(message, field.element or "", Struct)
 
 

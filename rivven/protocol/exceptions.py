@@ -20,7 +20,7 @@ class FrameTooLarge(ProtocolError):
 
 
 class MalformedFrameSize(ProtocolError):
-    """The first four bytes are not a Kafka frame size (negative, or too small for a request header)."""
+    """The first four bytes of a frame are a negative size, so they are not the Kafka protocol."""
 
 
 class TlsOnPlaintext(ProtocolError):

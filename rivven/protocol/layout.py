@@ -25,7 +25,7 @@ FIXED_FORMAT: Final = {
 FIXED_SIZE: Final = {"i8": 1, "i16": 2, "u16": 2, "i32": 4, "i64": 8, "f64": 8, "boolean": 1, "uuid": 16}
 
 _METHOD_ENDINGS: Final = {"topicName": "_topic", "groupId": "", "transactionalId": ""}
-"""The marks of the names that belong to a namespace, and how their methods of `Translation` end."""
+"""For each entity whose names belong to a namespace: the suffix of its `Translation` methods."""
 
 
 @dataclass(frozen=True, slots=True)

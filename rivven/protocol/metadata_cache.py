@@ -1,10 +1,9 @@
-"""Metadata answers assembled from topic entries that are encoded once.
+"""Metadata responses assembled from topic entries that are encoded once.
 
 A handler that keeps a topic's entry between requests wraps it in `SharedTopic` and puts that into
-`MetadataResponse.topics`, beside plain entries if it likes; `codec` writes such answers. The bytes live
-exactly as long as the entry: whoever replaces a changed entry drops them, so nothing here can be stale, and
-which topics an answer contains stays the handler's decision. An entry must not be changed once it is
-shared.
+`MetadataResponse.topics`, where plain entries may stand too; `codec` writes such responses. The cached bytes
+live exactly as long as the entry, so they cannot be stale: replacing a changed entry drops them. The handler
+still decides which topics a response contains. An entry must not be changed once it is shared.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ class SharedTopic:
         self._encoded: dict[int, bytes] = {}
 
     def encoded(self, version: int, translation: Translation | None = None) -> bytes:
-        """The entry's bytes in a version of MetadataResponse. Those for its owner are encoded only once."""
+        """Returns the entry's bytes in a Metadata version. They are cached for the topic's own namespace."""
         stored = self.topic.name
         if stored and translation is not None and not translation.owns(stored):
             return _encode(version, self.topic, translation.local_topic(stored))
@@ -87,7 +86,7 @@ def metadata_writer(version: int) -> Write:
 
 
 def metadata_writer_in_pieces(version: int) -> GatherInPieces:
-    """The same as a generator."""
+    """Like `metadata_writer`, but the write function is a generator that yields between chunks."""
     return compile_gather_in_pieces(_layout(version), _encoders(version))
 
 

@@ -15,13 +15,13 @@ from rivven.protocol.exceptions import ProtocolError
 
 _PREFIX: Final = re.compile(r"@(?:([a-z0-9-]+/[a-z0-9-]+)\.[0-9]+)?/")
 _ESCAPE: Final = "@/"
-"""Stands before a name of the root that looks like a stored name."""
+"""The prefix that escapes a name of the root namespace that would look like a stored name."""
 
 _NONE: Final[Mapping[str, str]] = MappingProxyType({})
 
 
 def prefix_for(realm: str, number: int) -> str:
-    """What stands before the stored names of the namespace `realm`. The root has no prefix."""
+    """Returns the prefix of the stored names of the namespace `realm`. The root has no prefix."""
     return f"@{realm}.{number}/" if realm else ""
 
 
@@ -38,12 +38,12 @@ def realm_of(stored: str) -> str:
 
 
 def tenant_of(realm: str) -> str:
-    """The tenant of a namespace. A tenant is its own, and the root has none."""
+    """Returns the tenant of a realm: `acme` for both `acme/prod` and `acme`, and "" for the root."""
     return realm.partition("/")[0]
 
 
 def local(stored: str) -> str:
-    """The name as its owner knows it."""
+    """Returns a stored name without its namespace prefix, as that namespace's clients know it."""
     found = _PREFIX.match(stored)
     return stored if found is None else stored[found.end() :]
 
@@ -54,7 +54,7 @@ def looks_stored(name: str) -> bool:
 
 
 class ForeignName(ProtocolError):
-    """An answer was about to name something of another namespace."""
+    """Raised when a response would reveal a name that belongs to another namespace."""
 
     def __init__(self) -> None:
         super().__init__("an answer names something of another namespace")
@@ -105,4 +105,4 @@ class Translation:
 
 
 ROOT_TRANSLATION: Final = Translation("")
-"""Serves the root once there is a tenant."""
+"""The translation for clients of the root namespace, used once a tenant exists."""

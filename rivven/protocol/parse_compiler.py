@@ -24,8 +24,8 @@ from rivven.protocol.schema import NULL_UUID, Field, Message, Request, Struct, f
 from rivven.protocol.source import Source
 
 MAX_ELEMENTS: Final = 200_000
-"""Array elements of one request, counted over all its arrays: six bytes of a Produce request can become 250
-bytes of objects before anyone has asked whether the sender may. Real requests name a few thousand things."""
+"""Most array elements in one request, over all its arrays. Six bytes of a Produce request can become 250
+bytes of objects before the sender is authorized. Real requests have a few thousand elements."""
 
 Parse = Callable[[Any, int, int, Translation | None], tuple[Message, int]]
 ParseInPieces = Callable[[Any, int, int, Translation | None], Generator[None, None, tuple[Message, int]]]
@@ -38,7 +38,7 @@ def compile_parse(layout: Layout) -> Parse:
 
 
 def compile_parse_in_pieces(layout: Layout) -> ParseInPieces:
-    """The same as a generator."""
+    """Like `compile_parse`, but the parse function is a generator that yields between chunks."""
     parse: ParseInPieces = _ParseCompiler(layout, in_pieces=True).compile()
     return parse
 
@@ -142,7 +142,7 @@ class _ParseCompiler:
             self._sized(field.kind, field.name, field.nullable_in(self._layout.version), target)
 
     def _length(self, kind: str) -> str:
-        """Emit the read of a length or count; the name holds it, -1 for null."""
+        """Emit the read of a length or count. Returns the variable that holds it, which is -1 for null."""
         source = self._source
         length = source.fresh("n")
         if self._layout.flexible:
@@ -165,7 +165,7 @@ class _ParseCompiler:
             self._source.line(f"raise null_refused({name!r})")
 
     def _sized(self, kind: str, name: str, nullable: bool, target: str) -> None:
-        """A string, bytes or records value."""
+        """Emit the read of a length-prefixed value: a string, bytes or records."""
         source = self._source
         length = self._length(kind)
         self._null_check(name, nullable, length)

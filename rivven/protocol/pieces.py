@@ -13,14 +13,14 @@ from typing import Any, Final, TypeVar, overload
 from rivven.protocol.schema import Struct
 
 PIECE_ELEMENTS: Final = 500
-"""List elements of one piece, those of inner lists counted."""
+"""The list elements in one chunk of a split message, including those of nested lists."""
 
 S = TypeVar("S", bound=Struct)
 T = TypeVar("T", bound=Struct)
 
 
 def pieces(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
-    """The struct itself when its lists have less than `size` elements, else copies that share them."""
+    """Yield the struct itself if it has fewer than `size` list elements, else copies with a chunk each."""
     if _elements(whole, size) < size:
         yield whole
         return
@@ -40,7 +40,7 @@ def pieces(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
 
 
 def join(whole: S, more: S) -> None:
-    """Add what the lists of `more` hold to those of `whole`. An element that was cut in two becomes one."""
+    """Append the lists of `more` to those of `whole`. An element that was split in two is merged again."""
     for name in _lists(type(whole)):
         values, others = getattr(whole, name), getattr(more, name)
         if not others:
@@ -59,8 +59,8 @@ def abreast(whole: S, /, *, size: int = ...) -> Iterator[tuple[S]]: ...
 @overload
 def abreast(whole: S, other: T, /, *, size: int = ...) -> Iterator[tuple[S, T]]: ...
 def abreast(*wholes: Struct, size: int = PIECE_ELEMENTS) -> Iterator[tuple[Struct, ...]]:
-    """Copies of several structs with at most `size` elements in each list, cut at the same places: a request
-    and the answer that has an entry for each of its elements. Inner lists stay whole."""
+    """Split several structs at the same indexes into copies with at most `size` elements per list. This keeps
+    a request aligned with a response that has an entry per element. Nested lists stay whole."""
     longest = max(
         (len(getattr(whole, name) or ()) for whole in wholes for name in _lists(type(whole))), default=0
     )
@@ -78,7 +78,7 @@ def abreast(*wholes: Struct, size: int = PIECE_ELEMENTS) -> Iterator[tuple[Struc
 
 
 def emptied(whole: Struct) -> Generator[None, None, None]:
-    """Take the elements out of its lists, a piece at a time: freeing them all at once takes long."""
+    """Empty a struct's lists in chunks, yielding in between, because freeing them at once takes long."""
     for name in _lists(type(whole)):
         values = getattr(whole, name)
         while values:

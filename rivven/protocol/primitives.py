@@ -43,7 +43,7 @@ def read_uvarint(buf: Buffer, pos: int) -> tuple[int, int]:
     if byte < 0x80:
         return byte, pos + 1
     value = byte & 0x7F
-    if (byte := buf[pos + 1]) < 0x80:  # This is the length of most batches.
+    if (byte := buf[pos + 1]) < 0x80:  # Fast path: most batch lengths take two bytes.
         return value | byte << 7, pos + 2
     for shift in (7, 14, 21, 28):
         pos += 1
@@ -57,7 +57,7 @@ def read_uvarint(buf: Buffer, pos: int) -> tuple[int, int]:
 
 
 def uvarint(value: int) -> bytes:
-    """Encode 0..2^32-1."""
+    """Encode a value from 0 to 2^32-1 as an unsigned varint."""
     if value < 0x80:
         return value.to_bytes(1)
     out = bytearray()
@@ -69,12 +69,12 @@ def uvarint(value: int) -> bytes:
 
 
 def truncated(what: str) -> ProtocolError:
-    """A length or count that the remaining bytes cannot hold."""
+    """Returns the error for a length or count that the remaining bytes cannot hold."""
     return ProtocolError(f"{what} is longer than the bytes that remain")
 
 
 def null_refused(what: str) -> ProtocolError:
-    """A null, or a negative length, where the version allows none."""
+    """Returns the error for a null, or a negative length, where the version allows none."""
     return ProtocolError(f"{what} may not be null")
 
 

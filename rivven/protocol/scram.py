@@ -54,7 +54,7 @@ class ScramMechanism(Enum):
 
     @property
     def hash_name(self) -> str:
-        """The name `hashlib` knows."""
+        """The name of the mechanism's hash function in `hashlib`."""
         return "sha256" if self is ScramMechanism.SCRAM_SHA_256 else "sha512"
 
     @property
@@ -109,7 +109,7 @@ class ClientFirst:
 
 @dataclass(frozen=True, slots=True)
 class ServerFirst:
-    """The challenge. `nonce` is the client's followed by the server's."""
+    """The server-first message (the challenge). `nonce` is the client's followed by the server's."""
 
     nonce: str = field(repr=False)
     salt: bytes = field(repr=False)
@@ -124,7 +124,7 @@ class ServerFirst:
 
 @dataclass(frozen=True, slots=True)
 class ClientFinal:
-    """The proof. `without_proof` is the part of the message that is signed."""
+    """The client-final message, with the proof. `without_proof` is the part of it that is signed."""
 
     channel_binding: str = field(repr=False)
     nonce: str = field(repr=False)
@@ -132,8 +132,7 @@ class ClientFinal:
     without_proof: str = field(repr=False)
 
 
-# -- keys
-# ------------------------------------------------------------------------------------------------------
+# -- keys ------------------------------------------------------------------------------------------------
 
 
 def salted_password(mechanism: ScramMechanism, password: str, salt: bytes, iterations: int) -> bytes:
@@ -185,8 +184,7 @@ def parse_verifier(text: str) -> ScramVerifier:
     return ScramVerifier(mechanism, salt, int(parts[2]), stored_key, server_key)
 
 
-# -- the server's side
-# -----------------------------------------------------------------------------------------
+# -- the server's side -----------------------------------------------------------------------------------
 
 
 def parse_client_first(message: bytes) -> ClientFirst:
@@ -259,8 +257,7 @@ def verify_client_final(
     return b"v=" + b64encode(_hmac(verifier.mechanism, verifier.server_key, signed))
 
 
-# -- the client's side
-# -----------------------------------------------------------------------------------------
+# -- the client's side -----------------------------------------------------------------------------------
 
 
 def client_first(username: str, nonce: str, *, token_auth: bool = False) -> ClientFirst:
@@ -314,8 +311,7 @@ def verify_server_final(message: bytes, expected: bytes) -> None:
         raise ScramError("server-final: the server refused, or does not know the password")
 
 
-# -- pieces
-# ----------------------------------------------------------------------------------------------------
+# -- helpers ---------------------------------------------------------------------------------------------
 
 
 def _auth_message(first: ClientFirst, challenge: ServerFirst, without_proof: str) -> bytes:
@@ -358,7 +354,7 @@ def _nonce(text: str) -> str:
 
 
 def _token_auth(extensions: list[str]) -> bool:
-    """`tokenauth` is the only extension Kafka knows."""
+    """Returns whether the extensions have `tokenauth=true`, the only extension that Kafka knows."""
     _check_extensions(extensions, "client-first", "nr")
     values = [
         extension.partition("=")[2].lower() for extension in extensions if extension.startswith("tokenauth=")

@@ -37,12 +37,12 @@ class Source:
         self._depth -= 1
 
     def begin_pieces(self) -> None:
-        """The function is a generator from here on."""
+        """Emit the element counter that makes the generated function a generator."""
         self.line(f"todo = {PIECE_ELEMENTS}")
         self.line("if not todo: yield")  # a generator also where the message has no array
 
     def end_of_piece(self) -> None:
-        """Inside the loop over an array: yield when enough elements were done."""
+        """Emit, inside a loop over an array, a yield after every `PIECE_ELEMENTS` elements."""
         self.line("todo -= 1")
         self.line(f"if not todo: todo = {PIECE_ELEMENTS}; yield")
 

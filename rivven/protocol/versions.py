@@ -1,8 +1,8 @@
-"""ApiVersions answers (KIP-35, KIP-511): encoded once per version, and the odd one for versions we do not
-know.
+"""ApiVersions responses (KIP-35, KIP-511): one cached body per version, and the fallback for unknown
+versions.
 
-A client that asks above our maximum gets error 35 in the layout of version 0, whatever it asked, with the one
-range it needs to ask again on the same connection. This module must not decide which APIs are offered.
+A client that asks above our maximum gets UNSUPPORTED_VERSION in the layout of version 0, with the version
+range that it needs to retry on the same connection. This module must not decide which APIs are offered.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def is_valid_client_software(name: str, version: str) -> bool:
 
 
 class ApiVersionsAnswers:
-    """The answers of one listener, each encoded when first asked for."""
+    """The ApiVersions responses of one listener, each encoded when it is first requested."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class ApiVersionsAnswers:
         self._encoded: dict[tuple[int, int], EncodedBody] = {}
 
     def answer(self, version: int, error_code: int = 0) -> EncodedBody:
-        """The body for a version we know; with an error it lists nothing."""
+        """Returns the response body for a supported version. With an error code, it lists no APIs."""
         found = self._encoded.get((version, error_code))
         if found is None:
             body = write_response(ApiKey.API_VERSIONS, version, self._response(version, error_code))

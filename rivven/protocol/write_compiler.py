@@ -56,7 +56,7 @@ def compile_gather(layout: Layout) -> Gather:
 
 
 def compile_gather_in_pieces(layout: Layout, encoders: Mapping[str, Encode] | None = None) -> GatherInPieces:
-    """The same as a generator, for any message."""
+    """Like `compile_gather`, for any message, but as a generator that yields between chunks."""
     gather: GatherInPieces = _WriteCompiler(
         layout, gather=True, in_pieces=True, encoders=encoders
     ).compile_gather()
@@ -130,7 +130,7 @@ class _WriteCompiler:
             self._sized(field.kind, self._local(field, value, value), nullable)
 
     def _local(self, field: Field, name: str, value: str) -> str:
-        """`name`, which is the field's `value` or one of its elements, as the client knows it."""
+        """Returns an expression for the local name of `name`: the field's `value`, or one of its elements."""
         translated = self._layout.translating(field, "local", name, value.rpartition(".")[0])
         return name if translated == name else f"({name} and ({translated}))"
 
@@ -149,7 +149,7 @@ class _WriteCompiler:
             self._source.line(f"{self._out} += uvarint({length})")
 
     def _sized(self, kind: str, value: str, nullable: bool) -> None:
-        """A string or bytes value."""
+        """Emit the write of a length-prefixed string or bytes value."""
         source = self._source
         raw, length = source.fresh("b"), source.fresh("n")
         extra = " + 1" if self._layout.flexible else ""

@@ -13,7 +13,7 @@ from rivven.protocol.api import ApiKey
 from rivven.protocol.schema import Request, Response, Struct
 
 NO_HIGH_WATERMARK: Final = 9223372036854775807
-"""A fetcher that does not say how far it knows a partition to be committed."""
+"""The default of a fetch's `high_watermark`: the fetcher does not report the one that it knows."""
 
 
 class FetchRequest(Request, api=ApiKey.FETCH):

@@ -1,4 +1,4 @@
-"""Consumer groups as clients find and administrators see them.
+"""Finding a group's coordinator, and describing, listing and deleting groups.
 
 Declarations only; field names, order and version spans are Kafka's.
 """
