@@ -77,7 +77,7 @@ class AdminConfig(Strict):
 
     @property
     def serves_console(self) -> bool:
-        """The console shows messages, so an upgrade must not open it to a network unasked."""
+        """Whether to serve the console. By default only on loopback, so that no upgrade exposes messages."""
         return self.address.loopback if self.console is None else self.console
 
     @property

@@ -27,7 +27,7 @@ def truth_of(value: Any) -> Any:
 
 
 def plain_amount(key: str, text: str, *, any_case: bool = False) -> str:
-    """An amount with a unit as the plain number that `key` takes; any other text as it is.
+    """Convert an amount with a unit to the plain number that `key` takes. Other text is returned as it is.
 
     With `any_case`, as in the configuration file, `6M` is six minutes.
     """
@@ -35,7 +35,7 @@ def plain_amount(key: str, text: str, *, any_case: bool = False) -> str:
     value = None if unit is None else time_in(unit, text.lower() if any_case else text)
     if value is None and _SIZE_KEY.search(key):
         value = size_in_bytes(text)
-        if value is not None and key.endswith("kbytes"):  # Some settings of librdkafka count so.
+        if value is not None and key.endswith("kbytes"):  # Some librdkafka settings count in KiB.
             value /= 1024
     if value is None:
         return text
@@ -45,7 +45,7 @@ def plain_amount(key: str, text: str, *, any_case: bool = False) -> str:
 def time_in(unit: str, text: str) -> float | None:
     """A time such as `7d` in ms, s, m, h or d. None for any other text, also for a bare number."""
     found = _AMOUNT.fullmatch(text.strip())
-    if found is None or found[3] == "M":  # Who means months must not get a retention of minutes.
+    if found is None or found[3] == "M":  # `M` may mean months, so it is not read as minutes.
         return None
     given = found[3].lower()
     given = _TIME_WORDS.get(given, _TIME_WORDS.get(given.removesuffix("s"), given))
@@ -66,6 +66,6 @@ def size_in_bytes(text: str) -> int | None:
 
 
 def _scaled(amount: re.Match[str], times: int, over: int) -> float:
-    """There is one division, at the end, so that 1.1h is a whole number of milliseconds."""
+    """Returns amount * times / over, dividing only once so that 1.1h is a whole number of milliseconds."""
     decimals = amount[2] or ""
     return int(amount[1] + decimals) * times / int(over * 10 ** len(decimals))

@@ -1,4 +1,4 @@
-"""The section `audit`: what is recorded, where it goes, and what happens when it cannot."""
+"""The section `audit`: which events are recorded, their outputs, and what happens when an output fails."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ FACILITIES = (
     *("kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv"),
     *("ftp", "ntp", "audit", "alert", "clock", *(f"local{number}" for number in range(8))),
 )
-"""RFC 5424 table 1, in order of their codes."""
+"""The syslog facilities of RFC 5424 table 1, in the order of their codes."""
 
 _FIELDS: dict[str, frozenset[str]] = {
     "file": frozenset({"path"}),
@@ -39,7 +39,7 @@ _FIELDS: dict[str, frozenset[str]] = {
     ),
     "syslog": frozenset({"address", "facility", "transport", "ca_path"}),
 }
-"""What each built-in type understands besides `type` and `required`."""
+"""The keys that each built-in output type accepts besides `type` and `required`."""
 
 AUDIT_TOPIC = "__rivven_audit"
 
@@ -76,7 +76,7 @@ class AuditOutput(Strict):
 
     @property
     def is_required(self) -> bool:
-        """Whether the trail may not go on without it."""
+        """Whether a failure of this output refuses changes and holds data requests back."""
         return self.type == "file" if self.required is None else self.required
 
     @model_validator(mode="after")
@@ -155,7 +155,7 @@ class AuditConfig(Strict):
 
     @property
     def outputs(self) -> list[AuditOutput]:
-        """Where lines go."""
+        """The configured audit outputs, or only the file if none is configured."""
         return self.output or [AuditOutput(type="file")]
 
     @field_validator("events")

@@ -43,7 +43,7 @@ def _fixed(
 
 
 def _sessions(kind: str, whose: str) -> list[Setting]:
-    """Each type of group that the broker assigns has these settings."""
+    """Returns the session and heartbeat settings of one type of broker-assigned group."""
     times = (
         (
             "session.timeout.ms",
@@ -477,7 +477,7 @@ _TOPICS = (
 def _topic_default(topic: Setting) -> Setting:
     """The broker setting that gives a topic setting its default; changeable while the broker runs."""
     assert topic.synonym is not None
-    shadowed = topic.synonym in _IN_OTHER_UNITS  # unset by default, so that the coarser names count
+    shadowed = topic.synonym in _IN_OTHER_UNITS  # Unset by default, so that the coarser units apply.
     return Setting(
         name=topic.synonym,
         type=topic.type,
@@ -499,7 +499,7 @@ _KEYS_OF_DEFAULTS = {
 """Keys of the configuration file that set the default of a topic setting."""
 
 _FROM_FILE_ONLY = frozenset({"encryption.enabled"})
-"""Defaults that no client can change: whoever may alter settings must not turn encryption off for all."""
+"""Topic defaults that only the file sets, so that no client can turn encryption off for all topics."""
 
 
 _IN_OTHER_UNITS: dict[str, tuple[tuple[str, int], ...]] = {

@@ -12,7 +12,7 @@ from pathlib import Path
 DEV_PORT = 9092
 DEV_ADMIN_PORT = 9094
 DEV_MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"]
-"""PLAIN beside SCRAM, so that API tokens can be tried with every client."""
+"""The development profile offers PLAIN beside SCRAM, so that API tokens work with every client."""
 
 
 def development_settings(

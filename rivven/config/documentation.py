@@ -113,7 +113,7 @@ def _fields(model: type[BaseModel], path: str, indent: int, first: str = "") -> 
 
 
 def _left_out(model: type[BaseModel], info: FieldInfo, where: str) -> bool:
-    """Whether a section is absent by default and has keys that only its user can know."""
+    """Whether to comment a section out: it is absent by default and has required keys without examples."""
     if info.is_required() or info.get_default(call_default_factory=True) is not None:
         return False
     if any(example.startswith(f"{where}.") for example in _EXAMPLES):
@@ -122,7 +122,7 @@ def _left_out(model: type[BaseModel], info: FieldInfo, where: str) -> bool:
 
 
 def _needed(model: type[BaseModel]) -> str:
-    """The keys such a section must have, in one line."""
+    """Returns a section's required keys as a one-line YAML mapping with placeholder values."""
     needed = [info.alias or name for name, info in model.model_fields.items() if info.is_required()]
     return "{" + ", ".join(f"{name}: ..." for name in needed) + "}"
 

@@ -50,7 +50,7 @@ def overrides_from(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, st
 
 
 def _concerns_configuration(parts: list[str]) -> bool:
-    # These three are likely names for a variable of the operator, and a text cannot set a section.
+    # An operator may have unrelated variables with these three names, and a string cannot set a section.
     return len(parts) > 1 or (
         parts[0] in fields_at(()) and parts[0] not in ("broker", "cluster", "processes")
     )
@@ -105,7 +105,7 @@ def _child(place: Any, part: str, empty: Any) -> Any:
 
 
 def _kind_of(location: list[int | str], part: str) -> str:
-    """The written type of a key; raises ValueError with the nearest known key for an unknown one."""
+    """Returns a key's type annotation as text. Raises ValueError, with the nearest key, if it is unknown."""
     model = model_at(location)
     known = fields_at(location)
     if model is None or part not in known:

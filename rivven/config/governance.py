@@ -60,7 +60,7 @@ class PiiPattern(Strict):
 
 
 def _require_one_set(regexes: list[str]) -> None:
-    """Patterns run together. If only the first write showed that they cannot, no write would succeed."""
+    """Check now that RE2 can compile all patterns as one set, or else every write would fail later."""
     if not regexes:
         return
     import re2

@@ -11,7 +11,7 @@ from rivven.config.models import Config
 
 
 def key_path(location: Sequence[int | str]) -> str:
-    """The path as messages write it."""
+    """Format a location as the key path that error messages show, such as ``listeners[0].bind``."""
     path = ""
     for part in location:
         path += f"[{part}]" if isinstance(part, int) else f".{part}" if path else part

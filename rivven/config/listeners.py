@@ -16,7 +16,7 @@ MECHANISMS_MAX = 8  # offered in one SaslHandshake answer
 WILDCARD_HOSTS = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, never bound here
 
 NAMESPACE_LABEL = "{namespace}."
-"""At the start of an advertised host, it stands for ``prod--acme.`` in the answers to `acme/prod`."""
+"""A placeholder at the start of an advertised host. Clients of `acme/prod` get ``prod--acme.`` there."""
 
 _PART = r"(?=[a-z0-9-]{1,30}(/|$))[a-z0-9]+(-[a-z0-9]+)*"
 _NAMESPACE = re.compile(f"{_PART}/{_PART}")
@@ -58,7 +58,7 @@ class ListenerConfig(Strict):
 
     @property
     def advertised_address(self) -> Address:
-        """What clients are told; the port is 0 when it is bound to port 0 and not advertised otherwise."""
+        """The address given to clients. Its port is 0 if `bind` has port 0 and `advertised` is not set."""
         return parse_address((self.advertised or self.bind).removeprefix(NAMESPACE_LABEL))
 
     @property

@@ -26,13 +26,13 @@ CONFIG_BYTES_MAX = (
     1_048_576  # a hundred times the largest sensible file; stops a wrong path from filling memory
 )
 KAFKA_SETTINGS_MAX = 500  # more than Kafka has: each gets its advice
-PROBLEMS_MAX = 20  # more would bury the first
+PROBLEMS_MAX = 20  # more problems would bury the first
 
 _ELSEWHERE = {
     "cluster.quic": "nodes do not use QUIC; remove this section, and write `transport: tcp`",
     "dev": "the development profile is chosen on the command line: rivven server --dev",
 }
-"""Keys people will try, and what to write instead."""
+"""Unknown keys that people are likely to try, each with advice on what to write instead."""
 
 
 def load(

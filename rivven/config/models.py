@@ -63,7 +63,7 @@ class NodeConfig(Strict):
     @field_validator("rack", mode="before")
     @classmethod
     def _empty_is_none(cls, rack: object) -> object:
-        """Kubernetes gives an empty variable for the zone of a machine that has none."""
+        """Treat an empty rack as unset. Kubernetes gives an empty variable for a machine without a zone."""
         return None if rack == "" else rack
 
 
@@ -168,7 +168,7 @@ class Config(Strict):
 
     @property
     def place(self) -> RegionConfig:
-        """The keys about regions, of a member of a cluster or of a single node."""
+        """The region and data residency settings, whether this node is in a cluster or runs alone."""
         return self.cluster or self.alone_in or _NO_PLACE
 
     @property

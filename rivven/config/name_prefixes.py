@@ -7,8 +7,8 @@ from itertools import combinations
 
 
 def prefixes_problem(prefixes: Mapping[str, str], key: str) -> str | None:
-    """Why names from these sources could be mistaken for each other: with several sources each needs a prefix
-    of its own, and none may begin with another (``a-`` + ``b-x`` is ``a-b-`` + ``x``)."""
+    """Returns why user or group names from these identity sources could collide, or None. Several sources
+    each need a prefix, and none may begin with another (``a-`` + ``b-x`` is ``a-b-`` + ``x``)."""
     if len(prefixes) < 2:
         return None
     for source, prefix in prefixes.items():

@@ -23,7 +23,7 @@ DISCOVERY_PATH = "/.well-known/openid-configuration"
 
 Text = Annotated[str, Field(min_length=1, max_length=TEXT_MAX)]
 Algorithm = Literal["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"]
-"""Signatures by a private key only (RFC 7518, RFC 8037): with HS256 whoever can verify can also sign."""
+"""The accepted algorithms are asymmetric (RFC 7518, RFC 8037): with HS256 any verifier can also sign."""
 
 
 class OidcIssuerConfig(Strict):
@@ -79,7 +79,7 @@ class OidcIssuerConfig(Strict):
 
     @property
     def own_group_prefix(self) -> str:
-        """The prefix of groups."""
+        """The prefix of this issuer's group names: `group_prefix`, or else `prefix`."""
         return self.prefix if self.group_prefix is None else self.group_prefix
 
     @field_validator("issuer", "discovery_url", "jwks_url")
@@ -99,7 +99,7 @@ class OidcIssuerConfig(Strict):
 
     @property
     def document_url(self) -> str:
-        """Where the first document is fetched from."""
+        """The URL that is fetched first: the key set if `jwks_url` is set, else the discovery document."""
         default = self.issuer.rstrip("/") + DISCOVERY_PATH
         return self.jwks_url or self.discovery_url or default
 
@@ -120,7 +120,7 @@ class OidcConfig(Strict):
 
     @property
     def given(self) -> bool:
-        """Whether there are or can be issuers."""
+        """Whether any issuer, or a file of issuers, is configured."""
         return bool(self.issuers) or self.issuers_file is not None
 
 

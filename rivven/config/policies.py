@@ -1,4 +1,4 @@
-"""The shadow candidate, and the parts of `authorization` that it can also have: roles and Cedar policies."""
+"""The shadow authorization section, and the parts it shares with `authorization`: roles and Cedar."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ SUPER_USERS_MAX = 100  # looked up on every decision, shown in every start-up re
 
 
 def super_user_names(names: list[str]) -> list[str]:
-    """``User:name`` in Kafka's spelling; raises ValueError for anything else."""
+    """Normalize super users to Kafka's form ``User:name``. Raises ValueError for any other form."""
     for name in names:
         kind, colon, user = name.partition(":")
         if not colon or kind.lower() != "user" or not user.strip():
@@ -74,7 +74,7 @@ class ShadowConfig(Strict):
 
     @property
     def given(self) -> bool:
-        """Whether the candidate differs from what is in force at all."""
+        """Whether any shadow authorization setting is configured."""
         parts = (self.authorizers, self.super_users, self.allow_everyone_if_no_acl_found)
         files = (self.acl.file, self.rbac.file, self.cedar.policy_dir)
         return any(part is not None for part in (*parts, *files))

@@ -26,5 +26,5 @@ class ConfigError(ValueError):
 
     @classmethod
     def of(cls, source: str, reason: str) -> ConfigError:
-        """A single problem; a reason that begins with its key needs no other."""
+        """Build the error for a single problem, without a key path. `reason` may begin with the key."""
         return cls([ConfigProblem(source, "", reason)])

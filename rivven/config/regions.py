@@ -1,4 +1,4 @@
-"""The keys of the section `cluster` that say where it lies. A single node takes them too. Values only."""
+"""The region and data residency keys of the section `cluster`. A single node takes them too. Values only."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class RegionConfig(Strict):
 
     @property
     def permitted(self) -> tuple[str, ...]:
-        """Where the data may be. It is empty if that is anywhere."""
+        """The regions in which data may be stored. Empty means any region."""
         if self.data_residency is None or self.region is None:
             return ()
         if not self.data_residency.allow_cross_region:

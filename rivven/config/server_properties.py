@@ -134,7 +134,7 @@ _INSTEAD = {
 """Maps each piece of advice to the names it applies to. The first match is used."""
 
 _SLIP = 0.95
-"""A name that is so like a setting of ours is a typing error, whatever advice would match it."""
+"""The similarity to a Rivven setting from which a name counts as a typo, and gets no advice."""
 
 
 def instead_of(name: str) -> str:

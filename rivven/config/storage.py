@@ -30,7 +30,7 @@ def _absolute(path: Path) -> Path:
 
 
 def _beside(data_dir: Path) -> Path:
-    """The key store of a data directory that is written as `.` or `..`."""
+    """Returns the default key store path for a data directory that is written as `.` or `..`."""
     absolute = _absolute(data_dir)
     return absolute.parent / f"{absolute.name}-keys"
 
@@ -117,7 +117,7 @@ _AUTH_FIELDS: dict[str, frozenset[str]] = {
     "approle": frozenset({"role_id", "secret_id", "mount"}),
     "kubernetes": frozenset({"role", "jwt_path", "mount"}),
 }
-"""What each way to authenticate understands besides `method`."""
+"""The keys that each Vault authentication method accepts besides `method`."""
 _GIVEN = frozenset[str]().union(*_AUTH_FIELDS.values())
 
 
@@ -359,7 +359,7 @@ class StorageConfig(Strict):
     )
 
     def problem(self, data_dir: Path) -> str | None:
-        """What is wrong with these values for a data directory, ``key: reason``."""
+        """Returns why this section is invalid for a data directory, as ``key: reason``, or None."""
         if self.remote is not None and self.remote.backup and not self.encryption.enabled:
             return "remote.backup: needs storage.encryption.enabled, because a backup holds users and secrets"
         if "encryption" not in self.model_fields_set:

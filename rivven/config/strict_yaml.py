@@ -50,7 +50,7 @@ class _TypedLoader(_SafeLoader):
 
 
 class _Loader(_TypedLoader):
-    """Every value is a text but true, false and null, and every key is a text."""
+    """A YAML loader that reads every key as a string, and every scalar except true, false and null."""
 
     yaml_implicit_resolvers: dict[str, Any] = {}
 
@@ -106,7 +106,7 @@ def parse_documents(content: bytes) -> list[tuple[dict[str, Any], dict[KeyPath, 
 @contextmanager
 def _checked(content: bytes) -> Iterator[str]:
     text = decoded(content)
-    if text.lstrip().startswith("{"):  # JSON escapes some characters as two halves, which YAML refuses.
+    if text.lstrip().startswith("{"):  # YAML refuses JSON's escaped surrogate pairs.
         text = _ESCAPED_PAIR.sub(lambda found: json.loads(f'"{found[0]}"') if found[1] else found[0], text)
     try:
         _check_shape(text)
@@ -128,7 +128,7 @@ def _mapping(value: Any) -> dict[str, Any]:
 
 
 def lines_of(content: bytes) -> dict[KeyPath, int]:
-    """The line of every key and list entry, by the path that leads to it; for a text `parse_mapping` took."""
+    """Returns the line number of every key and list entry by its path. `content` must be valid YAML."""
     found: dict[KeyPath, int] = {}
     with _checked(content) as text:
         _collect_lines(yaml.compose(text, _Loader), (), found)

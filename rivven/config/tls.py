@@ -17,7 +17,7 @@ PAIRS_MAX = 4
 """A listener needs one certificate for each kind of key its clients know: ECDSA and RSA, seldom Ed25519."""
 
 NAMES_MAX = 64
-"""Each is a certificate that is read, watched and kept in a context of its own."""
+"""Most SNI names of a listener. Each has a certificate that is read, watched and given its own context."""
 
 CIPHERS_TLS_1_2 = (
     "ECDHE-ECDSA-AES256-GCM-SHA384",

@@ -15,7 +15,7 @@ from typing import cast
 from rivven.config.settings import LONG_MAX, Setting, SettingError, SettingKind, SettingValue, table
 
 AS_TOTAL = -2
-"""A local retention that equals the retention of the whole log."""
+"""The value of `local.retention.*` that means the same as `retention.*`."""
 
 TOPIC_SETTINGS: dict[str, Setting] = table(
     Setting(
@@ -302,7 +302,7 @@ class TopicConfig:
 
     @property
     def deletes_locally(self) -> bool:
-        """Whether segments leave the disk. With an empty policy, only uploaded ones do."""
+        """Whether retention deletes local segments. With an empty cleanup.policy, only uploaded ones."""
         return self.deletes or (self.remote_storage_enable and not self.compacted)
 
     @property
@@ -316,7 +316,7 @@ class TopicConfig:
 
     @property
     def log_append_time(self) -> bool:
-        """Whether the broker stamps its own time."""
+        """Whether records get the broker's timestamp (message.timestamp.type=LogAppendTime)."""
         return self.message_timestamp_type == "LogAppendTime"
 
     @property
@@ -361,8 +361,8 @@ def _build(items: tuple[tuple[str, str], ...]) -> TopicConfig:
 
 
 def check_tiered(config: TopicConfig) -> None:
-    """Raises SettingError as Kafka does. Only changes are checked, because a new default in the broker's file
-    must not keep a tiered topic from opening."""
+    """Validate a topic's tiered storage settings as Kafka does. Raises SettingError. Only changes are
+    checked, because a new default in the broker's file must not keep a tiered topic from opening."""
     if not config.remote_storage_enable:
         return
     if config.compacted:

@@ -71,7 +71,7 @@ class Strict(BaseModel):
     Fixed words are known in any letter case, and amounts may have a unit.
     """
 
-    # Deferred: only `Config` is ever validated, and building each section by itself as well doubled the time.
+    # `defer_build`: only `Config` is ever validated, and also building each section doubled the time.
     model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True, defer_build=True)
 
     @model_validator(mode="before")
