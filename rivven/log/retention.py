@@ -91,7 +91,7 @@ def _nothing_is_due(log: PartitionLog, now_ms: int) -> bool:
 
 
 async def _learn_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
-    """Load the largest timestamps of a few of the oldest segments, up to the first unexpired one."""
+    """Load the largest timestamps of the oldest segments that lack them, `SEGMENTS_PER_PASS` at most."""
     if log.config.local_retention[0] < 0:
         return
     unknown = [segment for segment in loaded.segments if segment.max_timestamp == UNKNOWN_TIMESTAMP]

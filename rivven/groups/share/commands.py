@@ -76,7 +76,10 @@ class Acquire(Struct, frozen=True, tag=2, omit_defaults=True):
 
 
 class Acknowledge(Struct, frozen=True, tag=3):
-    """Acknowledges records; each partition gets an `ErrorCode`. `closing` releases the other locks too."""
+    """Acknowledges records. Answered with an `ErrorCode` for each partition.
+
+    `closing` also releases the member's other locks in these partitions.
+    """
 
     member_id: str
     spans: list[tuple[Place, list[Span]]]

@@ -168,8 +168,8 @@ def batch_at(files: Files, directory: str, base: int, position: int) -> Loss:
 class Repair:
     """The repair of a data directory, a partition's directory or a segment's file.
 
-    The data directory is locked until `close`. Raises DirectoryLocked while a broker uses it, ValueError for
-    a path that is none of these, and whatever reading its files raises.
+    The data directory is locked until the `with` block ends. Raises DirectoryLocked while a broker uses it,
+    ValueError for a path that is none of these, and whatever reading its files raises.
     """
 
     def __init__(self, files: Files, path: str) -> None:
