@@ -89,7 +89,7 @@ def quota(client: Client, name: str) -> int:
 KAFKA: dict[str, Callable[[Client, int], int]] = {
     "partitions of a topic": lambda client, most: client.try_create_topic(fresh(), most).error_code,
     "name of a topic": lambda client, most: client.try_create_topic("t" * most).error_code,
-    "text with a committed offset": offset,
+    "metadata string of a committed offset": offset,
     "name of a group": lambda client, most: join(client, "g" * most),
     "assignors of a member": lambda client, most: join(client, protocols=most),
     "members named in one request": leave,
@@ -131,7 +131,7 @@ HTTP: dict[str, Callable[[int], tuple[str, dict[str, Any]]]] = {
         "roles",
         {"name": "r", "permissions": [permission()], "description": "d" * most},
     ),
-    "members given or taken a role at once": lambda most: (
+    "members in one grant or revocation of a role": lambda most: (
         "roles/reader/members",
         {"members": [f"user:u{item}" for item in range(most)]},
     ),
@@ -169,7 +169,7 @@ def test_the_admin_api_answers_with_the_status_the_page_names(broker: ShippedBro
 
 
 def test_a_page_has_an_end(broker: ShippedBroker) -> None:
-    for what, route in (("items of one page", "users"), ("events of one search", "audit/events")):
+    for what, route in (("items of one page", "users"), ("events of one audit search", "audit/events")):
         assert web_of(broker).get(f"/v1/{route}?limit={value_of(ROWS[what]) + 1}").status == 422
 
 
@@ -208,28 +208,30 @@ FILES: dict[str, Callable[[int], dict[str, Any]]] = {
     "host names of the Admin API": lambda most: {"admin": {"names": [f"h{item}" for item in range(most)]}},
     "audit outputs": lambda most: {"audit": {"output": [{"type": "file"} for _ in range(most)]}},
     "identity providers": issuers,
-    "audiences of one": lambda most: issuers(audiences=[f"a{item}" for item in range(most)]),
-    "its groups with a role": lambda most: issuers(
+    "audiences of an identity provider": lambda most: issuers(audiences=[f"a{item}" for item in range(most)]),
+    "group-to-role mappings of an identity provider": lambda most: issuers(
         group_roles={f"g{item}": "reader" for item in range(most)}
     ),
-    "its URLs and names": lambda most: issuers(audiences=["a" * most]),
+    "each URL or name of an identity provider": lambda most: issuers(audiences=["a" * most]),
     "rules for names in certificates": lambda most: {"auth": {"mtls_mapping": {"rules": ["DEFAULT"] * most}}},
     "refused certificates": lambda most: {"auth": {"mtls": {"denied": ["serial:1"] * most}}},
-    "one such rule or certificate": lambda most: {"auth": {"mtls": {"denied": ["s" * most]}}},
-    "super users of a candidate": lambda most: {
+    "one certificate mapping rule or deny-list entry": lambda most: {
+        "auth": {"mtls": {"denied": ["s" * most]}}
+    },
+    "super users of the shadow authorisation": lambda most: {
         "authorization": {"shadow": {"super_users": [f"User:u{item}" for item in range(most)]}}
     },
-    "decoys of unknown users": lambda most: {
+    "variants of fake SCRAM challenges for unknown users": lambda most: {
         "auth": {"scram": {"decoy_shapes": [{"iterations": 4096 + item} for item in range(most)]}}
     },
     "pattern for names of topics": lambda most: {"validation": {"topic_name": {"pattern": "t" * most}}},
-    "key ids and URLs of a provider": lambda most: {
+    "each key id or URL of a key provider": lambda most: {
         "storage": {"encryption": {"kms": {"key_id": "k" * most}}}
     },
-    "settings of an installed provider": lambda most: {
+    "settings of a key provider plugin": lambda most: {
         "storage": {"encryption": {"options": {f"o{item}": "x" for item in range(most)}}}
     },
-    "levels of a configuration file": nested,
+    "nesting depth of a configuration file": nested,
     "configuration file": lambda most: {"data_dir": "d" * most},
 }
 
@@ -261,17 +263,23 @@ def roles_file(**content: Any) -> tuple[str, str, dict[str, Any]]:
 
 FOLLOWED: dict[str, Callable[[int], tuple[str, str, dict[str, Any]]]] = {
     "users file": lambda most: users_file(groups=["g" * most]),
-    "hashes of one user in it": lambda most: users_file(password_hash=["$argon2id$"] * most),
-    "roles or groups of one user in it": lambda most: users_file(groups=[f"g{item}" for item in range(most)]),
+    "password hashes of one user in the users file": lambda most: users_file(
+        password_hash=["$argon2id$"] * most
+    ),
+    "roles or groups of one user in the users file": lambda most: users_file(
+        groups=[f"g{item}" for item in range(most)]
+    ),
     "roles file": lambda most: roles_file(roles={"r": {"description": "d" * most}}),
-    "roles in it": lambda most: roles_file(roles={f"r{item}": {} for item in range(most)}),
-    "permissions of one of them": lambda most: roles_file(
+    "roles in the roles file": lambda most: roles_file(roles={f"r{item}": {} for item in range(most)}),
+    "permissions of one role in the roles file": lambda most: roles_file(
         roles={"r": {"permissions": [permission() for _ in range(most)]}}
     ),
-    "members of them together": lambda most: roles_file(
+    "members of all roles in the roles file": lambda most: roles_file(
         bindings={"admin": {"users": [f"u{item}" for item in range(most)]}}
     ),
-    "description of one of them": lambda most: roles_file(roles={"r": {"description": "d" * most}}),
+    "description of one role in the roles file": lambda most: roles_file(
+        roles={"r": {"description": "d" * most}}
+    ),
 }
 
 

@@ -14,10 +14,10 @@ from rivven.config.topic_settings import TOPIC_SETTINGS
 from rivven.telemetry.redaction import TEXT_CHARACTERS_MAX
 
 CLOSED: Final = "the connection is closed"
-DROPPED: Final = "the push is dropped and counted"
+DROPPED: Final = "the metrics push is dropped and counted"
 NO_SESSION: Final = "session id 0: the client sends full requests"
-START: Final = "exit code 3; names file and key"
-FILE: Final = "start: exit code 3; later: the last good content stays in force, the log says why"
+START: Final = "exit code 3; the error names file and key"
+FILE: Final = "at start: exit code 3; later: the last valid content stays in force, the log says why"
 INVALID: Final = "`INVALID_REQUEST` (42); 422"
 LOGIN: Final = "`SASL_AUTHENTICATION_FAILED` (58)"
 LOGIN_401: Final = "`SASL_AUTHENTICATION_FAILED` (58); 401"
@@ -25,15 +25,15 @@ POLICY: Final = "`POLICY_VIOLATION` (44); 422"
 NOT_UNDERSTOOD: Final = "`INVALID_RECORD` (87); on read the record is withheld"
 
 NINE_TENTHS: Final = "nine tenths"
-WITH_GROWTH: Final = "nine tenths; what it has may grow by a quarter more"
+WITH_GROWTH: Final = "nine tenths; its existing groups may grow by a quarter more"
 
 OF_ITS_TOPICS: Final = (
     "nine tenths, over the topics that it may create or alter; with Create on the root's cluster, all"
 )
-FIXED: Final = "a fixed part, which the next table has"
-GIVES_WAY: Final = "all, but whoever has most gives way to another"
-IN_TURN: Final = "in turn"
-ONE_MORE: Final = "all, in turn; one more thread serves the others"
+FIXED: Final = "a fixed limit, listed under Other limits"
+GIVES_WAY: Final = "all; when full, the principal with the most is evicted first"
+IN_TURN: Final = "round robin"
+ONE_MORE: Final = "all, round robin; an extra thread serves other principals"
 TOPICS_IN_TURN: Final = "stored data has no principal; topics take turns"
 
 ADMINISTRATORS: Final = "none: only administrators add to it"
@@ -77,20 +77,20 @@ L: Final = Limit
 LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     "Topics and records": (
         L(
-            "a stored name in a route that places topics",
+            "a topic name with its namespace prefix, in a placement route",
             "cluster.metadata.topic_names:STORED_CHARACTERS_MAX",
             "422",
             "characters",
         ),
-        L("exports of a namespace", "cluster.metadata.tenants.sharing:EXPORTS_MAX", POLICY),
-        L("rules that an export lifts", "cluster.metadata.tenants.sharing:UNMASK_MAX", "422"),
+        L("topic exports of a namespace", "cluster.metadata.tenants.sharing:EXPORTS_MAX", POLICY),
+        L("masks that a topic export lifts", "cluster.metadata.tenants.sharing:UNMASK_MAX", "422"),
         L(
-            "what one masked fetch takes from a partition, unless its first batch is larger",
+            "data that one masked fetch reads from a partition, unless its first batch is larger",
             "features.data_rules.topic_rules:READ_BYTES_MAX",
             "the next fetch gets the rest",
             "bytes",
         ),
-        L("imports of a namespace", "cluster.metadata.tenants.sharing:IMPORTS_MAX", POLICY),
+        L("topic imports of a namespace", "cluster.metadata.tenants.sharing:IMPORTS_MAX", POLICY),
         L(
             "partitions of a topic",
             "cluster.metadata.topics:PARTITIONS_PER_TOPIC_MAX",
@@ -122,18 +122,18 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "`MESSAGE_TOO_LARGE` (10)",
         ),
         L(
-            "headers of a batch that the compiled checks do not accept",
+            "record headers of a batch that needs the slower validation in Python",
             "records.record_checks:HEADERS_MAX",
             "`MESSAGE_TOO_LARGE` (10)",
         ),
         L(
-            "a batch when inflated",
+            "a batch when decompressed",
             "records.compression:INFLATE_BYTES_MAX",
             "`MESSAGE_TOO_LARGE` (10)",
             "bytes",
         ),
         L(
-            "text with a committed offset",
+            "metadata string of a committed offset",
             "offset.metadata.max.bytes",
             "`OFFSET_METADATA_TOO_LARGE` (12)",
             "bytes",
@@ -142,7 +142,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     "Requests and connections": (
         L("a request", "socket.request.max.bytes", CLOSED, "bytes", "limits.max_batch_size"),
         L("a request before login", "sasl.server.max.receive.size", CLOSED, "bytes"),
-        L("a request without records", "protocol.codec:MAX_STRUCTURED_BYTES", CLOSED, "bytes"),
+        L("a request other than Produce", "protocol.codec:MAX_STRUCTURED_BYTES", CLOSED, "bytes"),
         L(
             "requests in flight on a connection",
             "config.limits:LimitsConfig.requests_in_flight_per_connection",
@@ -150,7 +150,12 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "",
             "limits.requests_in_flight_per_connection",
         ),
-        L("TLS without data on a connection", "server.transport:DATALESS_BYTES_MAX", CLOSED, "bytes"),
+        L(
+            "TLS traffic without application data on a connection",
+            "server.transport:DATALESS_BYTES_MAX",
+            CLOSED,
+            "bytes",
+        ),
         L("array elements in one request", "protocol.parse_compiler:MAX_ELEMENTS", CLOSED),
         L("partitions of a fetch session", "api.fetch_sessions:PARTITIONS_OF_ONE_MAX", NO_SESSION),
     ),
@@ -172,7 +177,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "the status `INCORRECTLY_PARTITIONED_TOPICS`",
         ),
         L(
-            "an id, host, tag or setting",
+            "an id, host, tag or setting in a heartbeat",
             "api.streams.heartbeat_parser:TEXT_BYTES_MAX",
             "`INVALID_REQUEST` (42)",
             "bytes",
@@ -183,17 +188,13 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("members of a share group", "group.share.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
         L("topics of a member", "api.share.groups:TOPICS_MAX", "`INVALID_REQUEST` (42)"),
         L("id of a member", "api.share.groups:MEMBER_ID_BYTES_MAX", "`INVALID_REQUEST` (42)", "bytes"),
-        L(
-            "unfinished records of a partition",
-            "group.share.partition.max.record.locks",
-            "newer records wait",
-        ),
+        L("in-flight records of a partition", "group.share.partition.max.record.locks", "newer records wait"),
         L(
             "records of a partition acknowledged at once",
             "config.broker_settings:SHARE_LOCKS_MAX",
             "`INVALID_REQUEST` (42)",
         ),
-        L("deliveries of a record", "group.share.delivery.count.limit", "the record is given up"),
+        L("deliveries of a record", "group.share.delivery.count.limit", "the record is not delivered again"),
         L(
             "partitions of a share session",
             "api.share.sessions:PARTITIONS_MAX",
@@ -202,20 +203,16 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     ),
     "Consumer groups": (
         L("members of a group", "group.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
-        L(
-            "members of a group with the new protocol",
-            "group.consumer.max.size",
-            "`GROUP_MAX_SIZE_REACHED` (81)",
-        ),
+        L("members of a KIP-848 group", "group.consumer.max.size", "`GROUP_MAX_SIZE_REACHED` (81)"),
         L("topics named in a heartbeat", "groups.settings:TOPICS_MAX", "`INVALID_REQUEST` (42)"),
         L(
-            "a pattern",
+            "a subscription regex",
             "api.listing:PATTERN_CHARACTERS_MAX",
             "`INVALID_REGULAR_EXPRESSION` (128)",
             "characters",
         ),
         L(
-            "instructions of a compiled pattern",
+            "instructions of a compiled subscription regex",
             "api.listing:PATTERN_STEPS_MAX",
             "`INVALID_REGULAR_EXPRESSION` (128)",
         ),
@@ -249,13 +246,18 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "characters",
         ),
         L(
-            "a push, also when inflated",
+            "a metrics push, also when decompressed",
             "api.client_metrics.sink:PUSH_BYTES_MAX",
             "`TELEMETRY_TOO_LARGE` (118)",
             "bytes",
         ),
-        L("different resources in a push", "telemetry.client_export:RESOURCES_MAX", DROPPED),
-        L("waiting pushes of one principal", "api.client_metrics.sink:PRINCIPAL_BYTES_MAX", DROPPED, "bytes"),
+        L("distinct OTLP resources in a metrics push", "telemetry.client_export:RESOURCES_MAX", DROPPED),
+        L(
+            "queued metrics pushes of one principal",
+            "api.client_metrics.sink:PRINCIPAL_BYTES_MAX",
+            DROPPED,
+            "bytes",
+        ),
     ),
     "Transactions": (
         L("a transactional id", "transactions.machine:ID_BYTES_MAX", "`INVALID_REQUEST` (42)", "bytes"),
@@ -274,21 +276,25 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "422",
             "characters",
         ),
-        L("marks in one step of an apply", "cluster.metadata.ownership.labels:MARKS_PER_STEP_MAX", "422"),
+        L(
+            "ownership labels in one step of `rivven apply`",
+            "cluster.metadata.ownership.labels:MARKS_PER_STEP_MAX",
+            "422",
+        ),
         L("identity providers of a tenant", "cluster.metadata.tenants.idp_issuers:TENANT_ISSUERS_MAX", "422"),
         L(
-            "settings of a tenant's provider",
+            "settings of a tenant's identity provider",
             "cluster.metadata.tenants.idp_issuers:ISSUER_BYTES_MAX",
             "422",
             "bytes",
         ),
         L(
-            "fetches of keys at once, for a tenant",
+            "concurrent JWKS fetches for a tenant",
             "features.tenants.issuer_guard:FETCHES_OF_A_TENANT_MAX",
-            "it waits",
+            "the JWKS fetch waits",
         ),
         L(
-            "pairs of an action and an object in an exchange",
+            "(action, object) pairs in a token exchange",
             "features.tenants.token_exchange:WISHES_MAX",
             "422; 400",
         ),
@@ -298,9 +304,9 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "422; 400",
             "characters",
         ),
-        L("form for a token", "http.admin.oauth:FORM_BYTES_MAX", "413", "bytes"),
+        L("form body of an OAuth token request", "http.admin.oauth:FORM_BYTES_MAX", "413", "bytes"),
         L("exports and imports of a tenant", "cluster.metadata.tenants.counts:SHARINGS_MAX", POLICY),
-        L("networks of a tenant", "cluster.metadata.tenants.realms:NETWORKS_MAX", "422"),
+        L("allowed networks of a tenant", "cluster.metadata.tenants.realms:NETWORKS_MAX", "422"),
         L(
             "name of a tenant's key",
             "cluster.metadata.tenants.realms:KEY_CHARACTERS_MAX",
@@ -339,7 +345,11 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "characters",
         ),
         L("permissions of a role", "cluster.metadata.roles:PERMISSIONS_MAX", "422"),
-        L("members given or taken a role at once", "cluster.metadata.roles:MEMBERS_PER_COMMAND_MAX", "422"),
+        L(
+            "members in one grant or revocation of a role",
+            "cluster.metadata.roles:MEMBERS_PER_COMMAND_MAX",
+            "422",
+        ),
         L("description of a role", "cluster.metadata.roles:DESCRIPTION_LENGTH_MAX", "422", "characters"),
         L(
             "name of an entity with quotas",
@@ -369,7 +379,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         ),
         L("address ranges of a token", "cluster.metadata.tokens:CIDRS_MAX", "422"),
         L(
-            "names of the identity that makes a token",
+            "each name of the JWT or certificate that creates a token",
             "cluster.metadata.tokens:ORIGIN_CHARACTERS_MAX",
             INVALID,
             "characters",
@@ -402,9 +412,9 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "42201",
         ),
         L(
-            "parts of an Avro value that is decoded for people",
+            "elements of an Avro value that is decoded for display",
             "schemas.avro.values:VALUES_MAX",
-            "it stays raw",
+            "the value is shown undecoded",
         ),
         L(
             "digits of a decimal that is shown as a text",
@@ -412,12 +422,12 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "it is shown in base64",
         ),
         L(
-            "items of an Avro value that take no bytes",
+            "zero-length array items in an Avro value",
             "rules.walk_avro:EMPTY_ITEMS_MAX",
             "the record is refused or withheld",
         ),
         L(
-            "fields of an Avro schema that rules tell apart",
+            "field positions that data rules track in an Avro schema",
             "rules.walk_avro:PLACES_MAX",
             "the record is refused or withheld",
         ),
@@ -447,36 +457,55 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "42201",
             "bytes",
         ),
-        L("a full name", "schemas.protobuf.compiler:FULL_NAME_CHARACTERS_MAX", "42201", "characters"),
+        L(
+            "a fully qualified name",
+            "schemas.protobuf.compiler:FULL_NAME_CHARACTERS_MAX",
+            "42201",
+            "characters",
+        ),
     ),
     "JSON Schema and patterns": (
         L("subschemas that apply to one value", "schemas.json.documents:APPLIED_MAX", "42201"),
         L("patterns of a JSON Schema", "schemas.json.validation:PATTERNS_MAX", "42201"),
-        L("backtracking of a pattern on a text", "schemas.json.validation:BACKTRACKS_MAX", "it is invalid"),
-        L("one such pattern, compiled", "schemas.json.validation:_PATTERN_BYTES_MAX", "42201", "bytes"),
         L(
-            "a schema's patterns, compiled, in equal parts",
+            "backtracking steps of a regex on a string",
+            "schemas.json.validation:BACKTRACKS_MAX",
+            "the value counts as invalid",
+        ),
+        L(
+            "one regex of a JSON Schema, compiled",
+            "schemas.json.validation:_PATTERN_BYTES_MAX",
+            "42201",
+            "bytes",
+        ),
+        L(
+            "all compiled regexes of a schema; each gets an equal part",
             "schemas.json.validation:_PATTERNS_BYTES_MAX",
             "42201",
             "bytes",
         ),
         L("steps of one comparison of JSON Schemas", "schemas.json.comparison:STEPS_MAX", "42201"),
         L(
-            "alternatives tried to name an invalid field",
+            "schema alternatives tried to name an invalid field",
             "schemas.json.validation:_EXPLAINED_STEPS_MAX",
             "the refusal names no field",
         ),
         L(
-            "places of a JSON Schema that tags tell apart",
+            "exact field paths that tags resolve to in a JSON Schema",
             "schemas.json.tags:_POINTERS_MAX",
             "a tag covers its field's name at any depth",
         ),
         L(
             "matches of a pattern in one text",
             "rules.patterns:MATCHES_MAX",
-            "the last one covers the rest of the text",
+            "the last match extends to the end of the text",
         ),
-        L("a match that is checked", "rules.patterns:_CHECKED_BYTES_MAX", "it counts as a finding", "bytes"),
+        L(
+            "a PII match that is validated further",
+            "rules.patterns:_CHECKED_BYTES_MAX",
+            "a longer match counts as a finding",
+            "bytes",
+        ),
         L("patterns in a section `pii_detection`", "config.governance:_PATTERNS_MAX", START),
     ),
     "Schema registry": (
@@ -484,29 +513,33 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("references of a schema", "schemas.schema:REFERENCES_MAX", "42209"),
         L("levels of nesting in a schema", "schemas.schema:NESTING_MAX", "42201"),
         L(
-            "all that a schema refers to",
+            "direct and indirect references of a schema",
             "features.registry.registration_routes:NEEDED_SCHEMAS_MAX",
             "42209",
             "schemas",
         ),
         L(
-            "texts that a schema refers to",
+            "total size of the schemas that a schema references",
             "features.registry.registration_routes:NEEDED_BYTES_MAX",
             "42209",
             "bytes",
         ),
         L("name of a subject", "features.registry.request:SUBJECT_BYTES_MAX", "42208", "bytes"),
         L("versions of a subject", "cluster.metadata.registry.subjects:SUBJECT_VERSIONS_MAX", "42202"),
-        L("an id or a version", "cluster.metadata.registry.subjects:NUMBER_MAX", "42207 or 42202"),
         L(
-            "one change of settings",
+            "a schema id or a version number",
+            "cluster.metadata.registry.subjects:NUMBER_MAX",
+            "42207 or 42202",
+        ),
+        L(
+            "body of one change of registry settings",
             "features.registry.management_routes:SETTINGS_BYTES_MAX",
             "42209",
             "bytes",
         ),
         L("schemas in one listing", "features.registry.read_routes:LISTING_BYTES_MAX", "42209", "bytes"),
         L(
-            "tries of a registration that others overtake",
+            "attempts of a registration that races with others",
             "features.registry.registration_routes:TRIES_MAX",
             "50002",
         ),
@@ -517,78 +550,91 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "seconds",
         ),
         L("paths and tags of a schema's fields", "schemas.jobs:SHAPE_BYTES_MAX", "42201", "bytes"),
-        L("memory of a worker that parses", "schemas.jobs:SCHEMA_MEMORY_MAX", "42209", "bytes"),
+        L("memory of a worker that parses schemas", "schemas.jobs:SCHEMA_MEMORY_MAX", "42209", "bytes"),
         L(
-            "deleted ids that a namespace keeps from imports",
+            "deleted schema ids that a namespace protects from reuse by imports",
             "cluster.metadata.registry.index:RETIRED_IDS_MAX",
             "the oldest is forgotten",
         ),
     ),
     "Settings of bridges": (
-        L("patterns of a bridge", "cluster.metadata.mirrors.bridges:BRIDGE_PATTERNS_MAX", "422"),
         L(
-            "topics, groups or rules of a consent",
+            "topic and group patterns of a bridge",
+            "cluster.metadata.mirrors.bridges:BRIDGE_PATTERNS_MAX",
+            "422",
+        ),
+        L(
+            "topics, groups or masks in a consent (the source's permission to copy)",
             "features.bridges.serving.routes:CONSENT_PATTERNS_MAX",
             "422",
         ),
         L("regions of a tenant, or in `allowed_regions`", "text:REGIONS_MAX", "422; the node does not start"),
         L(
-            "different refusals about regions that a tenant has audited in a minute",
+            "distinct region refusals audited for a tenant in a minute",
             "rights.regions:REFUSALS_MAX",
-            "they are counted",
+            "further refusals are only counted",
         ),
         L(
-            "readers and topics in a minute's audit at the source",
+            "(bridge, topic) pairs that a source collects for one minute's audit events",
             "features.bridges.serving.readers:READINGS_MAX",
             "the events are written early",
         ),
         L(
             "rules and schemas of a bridged topic",
             "features.bridges.serving.policy:TERMS_BYTES_MAX",
-            "the topic waits, and says why",
+            "copying of the topic pauses; the status says why",
             "bytes",
         ),
         L(
             "topics with rules, schemas or regions that a node copies from one node",
             "features.bridges.policy_sync:STAMPS_MAX",
-            "further ones wait; divide them among bridges",
+            "further topics wait; divide them among bridges",
         ),
-        L("properties of a source", "features.bridges.service:PROPERTY_CHARACTERS_MAX", "422", "characters"),
+        L(
+            "client properties for a source cluster",
+            "features.bridges.service:PROPERTY_CHARACTERS_MAX",
+            "422",
+            "characters",
+        ),
         L("`bootstrap.servers` of a source", "features.bridges.properties:BOOTSTRAP_SERVERS_MAX", "422"),
-        L("nodes of a source", "features.bridges.source:SOURCE_NODES_MAX", "the bridge waits, and says why"),
         L(
-            "an answer of a source without records",
+            "brokers of a source cluster",
+            "features.bridges.source:SOURCE_NODES_MAX",
+            "the bridge pauses; its status says why",
+        ),
+        L(
+            "a source cluster's response other than Fetch",
             "features.bridges.connection:SOURCE_ANSWER_BYTES_MAX",
-            "the bridge waits, and says why",
+            "the bridge pauses; its status says why",
             "bytes",
         ),
         L(
-            "entries in an answer of a source",
+            "array elements in a source cluster's response",
             "features.bridges.connection:SOURCE_ELEMENTS_MAX",
-            "the bridge waits, and says why",
+            "the bridge pauses; its status says why",
         ),
         L(
-            "fetched answers that a node holds for one bridge",
+            "Fetch responses that a node buffers for one bridge",
             "features.bridges.fetcher:BRIDGE_ANSWERS_BYTES_MAX",
-            "further ones wait, and a larger one is refused",
+            "further responses wait, and a larger one is refused",
             "bytes",
         ),
         L(
-            "offsets that a mirror passes over at once",
+            "an offset gap that a mirror skips",
             "features.bridges.partition_mirror:LEAP_MAX",
-            "the partition stops",
+            "copying of the partition stops",
         ),
         L(
-            "accepted gaps of a partition",
+            "accepted offset gaps of a mirror partition",
             "cluster.metadata.mirrors.bridges:GAPS_MAX",
-            "older ones are only audited",
+            "older gaps stay only in the audit trail",
         ),
     ),
-    "Reports of sources": (
+    "Source connectors": (
         L(
-            "a text in a report",
+            "a text in a source connector's status report",
             "http.admin.sources:REPORT_CHARACTERS_MAX",
-            "the runner cuts it",
+            "the runner truncates it",
             "characters",
         ),
     ),
@@ -597,17 +643,22 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L(
             "lines in the logs of one transform",
             "features.transforms.routes.models:LOG_LINES_MAX",
-            "the oldest goes",
+            "the oldest line is dropped",
         ),
         L(
-            "one such line",
+            "one log line of a transform",
             "features.transforms.routes.models:LOG_CHARACTERS_MAX",
-            "the runner cuts it",
+            "the runner truncates it",
             "characters",
         ),
     ),
-    "Rules on data": (
-        L("one revision of the rules, as JSON", "cluster.metadata.data_rules:REVISION_KIB_MAX", "422", "KiB"),
+    "Data rules": (
+        L(
+            "one revision of the data rules, as JSON",
+            "cluster.metadata.data_rules:REVISION_KIB_MAX",
+            "422",
+            "KiB",
+        ),
         L(
             "revisions of a namespace's or the root's rules",
             "cluster.metadata.data_rules:REVISIONS_MAX",
@@ -615,57 +666,71 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         ),
         L("levels of nesting in a key or value", "rules.walker:NESTING_MAX", NOT_UNDERSTOOD),
         L(
-            "levels of JSON inside a text",
+            "levels of JSON nested inside a JSON string",
             "rules.walk_json:TEXT_LEVELS_MAX",
-            "deeper JSON that has a selected name is withheld or refused",
+            "deeper JSON with a masked field's name is withheld or refused",
         ),
         L(
-            "places that the names in a text with malformed JSON reach",
+            "possible field paths examined in a string with malformed JSON",
             "rules.walk_json:_REACHED_MAX",
             NOT_UNDERSTOOD,
         ),
         L(
             "the schema in a Connect envelope",
             "rules.envelopes:SCHEMA_BYTES_MAX",
-            "it is masked as plain JSON",
+            "the envelope is masked as plain JSON",
             "bytes",
         ),
-        L("a selected `fixed` in an Avro key", "rules.masks:SHUFFLED_BYTES_MAX", NOT_UNDERSTOOD, "bytes"),
+        L("a masked `fixed` field in an Avro key", "rules.masks:SHUFFLED_BYTES_MAX", NOT_UNDERSTOOD, "bytes"),
         L(
             "pairs of topic and rule in one metric",
             "telemetry.metrics:RULE_SERIES_MAX",
-            "the one that was idle longest is dropped",
+            "the series that was idle longest is dropped",
         ),
         L(
-            "schemas of a subject that are searched for a mask's names",
+            "schema text of a subject that is searched for masked fields",
             "cluster.metadata.registry.guards:SEARCHED_CHARACTERS_MAX",
             "under a mask, no version of a larger subject is deleted permanently",
             "bytes",
         ),
-        L("headers of a record under rules", "rules.walk_records:RECORD_HEADERS_MAX", NOT_UNDERSTOOD),
         L(
-            "processor time of the rules for one batch",
+            "headers of a record that data rules cover",
+            "rules.walk_records:RECORD_HEADERS_MAX",
+            NOT_UNDERSTOOD,
+        ),
+        L(
+            "processor time of the data rules for one batch",
             "features.data_rules.jobs:BATCH_SECONDS_MAX",
-            "it is refused on write, and withheld from masked readers",
+            "the batch is refused on write, and withheld from masked readers",
             "seconds",
         ),
-        L("a value under a JSON Schema", "rules.payloads:CHECKED_JSON_BYTES_MAX", "it is invalid", "bytes"),
-        L("what masks add to one record", "rules.masks:RECORD_GROWTH_BYTES_MAX", NOT_UNDERSTOOD, "bytes"),
         L(
-            "ways in which the rules of a topic select fields",
+            "a value that is validated against a JSON Schema",
+            "rules.payloads:CHECKED_JSON_BYTES_MAX",
+            "the value counts as invalid",
+            "bytes",
+        ),
+        L(
+            "growth of one record through masking",
+            "rules.masks:RECORD_GROWTH_BYTES_MAX",
+            NOT_UNDERSTOOD,
+            "bytes",
+        ),
+        L(
+            "states of the field matcher for a topic's data rules",
             "rules.selection:STEPS_KEPT_MAX",
             NOT_UNDERSTOOD,
         ),
-        L("unknown schema ids that one batch has looked up", "rules.catalog:STRANGE_IDS_MAX", NOT_UNDERSTOOD),
+        L("unknown schema ids looked up for one batch", "rules.catalog:STRANGE_IDS_MAX", NOT_UNDERSTOOD),
         L(
-            "versions of a schema's other subjects that a mask follows",
+            "schema versions in other subjects that a mask reads to follow renamed fields",
             "rules.rule:RELATIVES_MAX",
             NOT_UNDERSTOOD,
         ),
         L(
             "a path in `metadata.tags`",
             "schemas.tag_paths:_CHARACTERS_MAX",
-            "only its end must match",
+            "only the end of a longer path must match",
             "characters",
         ),
         L(
@@ -674,27 +739,36 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "further paths with wildcards inside tag the whole value",
         ),
         L(
-            "topics that one change compares with its masks",
+            "topics checked against the masks at one change of data rules",
             "features.data_rules.mask_review:TOPICS_MAX",
-            "a warning says so",
+            "a warning says that further topics are unchecked",
         ),
-        L("a host that `{domain}` shows", "rules.masks:_HOST_BYTES_MAX", "it shows nothing", "bytes"),
+        L(
+            "a host name that the mask placeholder `{domain}` shows",
+            "rules.masks:_HOST_BYTES_MAX",
+            "the placeholder stays empty",
+            "bytes",
+        ),
         L("a mask's pattern", "rules.rule:MASK_PATTERN_BYTES_MAX", "422", "bytes"),
         L("patterns that cover one topic", "rules.rule:RULE_PATTERNS_MAX", "422"),
         L("the `regex` of a pattern", "rules.document:REGEX_BYTES_MAX", "422", "bytes"),
         L(
-            "different patterns and sets of them in a revision",
+            "distinct patterns and per-topic pattern sets in a revision",
             "features.data_rules.review:PATTERN_SETS_MAX",
             "422",
         ),
-        L("records of a trial", "features.data_rules.routes.models:TRIAL_RECORDS_MAX", "422"),
+        L("records in a dry run of data rules", "features.data_rules.routes.models:TRIAL_RECORDS_MAX", "422"),
         L(
-            "stored records of a trial",
+            "stored records sampled for a dry run",
             "features.data_rules.sample:SAMPLE_BYTES_MAX",
-            "those that do not fit are left out",
+            "further records are left out",
             "bytes",
         ),
-        L("headers of a stored record in a trial", "rules.review:SAMPLE_HEADERS_MAX", "it is left out"),
+        L(
+            "headers of a stored record in a dry run",
+            "rules.review:SAMPLE_HEADERS_MAX",
+            "the record is left out",
+        ),
     ),
     "Admin API": (
         L("body of a request", "http.admin.hygiene:BODY_BYTES_MAX", "413", "bytes"),
@@ -704,7 +778,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("a signature of a Wasm module", "rivven_keys.wasm_signatures:SIGNATURE_BYTES_MAX", "422", "bytes"),
         L("a Wasm module with its signatures", "rivven_keys.wasm_signatures:FILE_BYTES_MAX", "413", "bytes"),
         L(
-            "rotations that a runner follows from its pinned key",
+            "signing key rotations that a transform runner follows from its pinned key",
             "cluster.metadata.wasm:SUCCESSIONS_MAX",
             "the runner must pin a newer key",
         ),
@@ -715,37 +789,41 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("time until the end of an answer", "http.connection:REQUEST_SECONDS_MAX", CLOSED, "seconds"),
         L("key of a cache", "features.caches.routes:KEY_BYTES_MAX", "422", "bytes"),
         L("items of one page", "http.admin.pages:LIMIT_MAX", "422"),
-        L("events of one search", "http.admin.audit:LIMIT_MAX", "422"),
+        L("events of one audit search", "http.admin.audit:LIMIT_MAX", "422"),
         L(
-            "events that wait for one tenant's trail",
+            "events queued for one tenant's audit trail",
             "features.tenants.audit.writer:TENANT_EVENTS_MAX",
-            "only counted",
+            "further events are only counted",
         ),
         L(
-            "lines of a tenant's trail in a search",
+            "lines of a tenant's audit trail in one search",
             "features.tenants.audit.reader:SEARCH_LINES_MAX",
-            "left out",
+            "older lines are left out",
         ),
         L(
-            "lines of a tenant's trail in a check",
+            "lines of a tenant's audit trail in one verification",
             "features.tenants.audit.reader:VERIFY_LINES_MAX",
-            "left out",
+            "older lines are left out",
         ),
         L(
-            "topics that a tenant's certificate names",
+            "topics listed in a tenant's erasure certificate",
             "cluster.metadata.tenants.deletions:TOPICS_LISTED_MAX",
-            "counted",
+            "further topics are only counted",
         ),
     ),
     "Console": (
         L(
-            "the answer of a provider that a browser brings",
+            "an identity provider's response that finishes a single sign-on",
             "http.console.application:RETURNED_BYTES_MAX",
             "413",
             "bytes",
         ),
-        L("sessions of a person", "http.console.logins:LOGINS_PER_PRINCIPAL_MAX", "the oldest ends"),
-        L("searches of a person at once", "http.console.messages:SEARCHES_PER_PRINCIPAL_MAX", "429"),
+        L("sessions of a person", "http.console.logins:LOGINS_PER_PRINCIPAL_MAX", "the oldest session ends"),
+        L(
+            "concurrent message searches of a person",
+            "http.console.messages:SEARCHES_PER_PRINCIPAL_MAX",
+            "429",
+        ),
         L("key of a message that is produced", "http.console.records:KEY_BYTES_MAX", "422", "bytes"),
     ),
     "Keys of encrypted storage": (
@@ -755,7 +833,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     ),
     "Logins": (
         L("single sign-ons that wait for the provider", "http.console.sso:CALLS_MAX", "429"),
-        L("such sign-ons of one address", "http.console.sso:CALLS_PER_HOST_MAX", "429"),
+        L("waiting single sign-ons from one address", "http.console.sso:CALLS_PER_HOST_MAX", "429"),
         L(
             "finished sign-ons that a node remembers",
             "http.console.sso:USED_TICKETS_MAX",
@@ -780,20 +858,39 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "`INVALID_CONFIG` (40)",
             "characters",
         ),
-        L("those from one address", "peers.listening:STRANGERS_PER_ADDRESS_MAX", CLOSED),
-        L("time for TLS and the login", "peers.listening:LOGIN_SECONDS_MAX", CLOSED, "seconds"),
-        L("difference of two clocks", "peers.login:CLOCK_OFFSET_SECONDS_MAX", "the login fails", "seconds"),
-        L("frame of the login", "peers.wire:LOGIN_FRAME_BYTES_MAX", CLOSED, "bytes"),
+        L(
+            "peer connections of non-members from one address",
+            "peers.listening:STRANGERS_PER_ADDRESS_MAX",
+            CLOSED,
+        ),
+        L(
+            "time for a peer's TLS handshake and login",
+            "peers.listening:LOGIN_SECONDS_MAX",
+            CLOSED,
+            "seconds",
+        ),
+        L(
+            "clock skew between two nodes",
+            "peers.login:CLOCK_OFFSET_SECONDS_MAX",
+            "the login fails",
+            "seconds",
+        ),
+        L("frame of a peer login", "peers.wire:LOGIN_FRAME_BYTES_MAX", CLOSED, "bytes"),
         L("frame of a non-member", "peers.wire:GREET_FRAME_BYTES_MAX", CLOSED, "bytes"),
         L("frame of a member", "peers.wire:FRAME_BYTES_MAX", CLOSED, "bytes"),
         L("calls in progress on a connection", "peers.calls:CALLS_MAX", "`BROKER_NOT_AVAILABLE` (8)"),
-        L("unsent on a connection", "peers.calls:UNSENT_BYTES_MAX", "`BROKER_NOT_AVAILABLE` (8)", "bytes"),
+        L(
+            "unsent data on a peer connection",
+            "peers.calls:UNSENT_BYTES_MAX",
+            "`BROKER_NOT_AVAILABLE` (8)",
+            "bytes",
+        ),
         L("processes of a machine", "config.processes:PROCESSES_MAX", START, "", "processes.count"),
-        L("addresses to join at", "config.cluster:JOIN_ADDRESSES_MAX", START, "", "cluster.join"),
+        L("addresses for joining a cluster", "config.cluster:JOIN_ADDRESSES_MAX", START, "", "cluster.join"),
     ),
     "Configuration": (
         L("configuration file", "config.load:CONFIG_BYTES_MAX", START, "bytes"),
-        L("levels of a configuration file", "config.strict_yaml:NESTING_MAX", START),
+        L("nesting depth of a configuration file", "config.strict_yaml:NESTING_MAX", START),
         L("`RIVVEN_` variables", "config.environment:OVERRIDES_MAX", START),
         L("file of a secret", "rivven_keys.secret_reference:SECRET_BYTES_MAX", START, "bytes"),
         L("listeners", "config.models:LISTENERS_MAX", START, "", "listeners"),
@@ -804,27 +901,33 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
         L("host names of the Admin API", "config.admin:NAMES_MAX", START, "", "admin.names"),
         L("audit outputs", "config.audit:OUTPUTS_MAX", START, "", "audit.output"),
         L("identity providers", "config.oidc:ISSUERS_MAX", START, "", "auth.oidc.issuers"),
-        L("audiences of one", "config.oidc:NAMES_MAX", START, "", "auth.oidc.issuers[].audiences"),
         L(
-            "its groups with a role",
+            "audiences of an identity provider",
+            "config.oidc:NAMES_MAX",
+            START,
+            "",
+            "auth.oidc.issuers[].audiences",
+        ),
+        L(
+            "group-to-role mappings of an identity provider",
             "config.oidc:GROUP_ROLES_MAX",
             START,
             "",
             "auth.oidc.issuers[].group_roles",
         ),
-        L("its URLs and names", "config.oidc:TEXT_MAX", START, "characters"),
+        L("each URL or name of an identity provider", "config.oidc:TEXT_MAX", START, "characters"),
         L("rules for names in certificates", "config.mtls:RULES_MAX", START, "", "auth.mtls_mapping.rules"),
         L("refused certificates", "config.mtls:DENIED_MAX", START, "", "auth.mtls.denied"),
-        L("one such rule or certificate", "config.mtls:TEXT_MAX", START, "characters"),
+        L("one certificate mapping rule or deny-list entry", "config.mtls:TEXT_MAX", START, "characters"),
         L(
-            "super users of a candidate",
+            "super users of the shadow authorisation",
             "config.policies:SUPER_USERS_MAX",
             START,
             "",
             "authorization.shadow.super_users",
         ),
         L(
-            "decoys of unknown users",
+            "variants of fake SCRAM challenges for unknown users",
             "config.authentication:DECOY_SHAPES_MAX",
             START,
             "",
@@ -838,14 +941,14 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "validation.topic_name.pattern",
         ),
         L(
-            "key ids and URLs of a provider",
+            "each key id or URL of a key provider",
             "config.storage:TEXT_MAX",
             START,
             "characters",
             "storage.encryption.kms.key_id",
         ),
         L(
-            "settings of an installed provider",
+            "settings of a key provider plugin",
             "config.storage:OPTIONS_MAX",
             START,
             "",
@@ -854,14 +957,14 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     ),
     "Files read while running": (
         L("users file", "identity.watched_users:FILE_BYTES_MAX", FILE, "bytes", "auth.users_file"),
-        L("hashes of one user in it", "identity.user_files:HASHES_PER_USER_MAX", FILE),
-        L("roles or groups of one user in it", "identity.user_files:NAMES_PER_USER_MAX", FILE),
+        L("password hashes of one user in the users file", "identity.user_files:HASHES_PER_USER_MAX", FILE),
+        L("roles or groups of one user in the users file", "identity.user_files:NAMES_PER_USER_MAX", FILE),
         L("roles file", "rights.roles_file:FILE_BYTES_MAX", FILE, "bytes", "authorization.rbac.file"),
-        L("roles in it", "rights.roles_file:ROLES_MAX", FILE),
-        L("permissions of one of them", "rights.roles_file:PERMISSIONS_MAX", FILE),
-        L("members of them together", "rights.roles_file:MEMBERS_MAX", FILE),
+        L("roles in the roles file", "rights.roles_file:ROLES_MAX", FILE),
+        L("permissions of one role in the roles file", "rights.roles_file:PERMISSIONS_MAX", FILE),
+        L("members of all roles in the roles file", "rights.roles_file:MEMBERS_MAX", FILE),
         L(
-            "description of one of them",
+            "description of one role in the roles file",
             "rights.roles_file:DESCRIPTION_LENGTH_MAX",
             FILE,
             "characters",
@@ -875,7 +978,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "authorization.cedar.policy_dir",
         ),
         L("Cedar policies", "rights.cedar.validated_policies:POLICIES_MAX", FILE),
-        L("levels of a Cedar policy", "rights.cedar.nesting:NESTING_MAX", FILE),
+        L("nesting depth of a Cedar policy", "rights.cedar.nesting:NESTING_MAX", FILE),
         L(
             "certificates refused by a file",
             "identity.denied_certificates:ENTRIES_MAX",
@@ -884,15 +987,9 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "auth.mtls.denied_file",
         ),
         L("file of certificates or a key", "tls.files:PEM_BYTES_MAX", FILE, "bytes"),
-        L(
-            "file of revocation lists",
-            "tls.files:CRL_BYTES_MAX",
-            FILE,
-            "bytes",
-            "server.tls.crl_path",
-        ),
-        L("revocation lists in it", "tls.crls:LISTS_MAX", FILE),
-        L("certificates revoked by them", "tls.crls:ENTRIES_MAX", FILE),
+        L("file of revocation lists", "tls.files:CRL_BYTES_MAX", FILE, "bytes", "server.tls.crl_path"),
+        L("revocation lists in a CRL file", "tls.crls:LISTS_MAX", FILE),
+        L("revoked certificates in a CRL file", "tls.crls:ENTRIES_MAX", FILE),
     ),
 }
 
@@ -907,7 +1004,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
         Pool(
             "transactional ids of a broker",
             "transactional.ids.max.bytes",
-            "the user's ids that were unused for an hour go; without any, `POLICY_VIOLATION` (44)",
+            "the user's ids that were unused for an hour expire; if there are none, `POLICY_VIOLATION` (44)",
             "bytes",
             kept_in="shards.pools transactions.machine",
         ),
@@ -945,9 +1042,9 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
     ),
     "Connections and requests": (
         Pool(
-            "connections, each with at most one parked request",
+            "connections, each with at most one delayed request",
             "max.connections",
-            "the connection is closed, after the login if it is beyond the share",
+            "the connection is closed; for a principal over its share, after the login",
             "",
             "limits.max_connections",
             share="nine tenths; clients that do not log in may take all",
@@ -956,7 +1053,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
         Pool(
             "connections from one address",
             "max.connections.per.ip",
-            "the connection is closed, after the login if it is beyond the share",
+            "the connection is closed; for a principal over its share, after the login",
             "",
             "limits.max_connections_per_ip",
             share="nine tenths; clients that do not log in may take all",
@@ -971,7 +1068,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="api.memory app.handlers",
         ),
         Pool(
-            "partitions of parked fetches",
+            "partitions of fetches that wait for data",
             "api.fetch:WAITING_PARTITIONS_MAX",
             "the fetch is answered at once",
             kept_in="api.fetch",
@@ -979,7 +1076,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
         Pool(
             "memory for answers to fetches",
             "config.limits:LimitsConfig.response_memory_bytes",
-            "an answer has only one batch",
+            "a fetch response has only one batch",
             "bytes",
             setting="limits.response_memory_bytes",
             kept_in="api.memory app.handlers",
@@ -1013,7 +1110,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="audit.trail",
         ),
         Pool(
-            "events that wait for the trails of tenants",
+            "events that wait for the audit trails of tenants",
             "features.tenants.audit.writer:ALL_EVENTS_MAX",
             "the event is only counted",
             kept_in="features.tenants.audit.writer",
@@ -1037,19 +1134,19 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
         Pool(
             "idempotent producers, counted once for each partition that a node leads",
             "api.producer_shares:ENTRIES_MAX",
-            "those idle for 15 minutes are forgotten; without any, `POLICY_VIOLATION` (44)",
+            "producers idle for 15 minutes are forgotten; if there are none, `POLICY_VIOLATION` (44)",
             kept_in="api.producer_shares",
         ),
         Pool(
             "idempotent producers of a partition",
             "log.context:LogLimits.producers_per_partition",
-            "the one that wrote longest ago is forgotten",
+            "the producer that wrote longest ago is forgotten",
             share=NO_PRINCIPAL_STORED,
         ),
     ),
     "Workers": (
         Pool(
-            "one slice of the event loop, for long requests, patterns and Cedar",
+            "one time slice of the event loop, for long requests, patterns and Cedar",
             "core.turns:TURN_SECONDS",
             "the request goes on in its next slice",
             "seconds",
@@ -1057,14 +1154,14 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="core.turns api.dispatch",
         ),
         Pool(
-            "processes that check batches and look up times",
+            "worker processes that validate batches and look up timestamps",
             "log.workers:CLIENT_PROCESSES_MAX",
             "the job waits",
-            share="one, in turn",
+            share="one process, round robin",
             kept_in="log.workers app.broker",
         ),
         Pool(
-            "time of one job in such a process",
+            "time of one batch validation or timestamp lookup in a worker",
             "log.workers:JOB_SECONDS_MAX",
             "`KAFKA_STORAGE_ERROR` (56)",
             "seconds",
@@ -1072,34 +1169,34 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="log.workers",
         ),
         Pool(
-            "jobs that wait for a process",
+            "jobs that wait for a worker process",
             "log.workers:JOBS_WAITING_MAX",
             "`KAFKA_STORAGE_ERROR` (56)",
             kept_in="core.fair_queue log.workers",
         ),
         Pool(
-            "plans of rules on data, one for each topic and set of masks",
+            "cached plans of data rules, one for each topic and set of masks",
             "features.data_rules.enforcer:PLANS_MAX",
-            "the one that was unused longest is made again when needed",
+            "the least recently used plan is evicted, and rebuilt when needed",
             share=IN_TURN,
             kept_in="features.data_rules.enforcer",
         ),
         Pool(
-            "schemas as the rules on data need them",
+            "parsed schemas cached for data rules",
             "features.data_rules.enforcer:SHAPES_BYTES_MAX",
-            "the one that was unused longest is parsed again when needed",
+            "the least recently used schema is evicted, and parsed again when needed",
             "bytes",
             share=IN_TURN,
             kept_in="features.data_rules.enforcer",
         ),
         Pool(
-            "different audit events of rules on data in a minute",
+            "distinct audit events of data rules in a minute",
             "features.data_rules.reports:KINDS_MAX",
-            "further ones are counted together, without their topics",
+            "further events are counted together, without their topics",
             kept_in="features.data_rules.reports",
         ),
         Pool(
-            "threads that inflate batches and metrics",
+            "threads that decompress batches and metrics",
             "log.workers:OPENER_THREADS",
             "the job waits",
             share=ONE_MORE,
@@ -1120,23 +1217,23 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="log.threads keys.held_topics",
         ),
         Pool(
-            "processor time of a pass in the first worker of compaction",
+            "processor time of a compaction pass in the worker for quick passes",
             "log.compaction.compactor:QUICK_SECONDS_MAX",
-            "the topic moves to the second worker",
+            "the topic moves to the worker for slow passes",
             "seconds",
             share=TOPICS_IN_TURN,
             kept_in="log.compaction.compactor",
         ),
         Pool(
-            "time of a job in the second, which also examines, checks and re-encrypts segments",
+            "time of a job in the slow compaction worker, which also checks and re-encrypts segments",
             "log.compaction.compactor:JOB_SECONDS_MAX",
-            "it is logged and tried again later",
+            "the job is logged and tried again later",
             "seconds",
             share=TOPICS_IN_TURN,
             kept_in="log.compaction.compactor",
         ),
         Pool(
-            "passwords that wait for one of two threads",
+            "password checks that wait for one of two threads",
             "identity.verification:WAITING_MAX",
             "`REQUEST_TIMED_OUT` (7); 503",
             share="nobody has logged in yet; addresses and names take turns",
@@ -1167,17 +1264,22 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="remote.cache",
         ),
         Pool(
-            "reads from the bucket at once",
+            "concurrent reads from the bucket",
             "remote.s3:DOWNLOADS_MAX",
-            "the others wait",
+            "further requests wait",
             share=ONE_MORE,
             kept_in="remote.s3",
         ),
-        Pool("uploads of pieces at once", "remote.s3:UPLOADS_MAX", "the others wait", share=ADMINISTRATORS),
         Pool(
-            "other calls of the bucket at once",
+            "concurrent uploads of segment data",
+            "remote.s3:UPLOADS_MAX",
+            "further requests wait",
+            share=ADMINISTRATORS,
+        ),
+        Pool(
+            "other concurrent requests to the bucket",
             "remote.s3:SMALL_CALLS_MAX",
-            "they wait",
+            "further requests wait",
             share=ADMINISTRATORS,
         ),
     ),
@@ -1206,7 +1308,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             share=ADMINISTRATORS,
         ),
         Pool(
-            "reported sources of the root, and as many of all tenants together",
+            "source connectors that report their status: for the root, and as many for all tenants",
             "telemetry.source_board:SOURCES_MAX",
             "the oldest report of the user or tenant with the most is forgotten",
             share=GIVES_WAY,
@@ -1215,11 +1317,11 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
         Pool(
             "recent findings of personal data",
             "features.data_rules.findings:FINDINGS_KEPT_MAX",
-            "the writer's oldest is forgotten",
+            "the producer's oldest finding is forgotten",
             kept_in="features.data_rules.findings",
         ),
         Pool(
-            "memory for the keys of caches, of which a tenant or a cache of the root has one share",
+            "memory for the keys of caches; each tenant and each root cache counts as one principal",
             "config.limits:LimitsConfig.cache_memory_bytes",
             "the oldest keys are forgotten, and a get that may have missed one is refused (422)",
             "bytes",
@@ -1255,13 +1357,13 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             "processes that search messages and the audit trail",
             "http.relay.nodes:PROCESSES_MAX",
             "the job waits",
-            share="two, in turn",
+            share="two processes, round robin",
             kept_in="http.relay.nodes",
         ),
         Pool(
             "connections of the metrics listener",
             "http.metrics_server:CONNECTIONS_MAX",
-            "the oldest idle one is closed",
+            "the oldest idle connection is closed",
             share=NO_LOGIN,
         ),
     ),
@@ -1280,7 +1382,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="cluster.metadata.tokens",
         ),
         Pool(
-            "items of metadata kept for watches",
+            "metadata changes kept for Admin API watches",
             "cluster.change_feed:KEPT_ITEMS_MAX",
             "410",
             share="every watch reads the same items",
@@ -1293,9 +1395,9 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             share=ADMINISTRATORS,
         ),
         Pool(
-            "fetches of keys at once, for all tenants",
+            "concurrent JWKS fetches for all tenants",
             "features.tenants.issuer_guard:TENANT_FETCHES_MAX",
-            "it waits",
+            "the JWKS fetch waits",
             share=FIXED,
             kept_in="features.tenants.issuer_guard",
         ),
@@ -1320,7 +1422,7 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             share=ADMINISTRATORS,
         ),
         Pool(
-            "things that the sets of `rivven apply` have made, in the root or in one tenant",
+            "ownership labels of `rivven apply`, in the root or in one tenant",
             "cluster.metadata.ownership.labels:MARKS_MAX",
             "422",
             share=ADMINISTRATORS,
@@ -1334,20 +1436,20 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="cluster.metadata.tenants.realms",
         ),
         Pool(
-            "vendors, modules and their revocations, in the root or in one tenant",
+            "Wasm vendors, modules and their revocations, in the root or in one tenant",
             "cluster.metadata.wasm:WASM_ENTRIES_MAX",
             "422",
             share=ADMINISTRATORS,
         ),
         Pool(
-            "imports of modules at a node",
+            "concurrent imports of Wasm modules at a node",
             "features.transforms.modules:IMPORTS_MAX",
             "the request waits",
             share="one for the root, and one for each tenant",
             kept_in="features.transforms.modules",
         ),
         Pool(
-            "rules on data, in the root or in one tenant",
+            "data rules, in the root or in one tenant",
             "cluster.metadata.data_rules:DATA_RULES_MAX",
             "422",
             share=ADMINISTRATORS,
@@ -1360,13 +1462,13 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
         ),
         Pool("bridges", "cluster.metadata.mirrors.bridges:BRIDGES_MAX", "422", share=ADMINISTRATORS),
         Pool(
-            "rules that mirrors inherit, in the root or in one tenant",
+            "data rules that mirrors inherit, in the root or in one tenant",
             "cluster.metadata.mirrors.inherited:INHERITED_BYTES_MAX",
-            "the topic waits, and says why",
+            "copying of the topic pauses; the status says why",
             "bytes",
             share=ADMINISTRATORS,
         ),
-        Pool("roles made while running", "cluster.metadata.roles:ROLES_MAX", "422", share=ADMINISTRATORS),
+        Pool("roles created at run time", "cluster.metadata.roles:ROLES_MAX", "422", share=ADMINISTRATORS),
         Pool(
             "members of all roles together, in the root or in one tenant",
             "cluster.metadata.roles:BINDINGS_MAX",
@@ -1379,7 +1481,12 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             INVALID,
             share=ADMINISTRATORS,
         ),
-        Pool("revocations", "cluster.metadata.revocations:REVOCATIONS_MAX", "422", share=ADMINISTRATORS),
+        Pool(
+            "revocations of certificates and JWTs",
+            "cluster.metadata.revocations:REVOCATIONS_MAX",
+            "422",
+            share=ADMINISTRATORS,
+        ),
         Pool(
             "subscriptions to metrics of clients",
             "cluster.metadata.client_metrics:SUBSCRIPTIONS_MAX",
@@ -1402,16 +1509,16 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
     ),
     "Peers": (
         Pool(
-            "connections of non-members",
+            "peer connections of nodes that are not cluster members",
             "peers.listening:STRANGERS_MAX",
             CLOSED,
-            share="nobody has logged in yet; an address has a fixed part",
+            share="nobody has logged in yet; each address has a fixed limit",
             kept_in="peers.listening",
         ),
     ),
     "Metrics of clients": (
         Pool(
-            "pushes that wait for the collector",
+            "metrics pushes that wait for the collector",
             "api.client_metrics.sink:QUEUE_BYTES_MAX",
             DROPPED,
             "bytes",
@@ -1452,17 +1559,18 @@ def limits_page() -> str:
             "This page is made from the code by `python tools/write_docs.py`; a test checks that it is up "
             "to date.",
             "",
-            "Every list that somebody can make longer has an end, and just past it comes a clear refusal, "
-            "at once. Where a broker setting",
-            "is named, the number is its default. A refusal is Kafka's error code for who speaks the Kafka "
-            "protocol, a status for who uses the",
-            "Admin API (with the reason in `detail`), and an exit code for who starts the broker.",
+            "Everything that a user can make grow has a limit, and the column *refusal* says what happens "
+            "beyond it. Where a broker setting",
+            "is named, the number is its default. A refusal is Kafka's error code on the Kafka protocol, "
+            "or an HTTP status on the",
+            "Admin API (with the reason in `detail`). The schema registry answers with a five-digit code, "
+            "and a broker that cannot start with an exit code.",
             "",
             "## Pools that users share",
             "",
-            "A principal may hold at most nine times what it leaves free. One principal alone therefore gets "
-            "nine tenths of a pool,",
-            "the next one nine tenths of the rest, and whoever holds little still finds room. All clients "
+            "A pool is a resource that all users share. A principal may hold at most nine times the amount "
+            "that stays free. So one principal gets nine tenths of a pool,",
+            "the next one nine tenths of the rest, and small users still find room. All clients "
             "that do not log in are one principal.",
             "",
             "| area | pool | bound | setting | share of a principal | refusal |",
@@ -1475,14 +1583,14 @@ def limits_page() -> str:
             "|---|---|---|---|---|",
             *rows,
             "",
-            "Some texts are cut, or sent in parts, instead of refused:",
+            "Overlong texts in audit events and logs are truncated or split instead of refused:",
             "",
             f"- A text in an audit event has at most {TEXT_CHARS_MAX:,} characters, a text in the log "
             f"{TEXT_CHARACTERS_MAX:,}.",
             f"- Syslog servers need not take messages of more than {MESSAGE_BYTES_MAX:,} bytes (RFC 5425). "
-            "A longer audit line goes in parts: objects",
-            "  of JSON with the line's short fields, `part` of `parts` and `text`. The texts one after "
-            "the other are the line.",
+            "A longer audit line is split into JSON objects",
+            "  with the line's short fields, `part` (its number), `parts` (their count) and `text`. "
+            "Concatenate the `text` values to get the line.",
             "",
         ]
     )
