@@ -25,15 +25,15 @@ class SsoConfig(Strict):
     """The console as a client of an identity provider."""
 
     issuer: Text = Field(description="One of the issuers of auth.oidc.")
-    client_id: Text = Field(description="The console's client at the provider.")
+    client_id: Text = Field(description="The console's OIDC client id.")
     client_secret: SecretReference | None = Field(
-        default=None, description="Its secret, as file:PATH or env:NAME. A public client has none."
+        default=None, description="The client secret, as file:PATH or env:NAME; none for a public client."
     )
     redirect_url: Text = Field(
         description="The console's address as registered at the provider: https://HOST:PORT/console/."
     )
     scopes: list[Annotated[str, Field(pattern=r"^[!#-\[\]-~]{1,128}$")]] = Field(
-        default=["profile", "email"], max_length=NAMES_MAX, description="What is asked for besides openid."
+        default=["profile", "email"], max_length=NAMES_MAX, description="OIDC scopes besides openid."
     )
     label: Text = Field(default="single sign-on", description="The provider's name on the login page.")
 
@@ -48,11 +48,11 @@ class SsoConfig(Strict):
 class AdminConfig(Strict):
     """The Admin API. There is one when the section is there, and with `rivven server --dev`."""
 
-    enabled: bool = Field(default=True, description="Whether the listener exists.")
-    bind: HostPort = Field(default="127.0.0.1:9094", description="Its address.")
+    enabled: bool = Field(default=True, description="Whether the Admin API is served.")
+    bind: HostPort = Field(default="127.0.0.1:9094", description="The Admin API's address and port.")
     console: bool | None = Field(
         default=None,
-        description="Whether it serves the console at /console; by default only on a loopback address.",
+        description="Whether /console is served; by default only on a loopback address.",
     )
     sso: SsoConfig | None = Field(default=None, description="Single sign-on to the console by redirect.")
     names: list[str] = Field(
@@ -95,12 +95,12 @@ class SchemaRegistryConfig(Strict):
     """The registry is always under /registry of the Admin API. This gives it a port with nothing else."""
 
     bind: HostPort | None = Field(
-        default=None, description="The address of that port. It has the TLS settings of the Admin API."
+        default=None, description="An extra listener for the registry, with the Admin API's TLS settings."
     )
     names: list[str] = Field(
         default=[],
         max_length=NAMES_MAX,
-        description="Host names callers may use there, besides the host of bind and those of the Admin API.",
+        description="Host names the registry accepts, besides the host of bind and the Admin API's names.",
     )
 
     @property

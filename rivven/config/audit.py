@@ -50,10 +50,8 @@ class AuditOutput(Strict):
     type: str = Field(description="file, topic, stream, syslog, or the name of an installed audit sink.")
     required: bool | None = Field(
         default=None,
-        description=(
-            "Whether changes are refused and data waits when it fails; only the file is by default. Not "
-            "possible for syslog, which confirms nothing."
-        ),
+        description="Whether this output's failure refuses changes and triggers audit.overflow; by default "
+        "only for the file. Not possible for syslog, which confirms nothing.",
     )
     path: FilePath | None = Field(default=None, description="file: the file; audit.log_path by default.")
     topic: str | None = Field(
@@ -65,8 +63,8 @@ class AuditOutput(Strict):
     )
     mechanism: str | None = Field(default=None, description="stream: SASL mechanism, SCRAM-SHA-512.")
     username: str | None = Field(default=None, description="stream: the user.")
-    password: SecretReference | None = Field(default=None, description="stream: its password.")
-    ca_path: FilePath | None = Field(default=None, description="stream, syslog: who signs its certificate.")
+    password: SecretReference | None = Field(default=None, description="stream: the user's password.")
+    ca_path: FilePath | None = Field(default=None, description="stream, syslog: the server's CAs.")
     address: HostPort | None = Field(default=None, description="syslog: host:port.")
     facility: str | None = Field(default=None, description="syslog: the facility; auth by default.")
     transport: Literal["udp", "tcp", "tls"] | None = Field(
@@ -101,23 +99,23 @@ class AuditOutput(Strict):
 class AuditRotation(Strict):
     """When a file is full."""
 
-    max_bytes: int = Field(default=104_857_600, ge=65_536, description="Bytes of one file.")
-    max_age_hours: float = Field(default=24.0, gt=0, le=8_760, description="Age of a file's first line.")
+    max_bytes: int = Field(default=104_857_600, ge=65_536, description="Size at which the log rotates.")
+    max_age_hours: float = Field(default=24.0, gt=0, le=8_760, description="Age at which the log rotates.")
 
 
 class AuditRetention(Strict):
     """When a full file is removed; the current one never is."""
 
-    max_files: int | None = Field(default=None, ge=1, le=100_000, description="Full files kept; null: all.")
+    max_files: int | None = Field(default=None, ge=1, le=100_000, description="Old files kept; null: all.")
     max_age_days: float | None = Field(
-        default=365.0, gt=0, le=36_500, description="Age of a file's last line; null: no limit."
+        default=365.0, gt=0, le=36_500, description="Retention from a file's last line; null: no limit."
     )
 
 
 class AuditConfig(Strict):
     """The audit trail."""
 
-    enabled: bool = Field(default=True, description="Whether anything is recorded.")
+    enabled: bool = Field(default=True, description="Whether audit events are recorded.")
     log_path: FilePath | None = Field(
         default=None, description="The audit log; audit/audit.log in the data directory by default."
     )
@@ -125,18 +123,16 @@ class AuditConfig(Strict):
     events: list[str] = Field(
         default=list(EVENT_NAMES),
         max_length=len(EVENT_NAMES),
-        description="Types of events that are recorded; starts, stops and the trail itself always are.",
+        description="Event types recorded; starts, stops and the audit log's own events always are.",
     )
     allowed: Literal["counts", "each"] = Field(
         default="counts",
-        description="Allowed decisions: the first use and counts per minute, or each one.",
+        description="How allowed requests are audited: first use plus counts per minute, or individually.",
     )
     overflow: Literal["block", "count"] = Field(
         default="count",
-        description=(
-            "When required outputs fall behind: hold requests back, or drop events of clients' requests and "
-            "record how many."
-        ),
+        description="When required outputs fall behind: block requests, or drop their audit events and "
+        "record the count.",
     )
     queue_events: int = Field(
         default=10_000, ge=100, le=1_000_000, description="Events that may wait for an output."
@@ -145,12 +141,13 @@ class AuditConfig(Strict):
         default=1000,
         ge=0,
         le=60_000,
-        description="Time until what clients do is on stable storage; changes always wait for it.",
+        description="The longest time login and authorisation events stay unsynced; administrative changes "
+        "always wait for fsync.",
     )
     rotation: AuditRotation = Field(default=AuditRotation(), description="When a file is full.")
     retention: AuditRetention = Field(default=AuditRetention(), description="When a full file is removed.")
     output: list[AuditOutput] = Field(
-        default=[], max_length=OUTPUTS_MAX, description="Where lines go; the file alone when empty."
+        default=[], max_length=OUTPUTS_MAX, description="Audit destinations; only the file if empty."
     )
 
     @property

@@ -16,8 +16,8 @@ ITERATIONS_MIN, ITERATIONS_MAX = 4096, 1_000_000  # Clients refuse other counts.
 class DecoyShape(Strict):
     """How the verifier of an unknown user looks."""
 
-    iterations: int = Field(ge=ITERATIONS_MIN, le=ITERATIONS_MAX, description="Its hash rounds.")
-    salt_bytes: int = Field(ge=8, le=128, description="The length of its salt.")
+    iterations: int = Field(ge=ITERATIONS_MIN, le=ITERATIONS_MAX, description="The decoy's hash rounds.")
+    salt_bytes: int = Field(ge=8, le=128, description="The decoy's salt length.")
 
 
 class ScramConfig(Strict):
@@ -27,10 +27,8 @@ class ScramConfig(Strict):
         default=600_000,
         ge=ITERATIONS_MIN,
         le=ITERATIONS_MAX,
-        description=(
-            "Hash rounds for passwords people choose, when this server makes the verifier. Clients pay for "
-            "them at every connection: 600,000 take about 0.6 s. Passwords it generates get 8,192."
-        ),
+        description="Hash rounds when the broker hashes a user-chosen password. Clients compute them at "
+        "every connection: 600,000 take about 0.6 s. Generated passwords get 8,192.",
     )
     min_iterations: int = Field(
         default=ITERATIONS_MIN,
@@ -48,10 +46,9 @@ class ScramConfig(Strict):
         ],
         min_length=1,
         max_length=DECOY_SHAPES_MAX,
-        description=(
-            "What unknown users are asked to prove, chosen by a keyed hash of the name: the pairs that "
-            "rivven, Kafka's tools and librdkafka make. Add yours if you make verifiers in another way."
-        ),
+        description="Parameters of fake SCRAM challenges for unknown users, chosen by a keyed hash of the "
+        "name. The defaults match Rivven, Kafka's tools and librdkafka; add any others your credentials "
+        "use.",
     )
 
 
@@ -66,8 +63,8 @@ class AuthConfig(Strict):
     )
     users_file: FilePath | None = Field(
         default=None,
-        description="YAML file of users (password_hash or password_file, roles, groups, enabled); "
-        "taken over when it changes.",
+        description="YAML file of users (password_hash or password_file, roles, groups, enabled); reloaded "
+        "when it changes.",
     )
     scram: ScramConfig = Field(default=ScramConfig(), description="SCRAM-SHA-256 and SCRAM-SHA-512.")
     oidc: OidcConfig = Field(default=OidcConfig(), description="Tokens of identity providers.")

@@ -15,7 +15,7 @@ class AuthorizationConfig(Strict):
         default=["acl", "rbac"],
         min_length=1,
         max_length=8,
-        description="Engines asked; a denial of any of them wins.",
+        description="Authorizers consulted; any denial wins.",
     )
     super_users: list[str] = Field(
         default=[],
@@ -28,7 +28,7 @@ class AuthorizationConfig(Strict):
     )
     cedar: CedarConfig = Field(default=CedarConfig(), description="Policies of the authorizer `cedar`.")
     shadow: ShadowConfig = Field(
-        default=ShadowConfig(), description="A candidate tried beside what is in force, without effect."
+        default=ShadowConfig(), description="A candidate configuration that is evaluated but never enforced."
     )
 
     @field_validator("authorizers")

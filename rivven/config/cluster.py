@@ -38,7 +38,7 @@ class PeerListenerConfig(Strict):
 class PeerTlsConfig(CertificatePair):
     """A node's certificate from the operator's own authority."""
 
-    ca_path: FilePath = Field(description="The authorities that issue the certificates of nodes, PEM.")
+    ca_path: FilePath = Field(description="The CAs that issue node certificates, PEM.")
 
 
 class ClusterConfig(RegionConfig):
@@ -48,13 +48,12 @@ class ClusterConfig(RegionConfig):
     transport: Literal["tcp"] = Field(default="tcp", description="Nodes talk over TCP, always with TLS 1.3.")
     secret: SecretReference = Field(
         default=SecretReference(f"env:{SECRET_VARIABLE}"),
-        description="Reference to the secret that all nodes share: file:PATH or env:NAME. "
-        "This key and its file are followed while the node runs.",
+        description="Reference to the secret that all nodes share: file:PATH or env:NAME. Changes to this "
+        "key or its file need no restart.",
     )
     accepted_secret: SecretReference | None = Field(
         default=None,
-        description="A second secret that other nodes may use during a rotation. "
-        "It is followed in the same way.",
+        description="A second secret that other nodes may use during a rotation. Changes need no restart.",
     )
     tls: PeerTlsConfig | None = Field(
         default=None,
@@ -68,13 +67,13 @@ class ClusterConfig(RegionConfig):
     )
     found: bool = Field(
         default=False,
-        description="The first node in join, if its disk is empty, founds the cluster once all the others "
-        "there have answered that they are empty too. Otherwise it joins them.",
+        description="Lets the first node in join create the cluster if it and all other listed nodes have "
+        "empty disks. Otherwise that node joins them.",
     )
     lost_disk: Literal["refuse", "replace"] = Field(
         default="refuse",
-        description="Whether a member that returns with an empty disk is refused until "
-        "`rivven cluster replace`, or asks for that itself.",
+        description="Whether a member that returns with an empty disk is refused until `rivven cluster "
+        "replace`, or requests its own replacement.",
     )
     enrolment: Literal["open", "approve"] = Field(
         default="open", description="Whether a new node with the secret joins at once or waits for approval."
@@ -101,28 +100,31 @@ class ClusterConfig(RegionConfig):
 
     balance: Literal["off", "auto"] = Field(
         default="off",
-        description="With auto, the controller makes the replicas of a lost node anew, fills new nodes and"
-        " relieves full disks. The controller's settings apply, so give all nodes the same.",
+        description="With auto, the controller rebuilds a lost node's replicas, and moves replicas onto new "
+        "nodes and off full disks. The controller's settings apply, so give all nodes the same.",
     )
     balance_down_secs: float = Field(
-        default=900.0, ge=1, le=2_592_000, description="A node that is down for this long counts as lost."
+        default=900.0,
+        ge=1,
+        le=2_592_000,
+        description="Downtime until a node's replicas are rebuilt elsewhere.",
     )
     balance_full_percent: float = Field(
         default=90.0,
         ge=10,
         le=100,
-        description="A disk that is used beyond this is relieved. Moves, also those of `cluster rebalance`,"
-        " leave their target 5 points below it.",
+        description="Disk usage above which replicas are moved away. Moves, also by `cluster rebalance`, "
+        "keep the target disk 5 points below this.",
     )
-    balance_moves: int = Field(default=4, ge=1, le=100, description="Automatic moves that run at a time.")
+    balance_moves: int = Field(default=4, ge=1, le=100, description="Concurrent automatic replica moves.")
     balance_pause_secs: float = Field(
-        default=10.0, ge=0.1, le=3600, description="The least time between two rounds of automatic moves."
+        default=10.0, ge=0.1, le=3600, description="Minimum time between rounds of automatic moves."
     )
     balance_bytes_per_sec: int = Field(
         default=50 << 20,
         ge=0,
         le=1 << 40,
-        description="What each node sends, and gets, for automatic moves. 0 is no limit.",
+        description="Each node's send and receive throttle for automatic moves; 0: no limit.",
     )
 
     @field_validator("balance", mode="before")

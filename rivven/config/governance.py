@@ -20,8 +20,8 @@ _PATTERNS_MAX = 64
 class PiiAction(Strict):
     """What happens to findings of one severity."""
 
-    type: Literal["warn", "mask", "reject"] = Field(description="Report only, replace, or refuse the batch.")
-    severity: Severity = Field(description="The severity of the patterns that this is for.")
+    type: Literal["warn", "mask", "reject"] = Field(description="Report, mask, or reject the batch.")
+    severity: Severity = Field(description="The pattern severity that triggers this action.")
 
 
 class PiiPattern(Strict):
@@ -29,14 +29,14 @@ class PiiPattern(Strict):
 
     name: str = Field(
         pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$",
-        description=f"Its name in findings. Built in, each with a check, are {', '.join(_BUILTIN)}.",
+        description=f"The pattern's name in findings. Built-in patterns: {', '.join(_BUILTIN)}.",
     )
     regex: str | None = Field(
-        default=None, max_length=1_024, description="In RE2's syntax. A built-in name needs none."
+        default=None, max_length=1_024, description="The pattern in RE2 syntax; optional if built in."
     )
     severity: Severity = Field(default="high", description="Chooses the action.")
     check: Literal["none"] | None = Field(
-        default=None, description="`none` leaves out the check of a built-in name, such as Luhn's."
+        default=None, description="`none` skips a built-in pattern's validation, such as Luhn's."
     )
 
     @model_validator(mode="after")
@@ -81,13 +81,13 @@ class PiiDetectionConfig(Strict):
     """What to look for, and what to do then."""
 
     enabled: bool = Field(
-        default=False, description="Look into every record that a client writes at this node."
+        default=False, description="Whether records produced to this node are scanned for personal data."
     )
-    actions: list[PiiAction] = Field(default=[], description="One for each severity that a pattern has.")
+    actions: list[PiiAction] = Field(default=[], description="One action per pattern severity in use.")
     patterns: list[PiiPattern] = Field(
         default=[],
         max_length=_PATTERNS_MAX,
-        description="Without any: credit_card, iban and ssn as high; email, ip_address and phone as medium.",
+        description="If empty, detects credit_card, iban, ssn (high); email, ip_address, phone (medium).",
     )
 
     def in_force(self) -> list[PiiPattern]:
@@ -114,7 +114,9 @@ class DataGovernanceConfig(Strict):
     """What this node adds to the rules on data of `rivven rules`."""
 
     protect_masks: bool = Field(
-        default=False, description="Refuse a change of the rules that lifts a mask without naming it."
+        default=False,
+        description="Refuse a data rule change that unmasks fields, unless the request names each such mask "
+        "(--lift).",
     )
     pii_detection: PiiDetectionConfig = Field(
         default=PiiDetectionConfig(), description="Detection of personal data."

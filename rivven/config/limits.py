@@ -23,8 +23,8 @@ class LimitsConfig(Strict):
         default=_kafka_default("max.connections"),
         ge=1,
         le=INT_MAX,
-        description="Connections in total; fewer where the limit of open files (ulimit -n) leaves too little "
-        "for the log.",
+        description="Connections in total; lowered if ulimit -n would leave too few descriptors for log "
+        "files.",
     )
     max_connections_per_ip: int = Field(
         default=_kafka_default("max.connections.per.ip"),
@@ -52,10 +52,10 @@ class LimitsConfig(Strict):
         description="The largest request, with all batches in it.",
     )
     max_key_size: int | None = Field(
-        default=None, ge=0, le=INT_MAX, description="Bytes of a record's key at most; opens every batch."
+        default=None, ge=0, le=INT_MAX, description="Maximum key bytes; every batch is then decoded."
     )
     rate_limit_per_ip: int | None = Field(
-        default=None, ge=1, le=INT_MAX, description="Requests a second from one address; above it they wait."
+        default=None, ge=1, le=INT_MAX, description="Requests a second from one address; more are delayed."
     )
     request_memory_bytes: int = Field(
         default=_kafka_default("queued.max.request.bytes"),
@@ -65,12 +65,12 @@ class LimitsConfig(Strict):
     response_memory_bytes: int = Field(
         default=268_435_456,
         ge=1_048_576,
-        description="Memory for answers in flight; fetches get smaller answers when it is used up.",
+        description="Memory for responses in flight; Fetch responses shrink when it is used up.",
     )
     cache_memory_bytes: int = Field(
         default=268_435_456,
         ge=1_048_576,
-        description="Memory for the keys of caches that are in use, at 160 bytes a key.",
+        description="Memory for the key indexes of topics used as caches, 160 bytes a key.",
     )
     requests_in_flight_per_connection: int = Field(
         default=64, ge=1, le=10_000, description="Requests of one connection worked on at the same time."

@@ -26,7 +26,7 @@ _LISTENER_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 class ListenerConfig(Strict):
     """One address clients connect to."""
 
-    name: str = Field(description="The listener's name in logs, metrics and answers; unique.")
+    name: str = Field(description="The listener's unique name in logs, metrics and responses.")
     bind: HostPort = Field(description="Address and port to listen on; port 0 lets the system choose.")
     advertised: HostPort | None = Field(
         default=None,

@@ -71,7 +71,7 @@ class ServerTlsConfig(TlsConfig):
     """The certificate of all listeners that have none of their own."""
 
     enabled: bool = Field(
-        default=True, description="False is the same as no section. A listener uses TLS by its protocol."
+        default=True, description="False equals omitting server.tls. Each listener's protocol selects TLS."
     )
 
 
@@ -83,8 +83,8 @@ class ServerConfig(Strict):
     )
     tls_engine: Literal["auto", "rustls", "ssl"] = Field(
         default="auto",
-        description="What runs TLS for listeners and between nodes. Both auto and rustls take ssl where "
-        "rustls cannot serve; rustls then warns.",
+        description="The TLS library for listeners and between nodes. Where rustls is unusable, Python's ssl "
+        "is used: silently with auto, with a warning with rustls.",
     )
 
     @field_validator("tls", mode="before")
@@ -97,9 +97,9 @@ class ServerConfig(Strict):
 class MetricsConfig(Strict):
     """The HTTP listener with /metrics, /livez, /healthz and /readyz."""
 
-    enabled: bool = Field(default=True, description="Whether the listener exists.")
+    enabled: bool = Field(default=True, description="Whether metrics are served.")
     bind: HostPort = Field(
-        default="127.0.0.1:9644", description="Its address; loopback, as nobody authenticates there."
+        default="127.0.0.1:9644", description="Address for metrics; loopback, as it is unauthenticated."
     )
 
 
@@ -108,7 +108,7 @@ class LoggingConfig(Strict):
 
     format: Literal["json", "human"] = Field(default="json", description="One JSON object a line, or text.")
     level: Literal["debug", "info", "warning", "error"] = Field(
-        default="info", description="The least severity."
+        default="info", description="The lowest severity logged."
     )
 
 
@@ -117,7 +117,8 @@ class Config(Strict):
 
     insecure: bool = Field(
         default=False,
-        description="Allows listeners without authentication, and passwords or metrics on open networks.",
+        description="Allows listeners without authentication, and unencrypted passwords or metrics beyond "
+        "loopback.",
     )
     data_dir: FilePath = Field(default=Path("data"), description="Where everything is stored.")
     node: NodeConfig = Field(default=NodeConfig(), description="Identity.")
@@ -130,19 +131,19 @@ class Config(Strict):
         "node runs alone.",
     )
     processes: ProcessesConfig = Field(default=ProcessesConfig(), description="Uses more than one core.")
-    server: ServerConfig = Field(default=ServerConfig(), description="Shared by the listeners.")
+    server: ServerConfig = Field(default=ServerConfig(), description="Settings shared by the listeners.")
     auth: AuthConfig = Field(default=AuthConfig(), description="Authentication.")
     authorization: AuthorizationConfig = Field(default=AuthorizationConfig(), description="Authorisation.")
-    tenants: TenantsConfig = Field(default=TenantsConfig(), description="What holds for every tenant.")
+    tenants: TenantsConfig = Field(default=TenantsConfig(), description="Settings for all tenants.")
     data_governance: DataGovernanceConfig = Field(
         default=DataGovernanceConfig(), description="Rules on data."
     )
     audit: AuditConfig = Field(default=AuditConfig(), description="The audit trail.")
-    storage: StorageConfig = Field(default=StorageConfig(), description="What is on the disk.")
-    limits: LimitsConfig = Field(default=LimitsConfig(), description="Bounds.")
+    storage: StorageConfig = Field(default=StorageConfig(), description="Storage and encryption.")
+    limits: LimitsConfig = Field(default=LimitsConfig(), description="Resource limits.")
     rate_limiting: RateLimitingConfig = Field(default=RateLimitingConfig(), description="Rates of requests.")
-    validation: ValidationConfig = Field(default=ValidationConfig(), description="Shapes of data.")
-    security: SecurityConfig = Field(default=SecurityConfig(), description="What concerns all listeners.")
+    validation: ValidationConfig = Field(default=ValidationConfig(), description="Topic and record limits.")
+    security: SecurityConfig = Field(default=SecurityConfig(), description="Network access to all listeners.")
     broker_overrides: dict[str, str] = Field(
         default={}, alias="broker", description="Broker settings by their Kafka names."
     )
@@ -158,8 +159,8 @@ class Config(Strict):
     logging: LoggingConfig = Field(default=LoggingConfig(), description="Logs.")
     shutdown_timeout_secs: Seconds = Field(
         default=30.0,
-        description="After SIGTERM, time to finish requests, and as long again to flush and close. What "
-        "takes longer is given up as in a crash: the next start recovers.",
+        description="After SIGTERM, time to finish requests, and as long again to flush and close. "
+        "Unfinished work is abandoned as in a crash; the next start recovers.",
     )
     dev: bool = Field(default=False, exclude=True, description="Started with --dev; not a key of the file.")
     alone_in: RegionConfig | None = Field(

@@ -21,17 +21,18 @@ class MtlsMapping(Strict):
 
     type: Literal["distinguished_name", "common_name", "san_dns", "san_uri", "rules"] = Field(
         default="distinguished_name",
-        description="Which name; rules are Kafka's ssl.principal.mapping.rules over the whole subject.",
+        description="Which certificate name becomes the principal; rules applies Kafka's "
+        "ssl.principal.mapping.rules to the subject.",
     )
     rules: list[Annotated[str, Field(min_length=1, max_length=TEXT_MAX)]] = Field(
         default=[],
         max_length=RULES_MAX,
-        description="RULE:pattern/replacement/ and maybe L or U, or DEFAULT; the first that matches wins.",
+        description="RULE:pattern/replacement/ with optional L or U, or DEFAULT; the first match wins.",
     )
     prefix: str = Field(
         default="",
         max_length=64,
-        description="Put before every name; required with more than one external source of names.",
+        description="Principal name prefix; required with several identity sources (OIDC issuers, mTLS).",
     )
 
     @model_validator(mode="after")
@@ -51,5 +52,5 @@ class MtlsConfig(Strict):
     )
     denied_file: FilePath | None = Field(
         default=None,
-        description="More of them, one a line; taken over when it changes, live connections included.",
+        description="A file of refused certificates, one a line; changes also apply to open connections.",
     )

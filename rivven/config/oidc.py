@@ -35,10 +35,10 @@ class OidcIssuerConfig(Strict):
         description="The provider's discovery document; by default issuer/.well-known/openid-configuration.",
     )
     jwks_url: Text | None = Field(
-        default=None, description="The provider's key set; given, no discovery document is fetched."
+        default=None, description="The provider's JWKS; if set, discovery is skipped."
     )
     audiences: list[Text] = Field(
-        min_length=1, max_length=NAMES_MAX, description="A token must name one of them in the claim aud."
+        min_length=1, max_length=NAMES_MAX, description="Accepted values of the token's aud claim."
     )
     algorithms: list[Algorithm] = Field(
         default=["RS256", "ES256"], min_length=1, description="Signature algorithms accepted."
@@ -49,7 +49,7 @@ class OidcIssuerConfig(Strict):
         description="Values of the header typ accepted; a missing one counts as JWT.",
     )
     clock_skew_secs: int = Field(
-        default=30, ge=0, le=300, description="How far the provider's clock may be from ours."
+        default=30, ge=0, le=300, description="Tolerated clock skew between provider and broker."
     )
     principal_claim: Text = Field(default="sub", description="The claim that becomes the user's name.")
     groups_claim: Text | None = Field(
@@ -59,22 +59,22 @@ class OidcIssuerConfig(Strict):
     prefix: str = Field(
         default="",
         max_length=64,
-        description="Put before every user name; required with more than one external source of names.",
+        description="User name prefix; required with several identity sources (OIDC issuers, mTLS).",
     )
     group_prefix: str | None = Field(
-        default=None, max_length=64, description="Put before every group name; prefix by default."
+        default=None, max_length=64, description="Group name prefix; defaults to `prefix`."
     )
     group_roles: dict[Text, Text] = Field(
         default={},
         max_length=GROUP_ROLES_MAX,
-        description="The role that members of a group have, by the provider's own name of the group.",
+        description="Maps the provider's group names to roles.",
     )
     ca_path: FilePath | None = Field(
         default=None,
-        description="The authorities trusted for the provider's server; the system's by default.",
+        description="CAs trusted for the provider; the system's by default.",
     )
     jwks_refresh_secs: int = Field(
-        default=300, ge=10, le=86_400, description="How often the key set is fetched."
+        default=300, ge=10, le=86_400, description="How often the JWKS is fetched."
     )
 
     @property
@@ -112,10 +112,8 @@ class OidcConfig(Strict):
     )
     issuers_file: FilePath | None = Field(
         default=None,
-        description=(
-            "A YAML file with more issuers under the key issuers, followed while the broker runs: "
-            "taking an issuer out ends its connections."
-        ),
+        description="A YAML file with more issuers under the key issuers, reloaded when it changes. Removing "
+        "an issuer closes its users' connections.",
     )
 
     @property

@@ -23,10 +23,8 @@ class RbacConfig(Strict):
 
     file: FilePath | None = Field(
         default=None,
-        description=(
-            "A roles file (rbac.yaml): roles, and the users and groups that have them. Read again when it "
-            "changes; a file that cannot be used leaves the roles from before."
-        ),
+        description="A roles file (rbac.yaml): roles, and their users and groups. Reloaded when it changes; "
+        "if it is invalid, the previous roles stay.",
     )
 
 
@@ -34,12 +32,12 @@ class CedarConfig(Strict):
     """Where the policies of the authorizer `cedar` are."""
 
     policy_dir: FilePath | None = Field(
-        default=None, description="Directory with *.cedar files; taken over when it changes."
+        default=None, description="Directory with *.cedar files; reloaded when it changes."
     )
     schema_path: FilePath | None = Field(
         default=None,
-        description="Cedar schema policies must validate against, instead of the shipped one "
-        "(`rivven policy schema`).",
+        description="Cedar schema for validating policies; replaces the shipped one (`rivven policy "
+        "schema`).",
     )
 
 
@@ -48,7 +46,7 @@ class AclFileConfig(Strict):
 
     file: FilePath | None = Field(
         default=None,
-        description="ACLs as `rivven acl list -o json` prints them; taken over when it changes.",
+        description="ACLs as `rivven acl list -o json` prints them; reloaded when the file changes.",
     )
 
 
@@ -56,20 +54,24 @@ class ShadowConfig(Strict):
     """A candidate evaluated beside what is in force: differences are counted and recorded, answers stay."""
 
     authorizers: list[str] | None = Field(
-        default=None, min_length=1, max_length=8, description="Its engines; those in force if not given."
+        default=None,
+        min_length=1,
+        max_length=8,
+        description="Authorizers evaluated without effect; the live ones by default.",
     )
     super_users: list[str] | None = Field(
-        default=None, max_length=SUPER_USERS_MAX, description="Its super users; those in force if not given."
+        default=None, max_length=SUPER_USERS_MAX, description="Shadow super users; the live ones by default."
     )
     allow_everyone_if_no_acl_found: bool | None = Field(
-        default=None, description="Its answer for resources without an ACL; the one in force if not given."
+        default=None,
+        description="Whether the shadow policy allows resources without ACLs; the live setting by default.",
     )
-    acl: AclFileConfig = Field(default=AclFileConfig(), description="Its ACLs; those in force if not given.")
+    acl: AclFileConfig = Field(default=AclFileConfig(), description="Shadow ACLs; the live ones by default.")
     rbac: RbacConfig = Field(
-        default=RbacConfig(), description="Its roles file; the one in force if not given."
+        default=RbacConfig(), description="The shadow policy's roles; the live ones by default."
     )
     cedar: CedarConfig = Field(
-        default=CedarConfig(), description="Its policies; those in force if not given."
+        default=CedarConfig(), description="The shadow Cedar policies; the live ones by default."
     )
 
     @property

@@ -23,25 +23,25 @@ class ProcessesConfig(Strict):
         default=None,
         ge=1,
         le=PROCESSES_MAX,
-        description="How many processes serve; one by default. A lower number than before moves the "
-        "partitions of the others.",
+        description="Broker processes on this machine; one by default. Lowering it moves the removed "
+        "processes' partitions to the rest.",
     )
     port_step: int | None = Field(
         default=None,
         ge=1,
         le=65_535,
-        description="Each further process binds and advertises all ports this much higher. Needed for more "
-        "than one process; 10 with --dev.",
+        description="Offset between the ports of consecutive processes, bound and advertised. Needed for "
+        "more than one process; 10 with --dev.",
     )
     peer_port: int | None = Field(
         default=None,
         ge=1,
         le=65_535,
-        description="Without a section cluster: the port on 127.0.0.1 where the first process listens for "
-        "the others. It is 9393, or with --dev the port after that for clients.",
+        description="Without a cluster section: the port on 127.0.0.1 where the first process listens for "
+        "the others. Default: 9393, or with --dev the client port plus 1.",
     )
     keys: list[Text] = Field(
         default=[],
         max_length=PROCESSES_MAX - 1,
-        description="With key_source kms, vault or pkcs11: a key of its own for each further process.",
+        description="With key_source kms, vault or pkcs11: one provider key per additional process.",
     )

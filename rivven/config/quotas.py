@@ -39,7 +39,7 @@ class RateConfig(Strict):
 class RateLimitingConfig(Strict):
     """Rates of requests; whoever is above one is throttled, never refused."""
 
-    enabled: bool = Field(default=True, description="Whether the rates below hold.")
+    enabled: bool = Field(default=True, description="Whether rate limits are enforced.")
     # `global` is a Python keyword.
     everybody: RateConfig | None = Field(default=None, alias="global", description="All clients together.")
     per_client: RateConfig | None = Field(default=None, description="Each principal.")
@@ -52,9 +52,9 @@ class TopicNameConfig(Strict):
     pattern: str | None = Field(
         default=None,
         max_length=PATTERN_CHARACTERS_MAX,
-        description="An expression for the whole name.",
+        description="A regex that new topic names must fully match.",
     )
-    max_length: int | None = Field(default=None, ge=1, le=249, description="Characters at most.")
+    max_length: int | None = Field(default=None, ge=1, le=249, description="Maximum topic name length.")
 
     @field_validator("pattern")
     @classmethod
@@ -69,17 +69,17 @@ class TopicNameConfig(Strict):
 class KeyConfig(Strict):
     """Keys of records."""
 
-    max_size: int | None = Field(default=None, ge=0, le=INT_MAX, description="Bytes at most.")
+    max_size: int | None = Field(default=None, ge=0, le=INT_MAX, description="Maximum record key bytes.")
     required: bool = Field(default=False, description="Whether every record must have a key.")
 
 
 class HeadersConfig(Strict):
     """Headers of records."""
 
-    max_count: int | None = Field(default=None, ge=0, le=INT_MAX, description="Headers of a record at most.")
-    max_key_size: int | None = Field(default=None, ge=0, le=INT_MAX, description="Bytes of a name at most.")
+    max_count: int | None = Field(default=None, ge=0, le=INT_MAX, description="Maximum headers per record.")
+    max_key_size: int | None = Field(default=None, ge=0, le=INT_MAX, description="Maximum header name bytes.")
     max_value_size: int | None = Field(
-        default=None, ge=0, le=INT_MAX, description="Bytes of a value at most."
+        default=None, ge=0, le=INT_MAX, description="Maximum header value bytes."
     )
 
 
@@ -94,8 +94,8 @@ class ValidationConfig(Strict):
 class IpAllowlistConfig(Strict):
     """Networks whose addresses may connect to the Kafka listeners and the Admin API."""
 
-    enabled: bool = Field(default=False, description="Whether the list holds.")
-    cidrs: list[Cidr] = Field(default=[], max_length=NETWORKS_MAX, description="Networks, or addresses.")
+    enabled: bool = Field(default=False, description="Whether the allowlist is enforced.")
+    cidrs: list[Cidr] = Field(default=[], max_length=NETWORKS_MAX, description="Allowed IPs or networks.")
 
 
 class SecurityConfig(Strict):

@@ -22,7 +22,7 @@ class ResidencyConfig(Strict):
     allowed_regions: list[Region] = Field(
         default=[],
         max_length=REGIONS_MAX,
-        description="The regions that allow_cross_region opens, with the cluster's own. Empty means all.",
+        description="Regions that allow_cross_region permits, including the cluster's own; empty: all.",
     )
 
 
@@ -30,13 +30,14 @@ class RegionConfig(Strict):
     """Where this node lies."""
 
     region: Region | None = Field(
-        default=None, description="The region of all nodes, as in eu-central-1. The cluster remembers it."
+        default=None, description="The region of all nodes, such as eu-central-1; stored in the metadata."
     )
     former_region: Region | None = Field(
-        default=None, description="The region that this node had until now, in order to correct it."
+        default=None, description="The previous cluster.region; set it while changing the region."
     )
     data_residency: ResidencyConfig | None = Field(
-        default=None, description="Limits where buckets and bridges may lie. Without it, only tenants do."
+        default=None,
+        description="Limits the regions of buckets and bridges. Without it, only tenants' regions apply.",
     )
 
     @model_validator(mode="after")

@@ -39,11 +39,11 @@ class KeyringConfig(Strict):
     """KEKs in a file of this machine."""
 
     path: FilePath | None = Field(
-        default=None, description="The keyring; keyring in key_directory by default. Mode 0600."
+        default=None, description="The keyring file, mode 0600; key_directory/keyring by default."
     )
     passphrase: SecretReference | None = Field(
         default=None,
-        description="Passphrase the keyring is sealed with (Argon2id), as file:PATH or env:NAME.",
+        description="Passphrase that encrypts the keyring (Argon2id), as file:PATH or env:NAME.",
     )
 
 
@@ -53,7 +53,7 @@ _AWS_FIELDS = ("region", "role_arn", "external_id", "access_key_id", "secret_acc
 class KmsConfig(Strict):
     """KEKs in a key management service."""
 
-    provider: Literal["aws", "gcp"] = Field(default="aws", description="The service.")
+    provider: Literal["aws", "gcp"] = Field(default="aws", description="The KMS vendor.")
     key_id: Text | None = Field(
         default=None,
         description="For aws: key id, ARN or alias/NAME. For gcp: the key's resource name, projects/...",
@@ -68,25 +68,23 @@ class KmsConfig(Strict):
     region: Text | None = Field(
         default=None, description="For aws: the region; the environment's by default."
     )
-    endpoint_url: Text | None = Field(
-        default=None, description="Another address of the service: a VPC endpoint, a FIPS one."
-    )
+    endpoint_url: Text | None = Field(default=None, description="A custom KMS endpoint, such as VPC or FIPS.")
     role_arn: Text | None = Field(default=None, description="For aws: a role to assume before every use.")
     external_id: SecretReference | None = Field(
         default=None, description="The external id that the role asks for, as file:PATH or env:NAME."
     )
     access_key_id: SecretReference | None = Field(
         default=None,
-        description="For aws: credentials of a user; by default the SDK's own chain.",
+        description="For aws: an access key id; the SDK's credential chain by default.",
     )
-    secret_access_key: SecretReference | None = Field(default=None, description="With access_key_id.")
-    timeout_secs: Seconds = Field(default=5.0, description="Until a call is given up.")
+    secret_access_key: SecretReference | None = Field(default=None, description="The access key's secret.")
+    timeout_secs: Seconds = Field(default=5.0, description="Timeout of a KMS call.")
     deletion_days: int = Field(
-        default=7, ge=7, le=30, description="For aws: how long the service waits before it destroys a key."
+        default=7, ge=7, le=30, description="For aws: days that KMS waits before destroying a key."
     )
     ca_path: FilePath | None = Field(
         default=None,
-        description="The authorities trusted for the service; by default those of the AWS SDK or the system.",
+        description="CAs trusted for KMS; the AWS SDK's or the system's by default.",
     )
 
     @field_validator("endpoint_url")
@@ -124,19 +122,19 @@ _GIVEN = frozenset[str]().union(*_AUTH_FIELDS.values())
 class VaultAuthConfig(Strict):
     """How to log in to a transit server."""
 
-    method: Literal["token", "approle", "kubernetes"] = Field(default="token", description="The way.")
-    token: SecretReference | None = Field(default=None, description="For token, as file:PATH or env:NAME.")
+    method: Literal["token", "approle", "kubernetes"] = Field(default="token", description="How to log in.")
+    token: SecretReference | None = Field(default=None, description="A token, as file:PATH or env:NAME.")
     role_id: Text | None = Field(default=None, description="For approle, the role's id.")
     secret_id: SecretReference | None = Field(
-        default=None, description="For approle, as file:PATH or env:NAME."
+        default=None, description="The AppRole secret id, as file:PATH or env:NAME."
     )
     role: Text | None = Field(default=None, description="For kubernetes, the role's name.")
     jwt_path: FilePath | None = Field(
         default=None,
-        description=("For kubernetes, the service account's token; by default the file every pod has of it."),
+        description="For kubernetes, the service account's token file; the pod's own by default.",
     )
     mount: Text | None = Field(
-        default=None, description="For approle and kubernetes, where it is mounted; its own name by default."
+        default=None, description="Mount path for approle or kubernetes; the method's name by default."
     )
 
     @model_validator(mode="after")
@@ -157,12 +155,12 @@ class VaultConfig(Strict):
 
     address: Text | None = Field(default=None, description="The server, as https://vault.example.com:8200.")
     mount: Text = Field(default="transit", description="Where the transit engine is mounted.")
-    key: Text = Field(default="rivven", description="The name of the key in it.")
-    namespace: Text | None = Field(default=None, description="The namespace, where the server has them.")
+    key: Text = Field(default="rivven", description="The transit key's name.")
+    namespace: Text | None = Field(default=None, description="The Vault namespace, if any.")
     ca_path: FilePath | None = Field(
-        default=None, description="The authorities trusted for the server; the system's by default."
+        default=None, description="CAs trusted for Vault; the system's by default."
     )
-    timeout_secs: Seconds = Field(default=5.0, description="Until a call is given up.")
+    timeout_secs: Seconds = Field(default=5.0, description="Timeout of a Vault call.")
     auth: VaultAuthConfig = Field(default=VaultAuthConfig(), description="How to log in.")
 
     @field_validator("address")
@@ -177,8 +175,8 @@ class Pkcs11Config(Strict):
     module: FilePath | None = Field(default=None, description="The vendor's shared library.")
     token: Text | None = Field(default=None, description="The label of the token.")
     pin: SecretReference | None = Field(default=None, description="The user's PIN, as file:PATH or env:NAME.")
-    key: Text = Field(default="rivven", description="The label of the AES key in it.")
-    timeout_secs: Seconds = Field(default=5.0, description="Until a call is given up.")
+    key: Text = Field(default="rivven", description="The label of the token's AES key.")
+    timeout_secs: Seconds = Field(default=5.0, description="Timeout of a PKCS#11 call.")
 
 
 _SOURCES = {
@@ -195,36 +193,35 @@ class EncryptionConfig(Strict):
     """Encryption of everything in the data directory."""
 
     enabled: bool = Field(
-        default=False, description="Whether what is written from now on is encrypted; topics can differ."
+        default=False, description="Whether new data is encrypted; topics can override this."
     )
     algorithm: Literal["aes-256-gcm", "chacha20-poly1305"] = Field(
-        default="aes-256-gcm", description="How new segments are sealed."
+        default="aes-256-gcm", description="The cipher for new segments."
     )
     key_source: Text = Field(
         default="file",
-        description="Who keeps the KEKs: file, kms, vault, pkcs11, or the name of an installed provider.",
+        description="The provider of key encryption keys (KEKs): file, kms, vault, pkcs11, or an installed "
+        "provider's name.",
     )
     key_rotation_days: int = Field(
-        default=0, ge=0, le=3_650, description="Age at which a new KEK is made; 0 for never."
+        default=0, ge=0, le=3_650, description="Age at which the key encryption key rotates; 0 for never."
     )
     key_directory: FilePath | None = Field(
         default=None,
-        description=(
-            "The key store; the data directory's name with -keys by default. Never inside the data "
-            "directory, never in the same backup."
-        ),
+        description="The key store's directory; data_dir plus -keys by default. Keep it outside the data "
+        "directory and its backups.",
     )
     provider_timeout_secs: Seconds = Field(
-        default=60.0, description="How long a start waits for a provider that is out of reach."
+        default=60.0, description="How long startup waits for an unreachable key provider."
     )
     data_keys_max: int = Field(
-        default=4_096, ge=16, le=1_000_000, description="Keys of closed segments kept in memory."
+        default=4_096, ge=16, le=1_000_000, description="Data keys of closed segments cached in memory."
     )
     data_key_lifetime_secs: Seconds = Field(
-        default=3_600.0, description="How long an unused one of them is kept."
+        default=3_600.0, description="How long an unused data key stays cached."
     )
     hot_tail_bytes: int = Field(
-        default=67_108_864, ge=0, le=1 << 40, description="Newest batches kept decrypted in memory."
+        default=67_108_864, ge=0, le=1 << 40, description="Memory for the newest batches, decrypted."
     )
     reencrypt_bytes_per_second: int = Field(
         default=50_000_000, ge=65_536, le=1 << 40, description="Speed of re-encryption in the background."
@@ -272,7 +269,7 @@ class RemoteConfig(Strict):
         default=None, description="The bucket's region; the environment's by default."
     )
     endpoint_url: Text | None = Field(
-        default=None, description="Another address of the service: a VPC endpoint, or a server of your own."
+        default=None, description="A custom S3 endpoint: a VPC endpoint, or your own server."
     )
     allow_http: bool = Field(
         default=False, description="Whether endpoint_url may be plain HTTP although it is not on loopback."
@@ -283,18 +280,18 @@ class RemoteConfig(Strict):
     )
     access_key_id: SecretReference | None = Field(
         default=None,
-        description="Credentials of a user, as file:PATH or env:NAME; by default the SDK's own chain.",
+        description="An access key id, as file:PATH or env:NAME; the SDK's credential chain by default.",
     )
-    secret_access_key: SecretReference | None = Field(default=None, description="With access_key_id.")
+    secret_access_key: SecretReference | None = Field(default=None, description="The access key's secret.")
     ca_path: FilePath | None = Field(
-        default=None, description="The authorities trusted for the service; by default those of the AWS SDK."
+        default=None, description="CAs trusted for the S3 endpoint; the AWS SDK's by default."
     )
-    timeout_secs: Seconds = Field(default=10.0, description="Until an attempt without progress is given up.")
+    timeout_secs: Seconds = Field(default=10.0, description="Timeout of a stalled bucket request.")
     cache_bytes: int = Field(
-        default=268_435_456, ge=16_777_216, le=1 << 40, description="Memory for what is read from the bucket."
+        default=268_435_456, ge=16_777_216, le=1 << 40, description="Memory for caching bucket reads."
     )
     backup: bool = Field(
-        default=False, description="Whether the bucket gets all that a restore needs. It needs encryption."
+        default=False, description="Whether the cluster is backed up to the bucket. Needs encryption."
     )
     backup_interval: Seconds = Field(
         default=600.0, description="With backup, how long a record waits for its upload: seconds, or as 10m."
@@ -355,7 +352,7 @@ class StorageConfig(Strict):
         default=604_800.0,
         gt=0,
         le=31_536_000,
-        description="From the beginning of one such pass to the next; a week by default.",
+        description="Time between the starts of background checksum passes; a week by default.",
     )
 
     def problem(self, data_dir: Path) -> str | None:

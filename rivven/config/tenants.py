@@ -13,9 +13,9 @@ from rivven.config.values import FilePath, Strict
 class TopicBounds(Strict):
     """The values that tenants may give one setting of their topics."""
 
-    min: int | float | None = Field(default=None, ge=0, description="The smallest.")
+    min: int | float | None = Field(default=None, ge=0, description="The smallest value tenants may set.")
     max: int | float | None = Field(
-        default=None, ge=0, description="The largest. With one, -1 is refused too."
+        default=None, ge=0, description="The largest value tenants may set; also forbids -1."
     )
 
 
@@ -24,19 +24,19 @@ class TenantsConfig(Strict):
 
     policy_dir: FilePath | None = Field(
         default=None,
-        description="Directory with *.cedar files whose `forbid` policies hold in every tenant; taken over "
+        description="Directory with *.cedar files whose `forbid` policies apply to every tenant; reloaded "
         "when it changes.",
     )
     issuer_networks: list[Cidr] = Field(
         default=[],
         max_length=NETWORKS_MAX,
-        description="Networks beside the public ones from which keys of tenants' identity providers are "
-        "fetched. Every tenant can make the broker send requests there.",
+        description="Non-public networks from which tenants' OIDC signing keys may be fetched. Every tenant "
+        "can make the broker send requests there.",
     )
     topic_limits: dict[str, TopicBounds] = Field(
         default={},
-        description="Bounds of the numbers that tenants set on their topics, by the setting's name, such as "
-        "`segment.bytes: {min: 1048576}`. The broker's defaults and existing topics are not judged.",
+        description="Bounds on tenants' numeric topic settings, by name, such as `segment.bytes: {min: "
+        "1048576}`. The broker's defaults and existing topics are not checked.",
     )
 
     @field_validator("topic_limits")

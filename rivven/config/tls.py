@@ -48,7 +48,7 @@ class TlsConfig(CertificatePair):
     certificates: list[CertificatePair] = Field(
         default=[],
         max_length=PAIRS_MAX - 1,
-        description="Further certificates with other kinds of keys: RSA beside ECDSA; clients choose.",
+        description="Extra certificates with other key types, such as RSA beside ECDSA; clients choose.",
     )
     sni: dict[str, CertificatePair] = Field(
         default={},
@@ -56,18 +56,18 @@ class TlsConfig(CertificatePair):
         description="Other certificates by the host name a client asks for; *.example.com covers one label.",
     )
     ca_path: FilePath | None = Field(
-        default=None, description="The authorities that may issue client certificates, PEM."
+        default=None, description="The CAs that may issue client certificates, PEM."
     )
     client_auth: Literal["none", "optional", "required"] = Field(
-        default="none", description="Whether clients show a certificate of one of these authorities."
+        default="none", description="Whether clients must present a certificate issued by ca_path."
     )
     crl_path: FilePath | None = Field(
         default=None,
-        description="Revocation lists of these authorities, PEM; an authority without a list is not checked.",
+        description="Certificate revocation lists (CRLs), PEM; a CA without one is not checked.",
     )
     crl_expired: Literal["reject", "allow"] = Field(
         default="reject",
-        description="What a list past its next update means for certificates of its authority.",
+        description="Whether a CA's certificates are accepted once its CRL has expired.",
     )
     min_version: Literal["1.2", "1.3"] = Field(
         default="1.2", description="The oldest TLS version accepted; 1.3 is always preferred."

@@ -42,24 +42,23 @@ TOPIC_SETTINGS: dict[str, Setting] = table(
         default=86_400_000,
         minimum=0,
         synonym="log.cleaner.delete.retention.ms",
-        doc="How long compaction keeps a record with a null value (a deletion mark) after it was first "
-        "cleaned.",
+        doc="How long compaction keeps a tombstone after it was first cleaned.",
     ),
     Setting(
         name="encryption.enabled",
         type=SettingKind.BOOLEAN,
         default=False,
         synonym="log.encryption.enabled",
-        doc="Whether what is written from now on is encrypted on disk. What is there already stays as it is "
-        "until `rivven keys reencrypt`.",
+        doc="Whether new records are encrypted on disk. Existing segments stay unchanged until `rivven keys "
+        "reencrypt`.",
     ),
     Setting(
         name="encryption.key",
         type=SettingKind.STRING,
         default="",
         maximum=2_048,
-        doc="The provider's key that the topic's keys are wrapped with, by the name it has there; empty for "
-        "the one of storage.encryption. A change wraps them anew at once and rewrites no data.",
+        doc="The name of the provider's key that wraps the topic's keys; empty uses the key of "
+        "storage.encryption. A change rewraps the keys at once and rewrites no data.",
     ),
     Setting(
         name="file.delete.delay.ms",
@@ -76,8 +75,8 @@ TOPIC_SETTINGS: dict[str, Setting] = table(
         minimum=1,
         synonym="log.flush.interval.messages",
         doc="1: an acknowledgement means the records are on stable storage. A larger number acknowledges "
-        "what the operating system has accepted and syncs after that many records: a power failure can "
-        "lose acknowledged records.",
+        "from the page cache and syncs after that many records: a power failure can lose acknowledged "
+        "records.",
     ),
     Setting(
         name="flush.ms",
@@ -141,8 +140,8 @@ TOPIC_SETTINGS: dict[str, Setting] = table(
         default=LONG_MAX,
         minimum=0,
         synonym="log.message.timestamp.before.max.ms",
-        doc="How far a record's timestamp may lie in the past (message.timestamp.type=CreateTime); a bound "
-        "opens every batch.",
+        doc="How far a record's timestamp may lie in the past (message.timestamp.type=CreateTime); a limit "
+        "makes the broker decode every batch.",
     ),
     Setting(
         name="message.timestamp.type",
@@ -189,7 +188,7 @@ TOPIC_SETTINGS: dict[str, Setting] = table(
         name="remote.log.copy.disable",
         type=SettingKind.BOOLEAN,
         default=False,
-        doc="Whether uploads stop, while what is in the bucket stays readable until retention deletes it.",
+        doc="Whether uploads stop; records in the bucket stay readable until retention deletes them.",
     ),
     Setting(
         name="remote.log.delete.on.disable",

@@ -22,8 +22,8 @@ class TracingConfig(Strict):
 
     endpoint: str | None = Field(
         default=None,
-        description="The URL that takes OTLP over HTTP, usually ending in /v1/traces. "
-        "It must be https unless it is on this machine. Without it, nothing is traced.",
+        description="The OTLP/HTTP collector's URL, usually ending in /v1/traces; https unless on this "
+        "machine. If unset, nothing is traced.",
     )
     sample_ratio: float = Field(
         default=0.01, gt=0, le=1, description="The share of requests that are traced."
@@ -37,11 +37,11 @@ class ClientMetricsConfig(Strict):
 
     endpoint: str | None = Field(
         default=None,
-        description="The URL that takes OTLP over HTTP, usually ending in /v1/metrics. "
-        "It must be https unless it is on this machine. Without it, clients push nothing.",
+        description="The OTLP/HTTP collector's URL, usually ending in /v1/metrics; https unless on this "
+        "machine. If unset, clients push no metrics.",
     )
     ca_path: FilePath | None = Field(
-        default=None, description="Who signs the collector's certificate; otherwise the system's authorities."
+        default=None, description="CAs trusted for the collector; the system's by default."
     )
     authorization: SecretReference | None = Field(
         default=None, description="The value of the Authorization header, as file:PATH or env:NAME."

@@ -167,8 +167,8 @@ class EnvelopeWalker:
         return schema
 
     def _guides(self, schema: Any, spot: Spot, parent: str) -> tuple[Guide, Guide]:
-        """Returns two guides: for masking the schema's own JSON, and for masking its values, which are at
-        `spot`.
+        """Returns two guides: for masking the schema's own JSON, and for masking its values. `spot` is the
+        position of those values in the tree of selected fields.
         """
         if not isinstance(schema, dict) or schema.get("type") not in _TYPES:
             raise ValueError

@@ -64,11 +64,11 @@ class _Effect(NamedTuple):
 
 
 class _Cover(NamedTuple):
-    """Whether one rule masks the values at a spot, and with which pattern."""
+    """Whether one rule masks the values at one position in the field tree, and with which pattern."""
 
     selected: bool
     rest: bool
-    """Whether the rule has `except` and the spot is not excepted, so that it is masked."""
+    """Whether the rule masks all fields but those in `except`, and this field is not among them."""
     pattern: str
     weakly_selected: bool
     weak_pattern: str
@@ -103,7 +103,7 @@ class _Step:
 class Spot:
     def __init__(self, selection: Selection, covers: tuple[_Cover, ...], steps: frozenset[_Step]) -> None:
         self.mask: Mask | None = selection.mask_of(covers)
-        """The mask for a scalar at this spot, or None. For a container, use the spots of its contents."""
+        """The mask for a scalar at this field position, or None. A container's elements have their own."""
         self.covers = covers
         self.steps = steps
         self._selection = selection
@@ -116,13 +116,13 @@ class Spot:
         self._item: Spot | None = None
 
     def field(self, names: tuple[str, ...], identities: tuple[str, ...]) -> Spot:
-        """Returns the spot of a field that a schema declares, given its name and aliases. The caller should
-        cache the result.
+        """Returns the `Spot` (position in the tree of selected fields) of a field that a schema declares,
+        given its name and aliases. The caller should cache the result.
         """
         return self._selection.below(self, [name.encode() for name in names], identities, False)
 
     def member(self, data: bytes, start: i64, end: i64) -> Spot:
-        """The spot of the member of an object, or the entry of a map, whose name is `data[start:end]`."""
+        """Returns the `Spot` (field tree position) of the object member or map entry `data[start:end]`."""
         if self._bits & _name_bit(data, start, end):
             name = data[start:end]
             known = self._members.get(name)
@@ -138,15 +138,15 @@ class Spot:
         return other
 
     def item(self) -> Spot:
-        """The spot of every item of an array."""
+        """Returns the `Spot` (position in the tree of selected fields) that all items of an array share."""
         item = self._item
         if item is None:
             item = self._item = self._selection.below(self, [], (), True)
         return item
 
     def lone(self) -> Spot:
-        """Returns the spot of a top-level scalar. Raises NotUnderstood for a masked record value, because a
-        scalar has no fields to select.
+        """Returns the `Spot` (position in the tree of selected fields) of a top-level scalar. Raises
+        NotUnderstood for a masked record value, because a scalar has no fields to select.
         """
         return self._selection.lone()
 
@@ -297,7 +297,7 @@ class Selection:
 
     def _without_exceptions(self, step: _Step, weak: bool) -> _Step:
         """Returns a copy of `step` without `except` effects. The copy is cached, or a recursive type would
-        reach a new spot at each level.
+        create a new `Spot` (state of the field selection automaton) at each level.
         """
         if step.dotted:
             return step
@@ -346,8 +346,8 @@ class Selection:
         return pattern
 
     def mask_of(self, covers: tuple[_Cover, ...]) -> Mask | None:
-        """Returns the mask for a spot, or None. If the rules' patterns differ, the plain mask is used, which
-        reveals nothing.
+        """Returns the mask for a field, or None; `covers` says how each rule treats that field. If the rules'
+        patterns differ, the plain mask is used, which reveals nothing.
         """
         masking = [at for at, each in enumerate(covers) if each.selected or each.rest or each.weakly_selected]
         if not masking:

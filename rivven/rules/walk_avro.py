@@ -19,7 +19,7 @@ EMPTY_ITEMS_MAX: Final = 100_000
 """The most zero-length items in all arrays of one value. A few bytes could declare billions of them."""
 
 PLACES_MAX: Final = 200_000
-"""The most (schema node, spot) pairs that a walker caches."""
+"""The most pairs of schema node and `Spot` (position in the tree of selected fields) that a walker caches."""
 
 _WHOLE_POINTERS_MAX: Final = 2_000
 _POINTER_LENGTH_MAX: Final = 200
@@ -64,7 +64,7 @@ _CUT_OFF: Final = "the value is cut off"
 
 
 class _AvroPlace:
-    """A node of the schema at a spot of the selection. Its children are made when it is first reached."""
+    """An Avro schema node at one position in the tree of selected fields. Its children are built lazily."""
 
     def __init__(self, index: i64, kind: str, size: i64, logical: str, spot: Spot, field: str) -> None:
         self.index = index

@@ -163,7 +163,7 @@ class Guide:
 
     def __init__(self, spot: Spot | None = None) -> None:
         self.spot = spot
-        """If set, this spot is used in place of the spot that the value's position would give."""
+        """If set, overrides the value's own `Spot` (its position in the tree of selected fields)."""
         self.members: dict[bytes, Guide] = {}
         self.others: Guide | None = None
         self.items: list[Guide] = []
@@ -291,8 +291,8 @@ class JsonWalker(Walker):
         depth: i64,
         field: str,
     ) -> bytes | None:
-        """Walk JSON that lies at `spot` inside a key or value. Without a spot, `data` is the whole key or
-        value.
+        """Walk JSON nested in a record's key or value, at the position `spot` in the tree of selected fields.
+        If `spot` is None, `data` is the whole key or value.
         """
         size: i64 = len(data)
         self._end = size

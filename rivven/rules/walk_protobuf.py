@@ -81,7 +81,7 @@ def _signed(number: int, bits: int) -> int:
 
 
 class _ProtoField:
-    """A field of a message type, at one `Spot` of the selection."""
+    """A field of a Protobuf message type, at one `Spot` (position in the tree of selected fields)."""
 
     def __init__(
         self, row: FieldRow, name: str, spot: Spot, mask: Mask | None, closed: frozenset[int]
@@ -106,7 +106,7 @@ class _ProtoField:
 
 
 class _ProtoNode:
-    """A message type at one `Spot` of the selection."""
+    """A Protobuf message type at one `Spot` (position in the tree of selected fields)."""
 
     def __init__(self, slots: list[_ProtoField]) -> None:
         self.slots = {slot.row.number: slot for slot in slots}

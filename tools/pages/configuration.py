@@ -21,11 +21,11 @@ _PAGE = """\
 
 This page is made from the code by `python tools/write_docs.py`; a test checks that it is up to date.
 
-One YAML file, given with `rivven server --config FILE`. It is read once and strictly: an unknown key, a
-value of the wrong type and a contradiction are refused with the file, the key and the reason.
-`rivven config check FILE` does only that, and reads the files it names as a start would, unless
-`--keys-only` says that they are elsewhere. `rivven config show FILE` prints what would be in force, and
-`rivven config defaults` prints a commented file with every key.
+The broker reads one YAML file at startup: `rivven server --config FILE`. It refuses an unknown key, a value
+of the wrong type or conflicting values, and names the file, the key and the reason.
+`rivven config check FILE` validates the file without starting a broker. It also reads the files that the
+configuration names, unless you pass `--keys-only`. `rivven config show FILE` prints the effective
+configuration, and `rivven config defaults` prints a commented file with every key.
 
 **Environment.** `RIVVEN_` and the key path in capitals, levels separated by two underscores, overrides the
 file: `RIVVEN_LISTENERS__0__BIND=0.0.0.0:9093`. Below `broker` a single underscore stands for a dot:
@@ -33,7 +33,7 @@ file: `RIVVEN_LISTENERS__0__BIND=0.0.0.0:9093`. Below `broker` a single undersco
 that names no key is refused; other `RIVVEN_` variables are left alone, because Kubernetes sets some for a
 service called rivven.
 
-**Secrets** never stand in the file. Keys that need one take a reference: `file:PATH` or `env:NAME`.
+**Secrets** are never written in the file. Their keys take a reference: `file:PATH` or `env:NAME`.
 
 ## Keys of the file
 
@@ -41,16 +41,16 @@ service called rivven.
 |---|---|---|
 {keys}
 
-These are refused unless the file says `insecure: true`: a listener without authentication (`plaintext`,
-`ssl`), and `sasl_plaintext` or metrics on another address than loopback. Such a broker lets everybody do
-everything, and says so at every start.
+Only `insecure: true` allows a listener without authentication (`plaintext`, `ssl`), or `sasl_plaintext` or
+metrics on an address other than loopback. Clients of a listener without authentication may then do
+everything, and the broker warns at every start.
 
 ## Broker settings
 
-Under `broker:`, by Kafka's names. A setting marked with a key of the file is set by that key and only
-reported under its Kafka name. Settings that give topics their default can be changed while the broker runs
-(IncrementalAlterConfigs on the broker); all others need a restart. With a `cluster` section, the default
-of `min.insync.replicas` is 2.
+Broker settings go under `broker:`, by their Kafka names. If the column "set by" names a configuration key,
+set that key; the Kafka name only reports the value. Defaults of topic settings can be changed while the
+broker runs (IncrementalAlterConfigs on the broker); all others need a restart. With a `cluster` section, the
+default of `min.insync.replicas` is 2.
 
 | setting | type | default | accepts | set by | meaning |
 |---|---|---|---|---|---|
@@ -58,8 +58,8 @@ of `min.insync.replicas` is 2.
 
 ## Topic settings
 
-Per topic, by CreateTopics, IncrementalAlterConfigs or `rivven topic alter NAME --set SETTING=VALUE`.
-Everything listed is enforced; what is not listed is refused.
+Set topic settings with CreateTopics, IncrementalAlterConfigs or
+`rivven topic alter NAME --set SETTING=VALUE`. Every listed setting is enforced, and others are refused.
 
 | setting | type | default | accepts | default from | meaning |
 |---|---|---|---|---|---|
@@ -67,25 +67,25 @@ Everything listed is enforced; what is not listed is refused.
 
 ## A full disk
 
-Below `log.dir.reserve.bytes` producers get KAFKA_STORAGE_ERROR; everything else goes on. When somebody else
-fills the disk to the last byte, the broker still has blocks of its own, in the file `disk-reserve` of the
-data directory: 1 MiB and twice the size of `log-checkpoint`. Only what makes room may use them, and its
-audit lines:
+When free space falls below `log.dir.reserve.bytes`, producers get KAFKA_STORAGE_ERROR; other requests still
+work. In case another program fills the disk completely, the broker preallocates the file `disk-reserve` in
+the data directory: 1 MiB plus twice the size of `log-checkpoint`. Only audit lines and these operations,
+which free space, may use that reserve:
 
 - `rivven topic delete NAME`;
 - DeleteRecords, as `kafka-delete-records.sh` sends it;
-- `rivven topic alter NAME --set retention.ms=3600000`, or a smaller `retention.bytes`: retention then looks
-  every two seconds, and files go without `file.delete.delay.ms`.
+- `rivven topic alter NAME --set retention.ms=3600000`, or a smaller `retention.bytes`: retention then runs
+  every two seconds, and deletes files without waiting for `file.delete.delay.ms`.
 
-Consumers read on. New topics, new partitions and committed offsets are refused until there is room. Of
-logins and decisions the audit log gets the first 500, then their number; with `audit.overflow: block` it
-gets all of them, for as long as the blocks last. Records are taken again as soon as the reserve is whole
-and 1 MiB is free. No restart is needed, and one does no harm. `/readyz` says no after a failed sync, not
-because the disk is full.
+On a completely full disk, consumers can still fetch, but new topics, new partitions and offset commits are
+refused. The audit log records the first 500 logins and authorisation decisions, and only counts later ones.
+With `audit.overflow: block` it records all of them, until the space in `disk-reserve` is used up.
 
-An audit log on a disk of its own has no reserve there: when that disk is full, changes are refused until it
-has room again. A data directory that was never used with a reserve needs a few MiB free for the first
-start.
+After a full disk, Produce works again once the broker has refilled `disk-reserve` and another 1 MiB is free.
+A restart is unnecessary but harmless. A full disk alone does not make `/readyz` fail; a failed fsync does.
+
+`disk-reserve` does not cover an audit log on a separate disk: while that disk is full, administrative changes
+are refused. A data directory without `disk-reserve` needs a few MiB free for the first start.
 """
 
 

@@ -42,7 +42,7 @@ _UNKNOWN_RULES: Final = "the source has rules that this version does not know: u
 _KEPT: Final = "under protect_masks it stays here as an ordinary rule, until `rivven rules remove` lifts it"
 
 STAMPS_MAX: Final = 32_767 // STAMP_LENGTH
-"""The most policy stamps that fit into the `rack_id` of one Fetch."""
+"""The most stamps (digests that identify a topic's policy version) that fit into a Fetch's `rack_id`."""
 
 _IDS_AT_ONCE: Final = 1_000
 
@@ -64,7 +64,7 @@ def client_id(region: str | None) -> str:
 
 
 def stamps(image: MetadataImage, topics: Iterable[str]) -> str:
-    """Returns the `rack_id` of a Fetch: the policy stamps of these mirrors, given by stored topic name."""
+    """Returns a Fetch's `rack_id`: the stamp (policy version digest) of each mirror, by stored topic name."""
     if not (inherited := image.inherited):
         return ""
     known = (image.topics[name].topic_id for name in dict.fromkeys(topics) if name in image.topics)
