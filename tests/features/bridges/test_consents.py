@@ -46,8 +46,8 @@ pytestmark = pytest.mark.slow
 CENTRAL, WEST, FAR = "eu-central-1", "eu-west-1", "us-west-2"
 CARD = "4111-1111-1111-1234"
 HURRY = """
-from rivven.features.bridges import following
-following.ROUND_SECONDS = 0.2
+from rivven.features.bridges import controller
+controller.ROUND_SECONDS = 0.2
 from rivven.features.bridges.serving import readers
 readers.PERIOD_SECONDS = 0.2
 """
