@@ -60,7 +60,7 @@ lint:  ## format, lint, types and import contracts
 	$(BIN)/lint-imports
 
 check: lint  ## the same and the fast tests
-	$(PYTEST) $(PARALLEL) -q tests/unit tests/architecture tests/golden
+	$(PYTEST) $(PARALLEL) -q -m "$(MARKS)" tests/unit tests/architecture tests/golden
 
 coverage:  ## the tests of `make test`, with a floor for line and branch coverage
 	@$(PYTHON) tools/environment.py dev $(VENV)
