@@ -59,6 +59,7 @@ class Partition:
         "_commit_waiters",
         "_fetch_waiters",
         "_slots",
+        "_woken_start",
         "deleted",
         "high_watermark",
         "index",
@@ -102,8 +103,10 @@ class Partition:
         log.high_watermark = lambda: self.high_watermark
         log.progress_listener = self._progressed
         log.failure_listener = self._taken_back
+        self._woken_start = log.log_start_offset
         if self.remote is not None:
             self.remote.reload()
+        self._wake_fetches()
 
     def __repr__(self) -> str:
         return f"Partition({self.topic_name}-{self.index})"
@@ -309,7 +312,7 @@ class Partition:
         self.when_committed(last_offset, callback)
 
     def add_fetch_waiter(self, waiter: Wakeable) -> None:
-        """Wake this fetch at every move of the high watermark until removed."""
+        """Wakes this fetch at every change that `Wakeable` lists, until it is removed."""
         if self._fetch_waiters is None:
             self._fetch_waiters = set()
         self._fetch_waiters.add(waiter)
@@ -349,13 +352,17 @@ class Partition:
                 self._commit_waiters.fail(StorageFailed("the log of this partition is offline"))
             if self.offline_listener is not None:
                 self.offline_listener()
-        if self._fetch_waiters and (moved or offline):
-            self._wake_fetches()
+        # The start of a tiered log is costly to compute, so any report of its progress wakes.
+        if moved or offline or log.log_start_offset != self._woken_start or self.remote or log.deleted:
+            self._woken_start = log.log_start_offset
+            if self._fetch_waiters:
+                self._wake_fetches()
 
     def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:
         """Fails the waiters from `from_offset` on: their write failed, and the offsets will be reused."""
         if self._commit_waiters:
             self._commit_waiters.fail(error, from_offset)
+        self._wake_fetches()
 
     def downloaded(self) -> None:
         """Wakes the waiting fetches when a download from the bucket has ended."""

@@ -46,7 +46,12 @@ class CommitWaiters(deque[tuple[int, Committed]]):
 
 
 class Wakeable(Protocol):
-    """A waiter that a partition wakes when its offsets move, or it goes offline or is deleted."""
+    """A waiter that a partition wakes when its high watermark or log start moves, and with them the last
+    stable offset. It is also woken when the replica begins or ceases to lead, when the partition is renamed,
+    deleted or offline, when its log was truncated or replaced, and after a download. A wake may be spurious.
+
+    An append, a change of the ISR and a change of settings wake nobody.
+    """
 
     def wake(self, partition: object, /) -> None: ...
 

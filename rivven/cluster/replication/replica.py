@@ -264,9 +264,8 @@ class Replica(Partition):
             self._advance(self.log, end)
 
     def _progressed(self, log: LogStore) -> None:
-        if not log.online:
-            self._advance(log, -1)
-        elif self._store_waiters:
+        self._advance(log, -1)
+        if self._store_waiters and log.online:
             self._store_waiters.committed(log.acknowledgeable_end)
         if self.manager is not None:
             self.manager.progressed(self)

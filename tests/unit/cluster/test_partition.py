@@ -69,6 +69,17 @@ async def test_a_parked_fetch_is_woken_by_the_commit_and_not_by_the_append(plane
     assert not not_woken.done()
 
 
+async def test_a_fetch_is_woken_by_a_new_log_start_and_not_by_progress_without_one(plane: DataPlane) -> None:
+    partition, waiter = await plane.partition(), FetchWaiter()
+    append(partition, b"a")
+    await plane.settle()
+    partition.add_fetch_waiter(waiter)
+    partition.log.advance_start(1)
+    assert waiter.take_moved() == {partition}
+    partition.log.tell_progress()
+    assert not waiter.take_moved()
+
+
 async def test_deletion_answers_everybody(plane: DataPlane) -> None:
     partition, heard, waiter = await plane.partition(), Heard(), FetchWaiter()
     partition.add_fetch_waiter(waiter)
