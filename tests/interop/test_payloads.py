@@ -6,6 +6,7 @@ import asyncio
 import os
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -103,8 +104,8 @@ def vault(directory: Path) -> Iterator[Connect]:
             auth = VaultAuth(token=SecretReference(f"file:{directory / part}"))
             return VaultProvider(VaultSettings(bao.url, auth, key="payloads"))
 
-        with pytest.raises(KeyRefused, match="permission denied"):
-            connect("consumer").wrap("", b"x", {})
+        with closing(connect("consumer")) as reader, pytest.raises(KeyRefused, match="permission denied"):
+            reader.wrap("", b"x", {})
         yield connect
 
 

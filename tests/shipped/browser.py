@@ -41,6 +41,16 @@ _FLAGS = (
 )
 _KEY_CODES = {"Enter": 13, "Tab": 9, "Escape": 27, "Home": 36, "ArrowLeft": 37, "/": 191}
 _TOP = "(document.querySelector('dialog[open]') ?? document)"
+# What Chromium answers to a script whose page is replaced before the result is sent.
+_NAVIGATED = (
+    "Inspected target navigated or closed",
+    "Execution context was destroyed.",
+    "Cannot find default execution context",
+)
+
+
+class Navigated(AssertionError):
+    """Another page has replaced the page of a script, which may or may not have run."""
 
 
 class Browser:
@@ -101,6 +111,8 @@ class Browser:
                 event == "Log.entryAdded" and facts["entry"]["source"] == "security"
             ):
                 self.errors.append(facts)
+        if message.get("error", {}).get("message") in _NAVIGATED:
+            raise Navigated(message)
         assert "error" not in message, message
         return message["result"]
 
@@ -118,12 +130,15 @@ class Browser:
         return result["result"].get("value")
 
     def until(self, script: str):
+        """Wait for a true result, on this page or on a later one. The script must be safe to repeat."""
         deadline = time.monotonic() + WAIT_SECONDS_MAX
-        while not (value := self.run(script)):
+        while True:
+            with suppress(Navigated):
+                if value := self.run(script):
+                    return value
             assert not self.errors, self.errors
             assert time.monotonic() < deadline, f"never true: {script}\n{self.text()}"
             time.sleep(0.03)
-        return value
 
     def open(self, url: str) -> None:
         self.call("Page.navigate", url=url)
@@ -150,14 +165,20 @@ class Browser:
         self.until(f"{json.dumps(texts)}.every((text) => {page}.includes(text))")
 
     def loses(self, text: str) -> None:
-        self.until(f"!document.body.innerText.includes({json.dumps(text)})")
+        self.until(f"document.body?.innerText.includes({json.dumps(text)}) === false")
 
     def click(self, text: str, row: str = "") -> None:
         """Click the visible button, link or checkbox with this text, in the table row that contains `row`."""
-        self.until(f"""[...{_TOP}.querySelectorAll("a, button, label.check")].some((e) =>
+        found = f"""[...{_TOP}.querySelectorAll("a, button, label.check")].filter((e) =>
             e.textContent === {json.dumps(text)} && e.checkVisibility() && !e.ariaBusy
-            && (e.closest("tr")?.textContent ?? "").includes({json.dumps(row)})
-            && (e.focus(), e.click(), true))""")
+            && (e.closest("tr")?.textContent ?? "").includes({json.dumps(row)}))"""
+        # The click is apart from the wait, because a click whose answer is lost must not be repeated.
+        while self.until(f"{found}.length"):
+            try:
+                if self.run(f"{found}.some((e) => (e.focus(), e.click(), true))"):
+                    return
+            except Navigated:
+                return
 
     def enter(self, **values: object) -> None:
         """Fill in the fields with these names."""

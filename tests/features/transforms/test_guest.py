@@ -1,7 +1,6 @@
 """The host of guests: what passes through, and how each kind of bad module ends."""
 
 import os
-import threading
 
 import pytest
 from hypothesis import given, settings
@@ -11,6 +10,7 @@ from rivven_connect import guest_abi
 from rivven_connect.guest import Budgets, Guest, GuestFailed, Input, ModuleRefused, Output
 from tests.features.transforms import guests
 from tests.features.transforms.guests import module
+from tests.shipped.threads import NewThreads
 
 PATIENT = Budgets(seconds=100)
 RECORDS = [
@@ -105,13 +105,14 @@ FAILURES = {
 @pytest.mark.parametrize("name", FAILURES)
 def test_a_bad_guest_ends_with_one_line_and_starts_anew(name):
     code, reason, words = FAILURES[name]
+    threads = NewThreads("guest")
     with started(code, output_bytes=1 << 20) as guest:
         with pytest.raises(GuestFailed, match=words) as failed:
             guest.transform(inputs(b"good", b"bad", b"good"))
         assert (failed.value.reason, failed.value.index) == (reason, 1)
         assert str(failed.value).isprintable() and "secret" not in str(failed.value)
         assert [output.value for output in guest.transform(inputs(b"good"))] == [b"good"]
-    assert "guest" not in [thread.name for thread in threading.enumerate()]
+    assert not threads.alive()
 
 
 @pytest.mark.slow
@@ -217,10 +218,11 @@ REFUSALS = {
 @pytest.mark.parametrize("name", REFUSALS)
 def test_a_module_is_refused_with_one_line(name):
     code, words = REFUSALS[name]
+    threads = NewThreads("guest")
     with pytest.raises(ModuleRefused, match=words) as refused:
         started(code)
     assert str(refused.value).isprintable()
-    assert "guest" not in [thread.name for thread in threading.enumerate()]
+    assert not threads.alive()
 
 
 def test_a_module_that_begins_with_too_much_memory_is_refused():

@@ -12,6 +12,8 @@ from rivven_client.payload_format import NONCE_BYTES, KeyHeader, PayloadDamaged,
 from rivven_client.payload_keys import PayloadKeys
 from rivven_client.payloads import Payloads
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
+from tests.shipped.threads import NewThreads
+from tests.shipped.waiting import until
 from tests.unit.keys.clock import HandClock
 from tests.unit.keys.scripted_provider import ScriptedProvider
 
@@ -34,11 +36,11 @@ class World:
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    made = World()
+    made, renewals = World(), NewThreads("payload-key")
     yield made
     for keys in made.made:
         keys.close()
-    assert not [item for item in threading.enumerate() if item.name == "payload-key"]
+    until(lambda: not renewals.alive())  # A renewal unregisters itself just before its thread ends.
 
 
 def replaced(keys: PayloadKeys, old: PayloadSeal, uses: int = 1) -> PayloadSeal:

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import os
-import threading
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -12,6 +11,7 @@ import pytest
 
 from rivven.core.file_events import EventListener, FileEvents
 from rivven.core.file_places import WatchedDirectory
+from tests.shipped.threads import NewThreads
 from tests.unit.descriptors import open_files
 from tests.unit.waiting import until
 
@@ -21,10 +21,6 @@ LONG_S = 20.0
 def directory(path: Path) -> WatchedDirectory:
     status = path.stat()
     return WatchedDirectory(str(path), status.st_dev, status.st_ino)
-
-
-def threads() -> list[threading.Thread]:
-    return [thread for thread in threading.enumerate() if thread.name == "file-events"]
 
 
 def instances() -> int:
@@ -54,9 +50,10 @@ async def silent(listener: EventListener, seconds: float) -> bool:
 
 @pytest.fixture
 async def events() -> AsyncIterator[FileEvents]:
+    threads, earlier = NewThreads("file-events"), instances()
     yield FileEvents(start_s=0.0, retry_s=0.2, pause_s=0.01)
-    await until(lambda: not threads())
-    await until(lambda: instances() == 0)  # which its own thread gives back
+    await until(lambda: not threads.alive())
+    await until(lambda: instances() <= earlier)  # which its own thread gives back
 
 
 @pytest.mark.parametrize("steps", range(6))
@@ -106,19 +103,21 @@ async def test_who_begins_to_listen_is_woken_for_what_came_before(events: FileEv
 
 
 async def test_one_thread_and_one_instance_serve_all(events: FileEvents, tmp_path: Path) -> None:
+    threads, earlier = NewThreads("file-events"), instances()
     with events.listener() as one, events.listener() as other:
         for listener, name in ((one, "a"), (other, "b")):
             (tmp_path / name).mkdir()
             listener.listen(frozenset({directory(tmp_path / name)}))
         await until(lambda: one.told and other.told)
-        await until(lambda: instances() == 1)
-        assert len(threads()) == 1
+        await until(lambda: 0 < instances() <= earlier + 1)
+        assert len(threads.alive()) == 1
 
 
 async def test_who_does_not_listen_is_not_told_and_costs_nothing(events: FileEvents) -> None:
+    threads = NewThreads("file-events")
     with events.listener() as listener:
         assert not listener.told
-        assert not threads()
+        assert not threads.alive()
 
 
 async def test_a_new_directory_is_told_of_and_those_from_before_stay(

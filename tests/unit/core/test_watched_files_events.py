@@ -5,7 +5,6 @@ import os
 import shutil
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -18,6 +17,7 @@ from rivven.core import file_places
 from rivven.core.file_events import FileEvents
 from rivven.core.file_places import WatchedDirectory
 from rivven.core.watched_files import WatchedFiles
+from tests.shipped.threads import NewThreads
 from tests.unit.waiting import until
 
 LONG_S = 20.0
@@ -57,8 +57,9 @@ class Run:
 
 @pytest.fixture
 async def events() -> AsyncIterator[FileEvents]:
+    threads = NewThreads("file-events")
     yield FileEvents(start_s=0.0, retry_s=0.2, pause_s=0.01)
-    await until(lambda: not any(item.name == "file-events" for item in threading.enumerate()))
+    await until(lambda: not threads.alive())
 
 
 @asynccontextmanager
@@ -201,13 +202,14 @@ async def test_where_events_would_not_tell_the_files_are_polled(
     mounts = tmp_path / "mountinfo"
     mounts.write_text("27 1 0:44 / / rw - nfs4 server:/it rw\n")
     monkeypatch.setattr(file_places, "MOUNTS", mounts)
+    threads = NewThreads("file-events")
     path = tmp_path / "users.yaml"
     path.write_text("a")
     async with running(events, path) as run:
         for calls in range(1, 4):
             path.write_text("b" * calls)
             await run.sees(calls)
-            assert not any(item.name == "file-events" for item in threading.enumerate())
+            assert not threads.alive()
 
 
 class Mute(FileEvents):

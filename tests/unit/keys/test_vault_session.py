@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import ssl
-import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +16,7 @@ from rivven.testing.canary import leaks
 from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from rivven_keys.vault_session import VaultSession, renewal_delay
 from tests.shipped.pki import make_pki
+from tests.shipped.threads import NewThreads
 from tests.shipped.transit import POD, ROLE, ROOT_TOKEN, Token, TransitServer
 from tests.shipped.waiting import until
 from tests.unit.keys.clock import HandClock
@@ -222,11 +222,12 @@ def test_a_renewal_that_fails_is_tried_again(
 
 def test_closing_ends_the_renewal(server: TransitServer, connect: Connect) -> None:
     server.tokens[ROOT_TOKEN] = Token(lease=2, grace=60, renewable=True)
-    session = connect()
+    session, renewals = connect(), NewThreads("vault-renewal")
     session.get(KEY)
+    assert renewals.alive()
     session.close()
     session.close()
-    assert not [thread for thread in threading.enumerate() if thread.name == "vault-renewal"]
+    until(lambda: not renewals.alive(), WAIT_SECONDS_MAX)  # `close` waits only briefly for a renewal.
 
 
 @pytest.mark.parametrize(
