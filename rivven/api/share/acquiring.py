@@ -10,11 +10,10 @@ from rivven.api.memory import MemoryBudget
 from rivven.api.share.answer import Answer
 from rivven.api.share.partition_reader import Found, Reading
 from rivven.api.share.relay import Relay
-from rivven.api.share.sessions import ShareSession
+from rivven.api.share.sessions import LOOK_SECONDS, ShareSession
 from rivven.api.topic_handle import TopicHandles
 from rivven.cluster.metadata.group_configs import ISOLATION, OFFSET_RESET, GroupConfigs
 from rivven.cluster.partition import Partition
-from rivven.cluster.waiting import FetchWaiter
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError
 from rivven.groups.share.commands import Acquire, FindPositions, Place, SharePosition
@@ -24,20 +23,9 @@ from rivven.protocol import messages as m
 RECORD_LIMIT = 1
 """The acquire mode in which max_records is exact (KIP-1206)."""
 
-LOOK_SECONDS = 1.0
-"""A parked fetch asks again this often, because nothing announces an expired lock or a new coordinator."""
-
 PLACES_PER_LOOK = 64
 PLACES_PER_COMMAND = 16
 """The most partitions in one command. Their largest windows fit the 16 MiB that a group writes at once."""
-
-
-class FetchQueue(asyncio.Lock):
-    """Serialises a share group's fetches on this node, which would otherwise all read the same records."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.waiters: set[FetchWaiter] = set()
 
 
 class Acquisition:
@@ -60,44 +48,32 @@ class Acquisition:
         configs, group_id = relay.image().of(GroupConfigs), self._group_id
         committed_only = configs.text(group_id, ISOLATION) == "read_committed"
         self._reading = Reading(handles, answer.context, configs.text(group_id, OFFSET_RESET), committed_only)
-        self._places: dict[Partition, Place] = {}
-        """The topic id and index of each partition that wakes this fetch."""
-        self._waiter = FetchWaiter()
         self._commits = handles.commits
         self._tried: dict[Place, SharePosition] = {}
         self.sent: dict[str, int] = {}
         """Bytes by topic."""
 
-    async def run(self, line: FetchQueue) -> None:
+    async def run(self) -> None:
         """Fill the answer, or wait until its time is up."""
-        loop, request, waiter = asyncio.get_running_loop(), self._request, self._waiter
-        deadline = loop.time() + min(max(request.max_wait_ms, 0), MAX_WAIT_MS) / 1000
-        look_at = 0.0
-        line.waiters.add(waiter)
-        try:
-            while True:
-                woken, moved, now = waiter.arm(), waiter.take_moved(), loop.time()
-                places = [
-                    self._places[each]
-                    for each in moved
-                    if isinstance(each, Partition) and each in self._places
-                ]
-                if now >= look_at or request.min_bytes > 1:
-                    places, look_at = list(self._session.places), now + LOOK_SECONDS
-                await self._in_turn(line, places, deadline)
-                if self._answer.due or now >= deadline:
-                    return
-                await asyncio.wait([woken], timeout=min(deadline, look_at) - loop.time())
-                this_turn().again()
-        finally:
-            line.waiters.remove(waiter)
-            for partition in self._places:
-                partition.remove_fetch_waiter(waiter)
+        loop, session, first = asyncio.get_running_loop(), self._session, True
+        deadline = loop.time() + min(max(self._request.max_wait_ms, 0), MAX_WAIT_MS) / 1000
+        while session.epoch == self._epoch:
+            session.news.clear()
+            now = loop.time()
+            all_topics, first = first or now >= session.look_at, False
+            if all_topics or session.pending:
+                await self._in_turn(deadline, all_topics)
+            if self._answer.due or now >= deadline:
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(min(deadline, session.look_at)):
+                    await session.news.wait()
+            this_turn().again()
 
-    async def _in_turn(self, line: FetchQueue, places: list[Place], deadline: float) -> None:
+    async def _in_turn(self, deadline: float, all_topics: bool) -> None:
+        """Tries the pending partitions. With `all_topics`, the topics without any are authorised too."""
         loop, answer, request = asyncio.get_running_loop(), self._answer, self._request
-        if not places:
-            return
+        session, line = self._session, self._session.line
         try:
             async with asyncio.timeout_at(deadline + LOOK_SECONDS):
                 await line.acquire()
@@ -107,17 +83,21 @@ class Acquisition:
             this_turn().again()
             if not answer.may_still_read(self._group_id):
                 raise RivvenError("not authorised for this group", ErrorCode.GROUP_AUTHORIZATION_FAILED)
-            if self._session.epoch != self._epoch:  # The member has abandoned this request.
+            if session.epoch != self._epoch:  # The member has abandoned this request.
                 answer.due = True
                 return
-            await answer.authorise(places)
+            session.look_again(loop.time())
+            places = list(session.pending)
+            await answer.authorise(session.topics if all_topics else (topic_id for topic_id, _ in places))
+            if answer.refused:
+                places += [p for p in session.places if p[0] in answer.refused and p not in session.pending]
             self._tried.clear()
             min_bytes = min(request.min_bytes, request.max_bytes) if loop.time() < deadline else 0
             turn_end = loop.time() + LOOK_SECONDS
             # Clients expect no coordinator error in a ShareFetch. Their heartbeats report the problem.
             with suppress(RivvenError):
                 while await self._attempt(places, min_bytes) and loop.time() < turn_end:
-                    pass
+                    places = [place for place in places if place in session.pending]
         finally:
             line.release()
 
@@ -137,6 +117,8 @@ class Acquisition:
                         self._tried[place], adjustments[place] = position, Found(offer)
                     elif position.offset is not None and position.offset < self._reading.bound(partition):
                         ready.append((place, partition, position))
+                    else:
+                        self._session.drained(place)
                 except RivvenError as error:
                     self._answer.fail(place, error.code)
             async for part in this_turn().slices(adjustments.items(), PLACES_PER_COMMAND):
@@ -157,9 +139,7 @@ class Acquisition:
         except RivvenError as error:
             self._answer.fail(place, error.code)
             return None
-        if partition not in self._places:
-            self._places[partition] = place
-            partition.add_fetch_waiter(self._waiter)
+        self._session.watch(place, partition)
         # A new leader does not know the latest offset until its followers have fetched.
         return partition if partition.high_watermark >= partition.epoch_start else None
 
@@ -234,8 +214,6 @@ class Acquisition:
                     for run in finds[place].split(runs, 0 if command.exact else request.batch_size)
                 ]
                 self.sent[name] = self.sent.get(name, 0) + len(records)
-                session.served.add(place)
-                if place in session.places:
-                    session.places[place] = session.places.pop(place)
+                session.delivered(place)
                 if this_turn().over():
                     await this_turn().next()

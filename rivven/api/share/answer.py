@@ -68,10 +68,10 @@ class Answer:
         else:
             entry.error_code = code
 
-    async def authorise(self, places: Iterable[Place]) -> None:
+    async def authorise(self, topic_ids: Iterable[UUID]) -> None:
         """Fill `names` and `refused`. A repetition is audited only if it finds a permission revoked."""
         gate, turn = self.context.names, this_turn()
-        for topic_id in {place[0] for place in places} - self.refused.keys():
+        for topic_id in set(topic_ids) - self.refused.keys():
             if (topic := gate.by_id(topic_id)) is None:
                 self.refused[topic_id] = ErrorCode.UNKNOWN_TOPIC_ID
             elif topic_id not in self.names:

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import groupby
-from weakref import WeakValueDictionary
 
 from rivven.api.context import RequestContext
 from rivven.api.memory import MemoryBudget
-from rivven.api.share.acquiring import PLACES_PER_COMMAND, RECORD_LIMIT, Acquisition, FetchQueue
+from rivven.api.share.acquiring import PLACES_PER_COMMAND, RECORD_LIMIT, Acquisition
 from rivven.api.share.answer import Answer, Response
 from rivven.api.share.groups import check_ids
 from rivven.api.share.relay import Relay
@@ -52,7 +50,6 @@ class ShareFetchHandler:
         self._metrics = metrics
         self._bytes_max = bytes_max
         self._sessions = ShareSessions(sessions_max)
-        self._lines: WeakValueDictionary[str, FetchQueue] = WeakValueDictionary()
 
     async def handle(self, context: RequestContext, request: _Request) -> Response:
         answer, image, group_id = Answer(context), self._relay.image(), request.group_id or ""
@@ -71,10 +68,10 @@ class ShareFetchHandler:
             ):
                 request.max_bytes = min(request.max_bytes, room)
                 acquisition = Acquisition(self._relay, self._handles, self._budget, session, request, answer)
-            await answer.authorise(named)
+            await answer.authorise(topic_id for topic_id, _ in named)
             await self._acknowledge(answer, request, named, session)
             if acquisition is not None:
-                await acquisition.run(self._lines.setdefault(group_id, FetchQueue()))
+                await acquisition.run()
                 context.fetched = acquisition.sent
                 self._metrics.fetched(sum(acquisition.sent.values()))
         except RivvenError as error:
@@ -114,10 +111,11 @@ class ShareFetchHandler:
         session = self._sessions.advance(key, epoch, connection.id)
         if isinstance(request, ShareFetchRequest) and epoch != CLOSE:
             before = len(session.places)
-            session.places.update(dict.fromkeys(named))
+            for place in named:
+                session.add(place)
             for topic in request.forgotten_topics_data:
                 for index in topic.partitions:
-                    session.places.pop((topic.topic_id, index), None)
+                    session.forget((topic.topic_id, index))
             if epoch == OPEN or len(session.places) > before:
                 self._sessions.keep(key, session, lambda: {each.id for each in connection.sessions.all()})
             if len(session.served) > 2 * len(session.places) + PLACES_PER_COMMAND:
@@ -145,11 +143,7 @@ class ShareFetchHandler:
             for (place, spans), code in zip(some, codes, strict=True):
                 if spans:
                     answer.acknowledged(place, code)
-                if line := self._lines.get(group_id):
-                    with suppress(RivvenError):
-                        partition = self._relay.led(place)
-                        for waiter in line.waiters:
-                            waiter.wake(partition)
+                session.line.changed(place)  # Records may be released, or a full window may have room.
 
     async def _submit(self, group_id: str, command: Acknowledge, deadline: float) -> list[ErrorCode]:
         while asyncio.get_running_loop().time() < deadline:

@@ -1,11 +1,14 @@
-"""Share sessions: the partitions that a member fetches from this node, and the order of its requests."""
+"""Share sessions: the partitions that a member fetches from this node, and which of them have changed."""
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, field
+from uuid import UUID
+from weakref import WeakValueDictionary
 
+from rivven.cluster.partition import Partition
 from rivven.core.shares import tenant_of_holder
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.share.commands import Place
@@ -18,30 +21,131 @@ PARTITIONS_MAX = 20_000
 
 ALL_PARTITIONS_MAX = 500_000
 
+LOOK_SECONDS = 1.0
+"""A group asks about unchanged partitions this often, because its coordinator does not announce an expired
+lock, or a release through another node."""
+
 Key = tuple[object, str, str]
 """The principal, the group and the member."""
 
 
-@dataclass(slots=True, eq=False)
+class FetchQueue(asyncio.Lock):
+    """Serialises a share group's fetches on this node, which would otherwise all read the same records."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.sessions: dict[ShareSession, None] = {}
+        """The group's sessions, with the one that got records longest ago first."""
+        self.look_at = 0.0
+        self.drained: set[Place] = set()
+        """The partitions in which a member found nothing to acquire during the interval before `look_at`."""
+
+    def changed(self, place: Place) -> None:
+        """Wakes the sessions in their order, so that the members take turns at new records."""
+        for session in self.sessions:
+            session.changed(place)
+
+
 class ShareSession:
-    connection_id: str
-    epoch: int = OPEN
-    places: dict[Place, None] = field(default_factory=dict)
-    """The session's partitions, with the one that delivered records longest ago first."""
-    served: set[Place] = field(default_factory=set)
-    """The partitions in which the member may hold locks, even if it no longer fetches from them."""
+    """One member's partitions. Each is `pending`, or wakes the session at its next change.
+
+    A partition wakes the session once for each `watch`, so an abandoned session costs producers nothing.
+    """
+
+    __slots__ = ("connection_id", "epoch", "line", "look_at", "news", "pending", "places", "served", "topics")
+
+    def __init__(self, connection_id: str, line: FetchQueue) -> None:
+        self.connection_id = connection_id
+        self.line = line
+        self.epoch = OPEN
+        self.places: dict[Place, Partition | None] = {}
+        """The session's partitions, each with its local replica while that is watched."""
+        self.topics = Counter[UUID]()
+        """The number of `places` in each topic."""
+        self.pending: dict[Place, None] = {}
+        """The partitions that may have records or an error. One that has delivered goes to the end."""
+        self.served: set[Place] = set()
+        """The partitions in which the member may hold locks, even if it no longer fetches from them."""
+        self.news = asyncio.Event()
+        self.look_at = 0.0
+        line.sessions[self] = None
+
+    def add(self, place: Place) -> None:
+        if place not in self.places:
+            self.places[place] = None
+            self.topics[place[0]] += 1
+        self.pending[place] = None
+
+    def forget(self, place: Place) -> None:
+        if place in self.places:
+            if (partition := self.places.pop(place)) is not None:
+                partition.remove_fetch_waiter(self)
+            self.pending.pop(place, None)
+            self.topics[place[0]] -= 1
+            if not self.topics[place[0]]:
+                del self.topics[place[0]]
+
+    def close(self) -> None:
+        self.epoch = CLOSE
+        del self.line.sessions[self]
+        for partition in filter(None, self.places.values()):
+            partition.remove_fetch_waiter(self)
+        self.places.clear()
+        self.pending.clear()
+        self.news.set()
+
+    def watch(self, place: Place, partition: Partition) -> None:
+        """Registers with a partition. Call it before asking the coordinator, so that no change is missed."""
+        if place in self.places:
+            self.places[place] = partition
+            partition.add_fetch_waiter(self)
+
+    def wake(self, partition: object, /) -> None:
+        assert isinstance(partition, Partition)
+        if self.places.get(place := (partition.topic_id, partition.index)) is not None:
+            self.line.changed(place)
+
+    def changed(self, place: Place) -> None:
+        """Makes a watched partition pending, and wakes the parked fetch. Any other is pending already."""
+        if (partition := self.places.get(place)) is not None:
+            partition.remove_fetch_waiter(self)
+            self.places[place] = self.pending[place] = None
+            self.news.set()
+
+    def drained(self, place: Place) -> None:
+        """Notes that a partition has nothing to acquire, unless it has changed since `watch`."""
+        if self.places.get(place) is not None:
+            self.pending.pop(place, None)
+            self.line.drained.add(place)
+
+    def delivered(self, place: Place) -> None:
+        self.served.add(place)
+        if place in self.pending:
+            self.pending[place] = self.pending.pop(place)
+            self.line.sessions[self] = self.line.sessions.pop(self)
+
+    def look_again(self, now: float) -> None:
+        """Once in each interval, makes the partitions pending that no other member has found drained."""
+        line = self.line
+        if now >= line.look_at:
+            line.look_at = now + LOOK_SECONDS
+            line.drained.clear()
+        if self.look_at != line.look_at:
+            self.look_at = line.look_at
+            self.pending.update((place, None) for place in self.places if place not in line.drained)
 
 
 class ShareSessions:
     def __init__(self, sessions_max: int) -> None:
         self._sessions_max = sessions_max
         self._sessions: dict[Key, ShareSession] = {}
+        self._lines: WeakValueDictionary[str, FetchQueue] = WeakValueDictionary()
 
     def advance(self, key: Key, epoch: int, connection_id: str) -> ShareSession:
         """Returns a request's session with its epoch advanced. Call `keep` afterwards to store a new one."""
         session = self._sessions.get(key)
         if epoch == OPEN:
-            session = ShareSession(connection_id)
+            session = ShareSession(connection_id, self._lines.setdefault(key[1], FetchQueue()))
             self._end(key)
         elif session is None:
             raise RivvenError("there is no such share session", ErrorCode.SHARE_SESSION_NOT_FOUND)
@@ -84,7 +188,7 @@ class ShareSessions:
 
     def _end(self, key: Key) -> None:
         if session := self._sessions.pop(key, None):
-            session.epoch = CLOSE
+            session.close()
 
 
 def _party(key: Key) -> object:
