@@ -310,7 +310,8 @@ storage:
     data_keys_max: 4096
     # How long an unused data key stays cached.
     data_key_lifetime_secs: 3600
-    # Memory for the newest batches, decrypted.
+    # Memory for the newest batches of all topics, in plain. It is part of limits.response_memory_bytes,
+    # and at most a quarter of that.
     hot_tail_bytes: 67108864
     # Speed of re-encryption in the background.
     reencrypt_bytes_per_second: 50000000

@@ -46,6 +46,8 @@ class MemoryBudget:
     def __init__(self, total_bytes: int) -> None:
         self.total_bytes = total_bytes
         self.used_bytes = 0
+        self.cached_bytes = 0
+        """The part of the response budget that the logs' newest batches take (`log.hot_tail`)."""
         self._shares = Ledger()
         self._waiting: dict[Hashable, deque[tuple[int, Callable[[Lease], None]]]] = {}
         """The waiting lease requests by principal. The principal that was served longest ago comes first."""
@@ -59,7 +61,7 @@ class MemoryBudget:
 
         `floor` is one batch, so the overrun is bounded by connections times the largest message.
         """
-        shares, total = self._shares, self.total_bytes
+        shares, total = self._shares, self.total_bytes - self.cached_bytes
         shared = min(wanted, max(0, total - shares.used) // FAIR_SHARE, shares.room(who, total))
         return Lease(self, who, max(shared, min(floor, wanted)), shared)
 

@@ -2,8 +2,9 @@
 
 A connection gets a handle for each topic that it uses. Both ways of Produce check and append through it.
 Fetch, ShareFetch and ListOffsets read through it, and with them the console. A rule about records therefore
-belongs in `check` or in `read`. A handle knows no rights: every request must have been allowed before it
-appends or reads. Only the right to lift a mask is asked for here, at each read.
+belongs in `check` or in `read`, and `read_tail` must decline where it applies. A handle knows no rights:
+every request must have been allowed before it appends or reads. Only the right to lift a mask is asked for
+here, at each read.
 """
 
 from __future__ import annotations
@@ -296,6 +297,25 @@ class TopicHandle:
         if self._foreign:
             return self.rules.masks_through(self.export, self.subject if audited else None)
         return self.rules.masks_for(context.access, audited=audited)
+
+    def read_tail(
+        self, partition: Partition, offset: int, bytes_max: int, committed_only: bool, at_least_one: bool
+    ) -> tuple[list[Buffer], int] | None:
+        """Returns the buffers and size that `read` would, if they are in memory and need no further work.
+
+        Otherwise it returns None, and the caller must await `read`, which also raises every error.
+        """
+        log, rules = partition.log, self.rules
+        tail = log.hot_tail  # A log that is deleted, kept, offline or being truncated has none.
+        if tail is None or (rules is not None and rules.masks) or (self._foreign and self.export is None):
+            return None
+        if committed_only and log.transactions is not None:
+            return None
+        bound = partition.high_watermark
+        found = tail.read(offset, bytes_max if bytes_max < TURN_BYTES else TURN_BYTES, bound, at_least_one)
+        if found is None or (bytes_max > TURN_BYTES and found[3] < bound):
+            return None
+        return found[:2]
 
     async def read(
         self,

@@ -69,6 +69,8 @@ def serve_kafka(
     """Build the table of APIs, and accept connections. Raises StartFailed."""
     requests = MemoryBudget(s.config.limits.request_memory_bytes)
     responses = MemoryBudget(s.config.limits.response_memory_bytes)
+    assert s.storage.directory is not None
+    s.storage.directory.hot_memory.budget = responses
     s.metrics.watch_memory(lambda: requests.used_bytes, lambda: responses.used_bytes)
     limiting = Limiting(s.config, s.metadata, s.clock, s.metrics)
     s.handles = handles = TopicHandles(

@@ -99,6 +99,7 @@ class Partition:
     def attach(self, log: PartitionLog) -> None:
         """Makes `log` this partition's log, and subscribes to its progress and its write failures."""
         self.log = log
+        self._own_tail()
         self.high_watermark = log.acknowledgeable_end
         log.high_watermark = lambda: self.high_watermark
         log.progress_listener = self._progressed
@@ -326,11 +327,18 @@ class Partition:
 
     def rename(self, topic_name: str) -> None:
         self.topic_name, self.kept = topic_name, is_kept(topic_name)
+        self._own_tail()
         self._wake_fetches()
+
+    def _own_tail(self) -> None:
+        """Charge the log's cache to this topic. No record of a deleted or kept topic stays in memory."""
+        self.log.drop_tail()
+        self.log.tail_owner = None if self.kept or self.deleted else self.topic_name
 
     def retire(self) -> None:
         """Answer all waiters and refuse later requests, because the topic was deleted."""
         self.deleted = True
+        self._own_tail()
         self.log.progress_listener = None
         self.log.failure_listener = None
         if self._commit_waiters is not None:

@@ -221,7 +221,11 @@ class EncryptionConfig(Strict):
         default=3_600.0, description="How long an unused data key stays cached."
     )
     hot_tail_bytes: int = Field(
-        default=67_108_864, ge=0, le=1 << 40, description="Memory for the newest batches, decrypted."
+        default=67_108_864,
+        ge=0,
+        le=1 << 40,
+        description="Memory for the newest batches of all topics, in plain. It is part of "
+        "limits.response_memory_bytes, and at most a quarter of that.",
     )
     reencrypt_bytes_per_second: int = Field(
         default=50_000_000, ge=65_536, le=1 << 40, description="Speed of re-encryption in the background."

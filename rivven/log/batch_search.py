@@ -18,6 +18,8 @@ ReadChunk = Callable[[int, int], Buffer | None]
 
 READ_BYTES_MIN = 16 << 10
 """The smallest read. Finding the batch of an offset takes up to an index interval and a header."""
+JOINED_BYTES_MAX = 4096
+"""Smaller batches are joined, because a buffer for each would cost more than copying them."""
 SPAN_BYTES_MIN = 64 << 10
 """Smaller ranges are copied, not sent as a `FileSpan`, which costs system calls and a send of its own."""
 SPAN_BYTES_PER_BATCH = 32 << 10

@@ -18,10 +18,10 @@ from rivven.errors import DiskFull, RivvenError, StorageFailed
 from rivven.log.checkpoint import CheckpointManager, DurableEnds
 from rivven.log.committer import Committer
 from rivven.log.encryption.frame_buffers import FrameBuffers
-from rivven.log.encryption.hot_tail import HotMemory
 from rivven.log.encryption.sealing import KeyUnavailable, Seal, SegmentHeader, SegmentKeys
 from rivven.log.epoch_saver import EpochSaver
 from rivven.log.files import NO_SPACE, FileCache, Files, PatientFiles
+from rivven.log.hot_tail import HotMemory
 from rivven.log.reserve import DiskReserve
 from rivven.log.segment import PinBudget
 from rivven.log.segment_index import IndexMemory
@@ -97,7 +97,7 @@ class LogLimits:
     reader_threads: int = 4
     """Threads for reads that would block: enough to keep a disk's queue busy."""
     hot_tail_bytes: int = 64 << 20
-    """Size of the cache for the newest batches of sealed segments, which up-to-date consumers read."""
+    """Size of the cache for the newest batches, which up-to-date consumers read."""
 
 
 class LogContext:
@@ -155,7 +155,7 @@ class LogContext:
     ) -> None:
         self.keys = keys
         """Without keys, no segment can be sealed or decrypted."""
-        self.hot_memory = HotMemory(limits.hot_tail_bytes)
+        self.hot_memory = HotMemory(limits.hot_tail_bytes, threads)
         self.frames = FrameBuffers()
         self.loads = 0
         """How many logs were opened since the start."""
@@ -277,6 +277,7 @@ class LogContext:
         self._closed = True
         self.durable_ends.close()
         self.epoch_saver.close()
+        self.hot_memory.close()
         for worker in (self.writer, self.readers, self.janitor):
             worker.close()
         self.cache.clear()

@@ -92,6 +92,7 @@ class LogDirectory:
         """Bytes that recovery has cut off logs since this start."""
         self._synced = state.synced
         self._context = context
+        self.hot_memory = context.hot_memory
         self._keeper = context.checkpoints
         self._lock = lock
         self._logs: dict[PartitionKey, PartitionLog] = {}

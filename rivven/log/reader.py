@@ -1,9 +1,9 @@
 """Reading one partition's log by offset and by time.
 
-Bytes in the page cache are read on the event loop. All others come from the segment's `ByteSource`, on the
-directory's reader threads. A read is repeated when its segment was replaced meanwhile. A search by time uses
-the time index to find one batch, which is opened off the loop. A batch whose records do not decode is the
-client's own data and is skipped.
+The newest batches come from `hot_tail`, and bytes in the page cache are read on the event loop. All others
+come from the segment's `ByteSource`, on the directory's reader threads. A read is repeated when its segment
+was replaced meanwhile. A search by time uses the time index to find one batch, which is opened off the loop.
+A batch whose records do not decode is the client's own data and is skipped.
 """
 
 from __future__ import annotations
@@ -90,11 +90,11 @@ class LogReader:
         loaded = self._readable(offset)
         if offset >= upper_bound:
             return ReadResult([], 0, offset, offset)
-        request = ReadRequest(offset, max_bytes, upper_bound, at_least_one)
-        if self._store.hot_tail is not None:
-            recent = self._store.hot_tail.read(request)
+        if (tail := self._store.hot_tail) is not None:
+            recent = tail.read(offset, max_bytes, upper_bound, at_least_one)
             if recent is not None:
                 return recent
+        request = ReadRequest(offset, max_bytes, upper_bound, at_least_one)
         located = loaded.locate(request.offset)
         if located is None:
             return None
@@ -119,7 +119,7 @@ class LogReader:
                         file.read_cached, position, end, request, LOOP_BYTES_MAX, indexed, span_of
                     )
                     if found is not None and found.result is not None:
-                        return _remember(loaded, segment, found, found.result)
+                        return self._remember(loaded, segment, found, upper_bound)
                 reader = _reader(
                     context, segment, file.read_cached, LOOP_BYTES_MAX, LOOP_FRAMES_MAX, LOOP_FRAMES_MAX
                 )
@@ -132,7 +132,7 @@ class LogReader:
             if found is None:
                 return None
             if found.result is not None:
-                return _remember(loaded, segment, found, found.result)
+                return self._remember(loaded, segment, found, upper_bound)
             position, indexed = 0, -1
         return request.nothing if number + LOOP_SEGMENTS_MAX >= len(loaded.segments) else None
 
@@ -177,8 +177,18 @@ class LogReader:
                 context.index_memory.touch(segment)
             if found.result is None:
                 return request.nothing
-            return _remember(loaded, segment, found, found.result)
+            return self._remember(loaded, segment, found, upper_bound)
         raise StorageFailed("the log of this partition is being rewritten")
+
+    def _remember(self, loaded: LoadedLog, segment: Segment, found: SegmentRead, bound: int) -> ReadResult:
+        """Note the position for the reader's next read, and cache new batches if it has caught up."""
+        result = found.result
+        assert result is not None
+        if not segment.retired:
+            loaded.remember(result.next_offset, segment, found.position)
+        if result.next_offset >= bound and (tail := self._store.open_tail()) is not None:
+            tail.wanted = True
+        return result
 
     async def with_aborted(
         self, start: int, end: int, buffers: list[Buffer], forgotten_end: int
@@ -238,14 +248,14 @@ class LogReader:
     def bytes_available(self, from_offset: int, upper_bound: int, cap: int) -> int:
         """Estimate the bytes between two offsets from the index, without reading, up to `cap`. Returns 0 only
         if there is nothing to read."""
-        if from_offset >= upper_bound or self._store.offline_reason is not None:
-            return 0
-        loaded = self._store.usable()
         store = self._store
+        if from_offset >= upper_bound or store.offline_reason is not None:
+            return 0
         if store.hot_tail is not None:
             known = store.hot_tail.bytes_between(from_offset, upper_bound)
             if known is not None:
-                return max(1, min(cap, known))
+                return (known if known < cap else cap) or 1
+        loaded = store.usable()
         number, position = loaded.approximate_position(from_offset)
         segments = loaded.segments
         if upper_bound >= store.written_end:
@@ -335,12 +345,6 @@ class LogReader:
         finally:
             _keep_indexes(context, loaded, segments)
         raise StorageFailed("the log of this partition cannot be read")
-
-
-def _remember(loaded: LoadedLog, segment: Segment, found: SegmentRead, result: ReadResult) -> ReadResult:
-    if not segment.retired:
-        loaded.remember(result.next_offset, segment, found.position)
-    return result
 
 
 def _read_from_sources(

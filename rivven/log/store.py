@@ -26,9 +26,9 @@ from rivven.log.compaction.swap import PreparedSegment
 from rivven.log.context import LogContext
 from rivven.log.descriptors import is_shortage
 from rivven.log.encryption import plain_history
-from rivven.log.encryption.hot_tail import HotTail
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.files import NO_SPACE, File, Files, PatientFiles
+from rivven.log.files import NO_SPACE, Buffer, File, Files, PatientFiles
+from rivven.log.hot_tail import HotTail
 from rivven.log.partition_files import OpenedPartition, OpenPlan
 from rivven.log.partition_notes import PartitionNotes, save_if_possible
 from rivven.log.producers import ProducerEntry, Producers
@@ -208,6 +208,7 @@ class LogStore:
         "saved_high_watermark",
         "shared_end",
         "size_bytes",
+        "tail_owner",
         "tombstones_end",
         "topic_id",
         "truncating",
@@ -255,7 +256,9 @@ class LogStore:
         """Called on the loop when appends that had returned could not be written, or were truncated. The
         log ends at this offset again and stays online."""
         self.hot_tail: HotTail | None = None
-        """The plaintext cache of the newest encrypted batches. The writer creates it on first use."""
+        """The cache of the newest batches. It is None whenever the log may not be read."""
+        self.tail_owner: str | None = ""
+        """The stored name of the topic whose share `hot_tail` uses. With None, nothing is cached."""
         self.loaded: LoadedLog | None = None
         """The open log, or None before its first use."""
         self.high_watermark: Callable[[], int] = _nothing_committed
@@ -497,10 +500,28 @@ class LogStore:
 
     def drop_decrypted(self) -> None:
         """Drop the decrypted data and the keys of sealed segments."""
-        if self.hot_tail is not None:
-            self.hot_tail.clear()
+        self.drop_tail()
         for segment in self.loaded.segments if self.loaded is not None else ():
             segment.seal = None
+
+    def open_tail(self) -> HotTail | None:
+        """Returns the cache of the newest batches, or None if the log may not have one now."""
+        if self.hot_tail is None and self.tail_owner is not None and self.context.limits.hot_tail_bytes:
+            if self.deleted or self.truncating or not self.online:
+                return None
+            self.hot_tail = HotTail(self.context.hot_memory, self.tail_owner)
+        return self.hot_tail
+
+    def cache_decrypted(self, plain: list[Buffer], next_offset: int) -> None:
+        """Cache the plaintext of a batch that was written encrypted."""
+        if (tail := self.open_tail()) is not None:
+            tail.add_decrypted(plain, next_offset)
+
+    def drop_tail(self) -> None:
+        """Free the cached batches, because some of them may no longer be served."""
+        if self.hot_tail is not None:
+            self.hot_tail.clear()
+            self.hot_tail = None
 
     def tell_progress(self) -> None:
         """Tell the listener that an end, the start or the state has changed."""
@@ -564,6 +585,7 @@ class LogStore:
             if not self.context.replicated and not self.config.remote_storage_enable:
                 epochs.cut_start(offset)
             self.log_start_offset = offset
+            self.drop_tail()
             self.tell_progress()
 
     async def save_start(self) -> None:
@@ -740,8 +762,7 @@ class LogStore:
             self.context.cache.drop(segment.data)
             self.context.index_memory.drop(segment)
         self.size_bytes += prepared.size_bytes
-        if self.hot_tail is not None and self.config.compacted:
-            self.hot_tail.clear()  # records in it may be among those that compaction has removed
+        self.drop_tail()  # Its records may be among those that compaction has removed.
         return new
 
 

@@ -25,7 +25,6 @@ from rivven.log.aborted import AbortedIndex
 from rivven.log.committer import NOTHING, SyncPlan
 from rivven.log.context import SLOW_WRITE_SECONDS
 from rivven.log.encryption import plain_history
-from rivven.log.encryption.hot_tail import HotTail
 from rivven.log.encryption.sealing import (
     FRAME_CLEAR_BYTES,
     FRAME_OVERHEAD_BYTES,
@@ -231,19 +230,10 @@ class LogWriter:
             loaded.dirty.add(segment, file)
         if sealed is not None:
             sealed.written(context.frames)
-            self._keep_hot(sealed)
+            self._store.cache_decrypted(sealed.plain, end)
+        elif (tail := self._store.hot_tail) is not None:
+            tail.add(batch, end)
         return None
-
-    def _keep_hot(self, batch: Queued) -> None:
-        """Cache the plaintext of a batch that was written encrypted, so that consumers at the log's end need
-        no decryption.
-        """
-        store = self._store
-        if store.deleted or not store.online:
-            return
-        if store.hot_tail is None:
-            store.hot_tail = HotTail(self._context.hot_memory)
-        store.hot_tail.add(batch.next_offset, batch.plain, len(batch.buffer))
 
     def _wrote(self, written_end: int, record_count: int) -> None:
         """Note that the file now holds everything below `written_end`."""
@@ -399,6 +389,7 @@ class LogWriter:
         if loaded.replacing:
             raise StorageFailed("the log of this partition is being rewritten")
         store.truncating = True
+        store.drop_tail()
         try:
             await self.flush()
             if offset < store.log_end_offset:  # a failed write may have shortened the log
@@ -658,7 +649,9 @@ class LogWriter:
             if batch.segment not in loaded.dirty and batch.file is not None:
                 loaded.dirty.add(batch.segment, batch.file)
             if batch.plain:
-                self._keep_hot(batch)
+                self._store.cache_decrypted(batch.plain, batch.next_offset)
+            elif (tail := self._store.hot_tail) is not None:
+                tail.add(batch.buffer, batch.next_offset)
             records += batch.record_count
         if loaded.finishing:
             self._finish_written(loaded)

@@ -1081,6 +1081,14 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             setting="limits.response_memory_bytes",
             kept_in="api.memory app.handlers",
         ),
+        Pool(
+            "memory for the newest batches, shared by topics",
+            "config.storage:EncryptionConfig.hot_tail_bytes",
+            "consumers read from the disk",
+            "bytes",
+            setting="storage.encryption.hot_tail_bytes",
+            kept_in="log.hot_tail",
+        ),
         Pool("fetch sessions", "api.fetch_sessions:SESSIONS_MAX", NO_SESSION, kept_in="api.fetch_sessions"),
         Pool(
             "partitions of all fetch sessions",

@@ -9,6 +9,7 @@ from __future__ import annotations
 from struct import Struct
 
 from rivven.log.batch_search import (
+    JOINED_BYTES_MAX,
     READ_BYTES_MIN,
     IndexWrong,
     ReadChunk,
@@ -31,8 +32,6 @@ from rivven.log.scanning import BatchDamaged
 
 CHUNK_BYTES_MAX = 4 << 20
 """Bytes decrypted at once. Stored and plain bytes are both in memory, but only plain ones are budgeted."""
-JOINED_BYTES_MAX = 4096
-"""Smaller batches are joined, because a buffer for each would cost more than copying them."""
 
 _clear = Struct(">5s3xI4xqi11xi")
 """Magic and version, frame length, base offset, batch length, last offset delta."""

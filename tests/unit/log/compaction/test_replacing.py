@@ -170,3 +170,17 @@ def test_a_cancelled_compactor_leaves_nothing_half_way() -> None:
             assert b.directory.was_clean
             expected = [batches[1], batches[3], *batches[4:]] if steps else batches
             assert b.read_all() == expected
+
+
+def test_what_compaction_removes_leaves_the_cached_tail() -> None:
+    with broker(config=CONFIG) as b:
+        _filled(b)
+        tail = b.log.open_tail()
+        assert tail is not None
+        for number, batch in enumerate(b.read_all()):
+            tail.add(batch, number + 1)
+        assert len(tail) == 9
+        assert b.run(b.log.replace_segments(*_prepare(b, keep=[1, 3])))
+        assert b.log.context.hot_memory.used_bytes == 0
+        result = b.log.reader.read(4, 1, 9, at_least_one=True)
+        assert result is not None and result.first_offset == 4

@@ -1,0 +1,236 @@
+"""A cache of each log's newest batches, so that consumers at the tail need no search, read or decryption.
+
+It belongs to the event loop. A batch is added only after it is in the file, so a failed write leaves nothing
+here. A plain log is cached only while somebody reads at its end. An encrypted log is always cached, because
+encryption has made the copy already. The cache owns its bytes: a view would pin the whole request's buffer.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from dataclasses import dataclass, field
+from struct import Struct
+from typing import Any, Protocol
+
+from rivven.core.shares import Ledger
+from rivven.log.batch_search import JOINED_BYTES_MAX, SPAN_BYTES_PER_BATCH, ReadResult
+from rivven.log.files import Buffer
+from rivven.log.threads import Cancellable, Threads
+
+ENTRY_BYTES = 160
+"""The bytes of memory that a cached batch takes in addition to its content."""
+CREDIT_BYTES = 4096
+"""A topic takes at least this much more than it needs, so that few batches have to ask the ledger."""
+BUDGET_PART = 4
+"""The cache takes at most a quarter of what responses leave free of their budget, as one response does."""
+SWEEP_SECONDS = 1.0
+"""A plain batch is dropped at the second sweep after its write."""
+SEALED_SWEEPS = 15
+"""An encrypted log takes part only in every so many sweeps, because a miss costs a decryption."""
+
+_base_offset = Struct(">q").unpack_from
+
+
+class ResponseBudget(Protocol):
+    """The memory budget of responses, against which the cache counts."""
+
+    total_bytes: int
+    used_bytes: int
+    cached_bytes: int
+
+
+@dataclass(slots=True)
+class _Share:
+    """One topic's part of the cache."""
+
+    topic: str
+    credit: int = 0
+    """The bytes that are charged to the topic, and that no batch uses yet."""
+    tails: dict[HotTail, None] = field(default_factory=dict)
+    """The topic's tails that hold a batch."""
+
+
+class HotMemory:
+    """The memory of all tails of a directory. Topics share it by the rule of `core.shares`."""
+
+    def __init__(self, capacity_bytes: int, threads: Threads) -> None:
+        self._capacity = capacity_bytes
+        self._threads = threads
+        self._ledger = Ledger()
+        self._shares: dict[str, _Share] = {}
+        self._timer: Cancellable | None = None
+        self.budget: ResponseBudget | None = None
+
+    @property
+    def used_bytes(self) -> int:
+        return self._ledger.used
+
+    def join(self, tail: HotTail, topic: str) -> _Share:
+        """Register a tail that is about to hold a batch."""
+        share = self._shares.get(topic)
+        if share is None:
+            share = self._shares[topic] = _Share(topic)
+            if self._timer is None:
+                self._timer = self._threads.later(SWEEP_SECONDS, self._sweep)
+        share.tails[tail] = None
+        return share
+
+    def leave(self, tail: HotTail, share: _Share) -> None:
+        """Unregister a tail that has become empty."""
+        del share.tails[tail]
+        if not share.tails:
+            del self._shares[share.topic]
+            self._charge(share, -share.credit)
+
+    def cover(self, share: _Share) -> None:
+        """Cover a negative credit with free memory, or else with the topic's own oldest batches."""
+        bound, budget = self._capacity, self.budget
+        if budget is not None:
+            bound = min(bound, (budget.total_bytes - budget.used_bytes) // BUDGET_PART)
+        wanted = self._ledger.held(share.topic) // 8 + CREDIT_BYTES - share.credit
+        self._charge(share, min(wanted, self._ledger.room(share.topic, bound)))
+        if share.credit >= 0:
+            return
+        while share.credit < 0:
+            for tail in list(share.tails):
+                tail.drop_oldest(len(tail) // 4 or 1)
+        self._charge(share, -share.credit)  # Others may need it more, so the topic has to ask again.
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        for share in list(self._shares.values()):
+            for tail in list(share.tails):
+                tail.clear()
+
+    def _charge(self, share: _Share, size: int) -> None:
+        share.credit += size
+        self._ledger.add(share.topic, size)
+        if self.budget is not None:
+            self.budget.cached_bytes = self._ledger.used
+
+    def _sweep(self) -> None:
+        for share in list(self._shares.values()):
+            for tail in list(share.tails):
+                tail.age()
+            self._charge(share, -share.credit)
+        self._timer = self._threads.later(SWEEP_SECONDS, self._sweep) if self._shares else None
+
+
+class HotTail:
+    """The cached batches of one log. They are consecutive, and the last is the last that was written."""
+
+    __slots__ = (
+        "_aged_end",
+        "_batches",
+        "_memory",
+        "_offsets",
+        "_positions",
+        "_read_end",
+        "_sealed",
+        "_share",
+        "_sweeps",
+        "_topic",
+        "wanted",
+    )
+
+    def __init__(self, memory: HotMemory, topic: str) -> None:
+        self._memory = memory
+        self._topic = topic
+        self._share: _Share | None = None
+        """None while the tail is empty."""
+        self._batches: list[Any] = []
+        """Each batch as bytes. A large decrypted batch is a list of buffers, which saves a copy."""
+        self._offsets = [-1]
+        """The base offset of each batch, and the offset after the last."""
+        self._positions = [0]
+        """The sum of the sizes before each batch, and after the last."""
+        self._sealed = False
+        self._sweeps = 0
+        self._aged_end = self._read_end = -1
+        self.wanted = False
+        """Whether plain batches are cached. A read at the end sets it, and unread batches reset it."""
+
+    def __len__(self) -> int:
+        return len(self._batches)
+
+    def add(self, batch: Buffer, next_offset: int) -> None:
+        """Cache a copy of a written plain batch. A large one is left to the file, which sends it as it is."""
+        size = len(batch)
+        if self.wanted and size < SPAN_BYTES_PER_BATCH:
+            self._keep(bytes(batch), _base_offset(batch)[0], next_offset, size)
+        elif self._share is not None:
+            self.clear()
+
+    def add_decrypted(self, buffers: list[Buffer], next_offset: int) -> None:
+        """Cache the plaintext of a batch that was written encrypted. The buffers must not change."""
+        size, self._sealed = sum(map(len, buffers)), True
+        batch = b"".join(buffers) if size < JOINED_BYTES_MAX else buffers
+        self._keep(batch, _base_offset(buffers[0])[0], next_offset, size)
+
+    def _keep(self, batch: Buffer | list[Buffer], base_offset: int, next_offset: int, size: int) -> None:
+        offsets, share = self._offsets, self._share
+        if share is None or offsets[-1] != base_offset:
+            self.clear()
+            share = self._share = self._memory.join(self, self._topic)
+            offsets[0] = base_offset
+        self._batches.append(batch)
+        offsets.append(next_offset)
+        self._positions.append(self._positions[-1] + size)
+        share.credit -= size + ENTRY_BYTES
+        if share.credit < 0:
+            self._memory.cover(share)
+
+    def read(self, offset: int, max_bytes: int, upper_bound: int, at_least_one: bool) -> ReadResult | None:
+        """Answers as `LogReader.read` does, or returns None unless a cached batch contains the offset."""
+        offsets, positions = self._offsets, self._positions
+        if not offsets[0] <= offset < offsets[-1]:
+            return None
+        first = bisect_right(offsets, offset) - 1
+        end = len(offsets) - 1 if upper_bound >= offsets[-1] else bisect_right(offsets, upper_bound) - 1
+        start, next_size = positions[first], 0
+        if positions[end] - start > max_bytes:
+            end = max(bisect_right(positions, start + max_bytes) - 1, first + at_least_one)
+            if end + 1 < len(positions):
+                next_size = positions[end + 1] - positions[end]
+        if end <= first or offsets[first + 1] > upper_bound:
+            return ReadResult([], 0, offset, offset)
+        buffers, size = self._batches[first:end], positions[end] - start
+        if self._sealed:
+            buffers = [part for each in buffers for part in (each if type(each) is list else (each,))]
+        if end - first > 1 and size < JOINED_BYTES_MAX * (end - first):
+            buffers = [b"".join(buffers)]
+        self._read_end = offsets[end]
+        return tuple.__new__(ReadResult, (buffers, size, offsets[first], offsets[end], next_size))
+
+    def bytes_between(self, offset: int, upper_bound: int) -> int | None:
+        """Returns the plaintext bytes between two offsets, or None unless a cached batch has the first."""
+        offsets, positions = self._offsets, self._positions
+        if not offsets[0] <= offset < offsets[-1]:
+            return None
+        first, end = bisect_right(offsets, offset) - 1, bisect_right(offsets, upper_bound) - 1
+        return positions[end] - positions[first]
+
+    def age(self) -> None:
+        """Drop the batches that were here at the previous sweep."""
+        self._sweeps += 1
+        if self._sealed and self._sweeps % SEALED_SWEEPS:
+            return
+        offsets = self._offsets
+        count, self._aged_end = bisect_right(offsets, self._aged_end) - 1, offsets[-1]
+        if count > 0:
+            self.wanted = self._read_end > offsets[0]
+            self.drop_oldest(count)
+
+    def drop_oldest(self, count: int) -> None:
+        share, positions = self._share, self._positions
+        assert share is not None
+        share.credit += positions[count] - positions[0] + count * ENTRY_BYTES
+        del self._batches[:count], self._offsets[:count], positions[:count]
+        if not self._batches:
+            self._share = None
+            self._memory.leave(self, share)
+
+    def clear(self) -> None:
+        if self._batches:
+            self.drop_oldest(len(self._batches))
