@@ -119,23 +119,21 @@ class Fetcher:
 
     def progressed(self, replica: Replica) -> None:
         if replica.key in self._storing and follower_state.may_report(replica.log):
-            followed = self._followed[replica.key]
             self._end_storing(replica.key)
-            self._appended(followed)
+            self._appended(self._followed[replica.key], True)
 
     def ask_again(self, replica: Replica) -> None:
         """Resends the replica's position, so that the leader repeats its offsets for the partition."""
         if not (followed := self._followed[replica.key]).paused:
             self._report(followed)
 
-    def _appended(self, followed: _FollowedReplica) -> None:
-        log = followed.replica.log
-        if log.log_end_offset < followed.end:
+    def _appended(self, followed: _FollowedReplica, stored: bool) -> None:
+        if followed.replica.log.log_end_offset < followed.end:
             self._pause(followed, "its disk refused the write")
             return
-        if follower_state.may_report(log):
+        if stored:
             followed.refusals = 0
-        self._report(followed)
+        self._report(followed, stored)
 
     def _end_storing(self, key: bytes) -> None:
         self._storing.discard(key)
@@ -145,15 +143,16 @@ class Fetcher:
     def _is_current(self, followed: _FollowedReplica) -> bool:
         return self._followed.get(followed.replica.key) is followed
 
-    def _report(self, followed: _FollowedReplica) -> None:
-        """Queues the replica's position for the next fetch, once the disk has stored the log up to it."""
-        if not self._is_current(followed):
-            self._context.review(followed.replica)
-        elif not follower_state.may_report(followed.replica.log):
-            self._storing.add(followed.replica.key)
+    def _report(self, followed: _FollowedReplica, stored: bool | None = None) -> None:
+        """Queues the replica's position for the next fetch, once the disk has `stored` the log up to it."""
+        replica = followed.replica
+        if self._followed.get(replica.key) is not followed:
+            self._context.review(replica)
+        elif not (follower_state.may_report(replica.log) if stored is None else stored):
+            self._storing.add(replica.key)
             self._stored.clear()
         else:
-            self._changed[followed.replica.key] = None
+            self._changed[replica.key] = None
             if self._parked is not None:
                 self._context.links.cast(self._leader, Call.FETCH, encode(self._parked))
                 self._parked = None
@@ -211,7 +210,7 @@ class Fetcher:
             self._parked = None
 
     async def _take(self, answer: memoryview) -> None:
-        context, appends = self._context, 0
+        context, appends, now_ms = self._context, 0, self._context.clock.now_ms()
         for part, batches in decode_answer(answer):
             followed = self._followed.get(part.partition)
             if followed is None or followed.epoch != part.leader_epoch or followed.paused:
@@ -223,7 +222,8 @@ class Fetcher:
                 replica.busy = followed.paused = True
                 context.tasks.spawn(self._truncate_or_reset(followed, part), f"mend {replica}")
             else:
-                replica.commit(follower_state.learnt_high_watermark(log, part.high_watermark))
+                if part.high_watermark > replica.high_watermark:
+                    replica.commit(follower_state.learnt_high_watermark(log, part.high_watermark))
                 start = min(part.log_start, replica.high_watermark)
                 moves = start > _saved_start(replica)
                 if replica.remote is not None and replica.remote.era == part.era:
@@ -233,17 +233,17 @@ class Fetcher:
                     followed.trimming = True
                     context.tasks.spawn(self._trim(followed, log, start), f"trim {replica}")
                 if part.size:
-                    await self._append(followed, part, batches)
+                    await self._append(followed, part, batches, now_ms)
                     if (appends := appends + 1) % APPENDS_PER_SLICE == 0:
                         await asyncio.sleep(0)
 
-    async def _append(self, followed: _FollowedReplica, part: Part, batches: memoryview) -> None:
+    async def _append(self, followed: _FollowedReplica, part: Part, batches: memoryview, now_ms: int) -> None:
         context, replica = self._context, followed.replica
         internal = context.replicas.is_internal(replica.topic_name)
         replica.busy, followed.newest_shared = True, followed.epoch
         try:
             followed.end = await replica.log.writer.append_replica(
-                batches, part.offset, context.clock.now_ms(), part.epochs, internal=internal
+                batches, part.offset, now_ms, part.epochs, internal=internal
             )
             if not replica.log.config.durable and replica.row is not None and replica.row.only_replica_moves:
                 await replica.log.writer.flush()  # A reassignment will delete the old, flushed replica.
@@ -256,7 +256,7 @@ class Fetcher:
             raise
         replica.busy = followed.got_damage = False
         context.metrics.replicated_bytes.value += part.size
-        self._appended(followed)
+        self._appended(followed, follower_state.may_report(replica.log))
 
     # -- beside the cycle ------------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from rivven.log.batch_search import ReadResult
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.log.segment import RELATIVE_OFFSET_MAX
+from rivven.log.store import LoadedLog
 from rivven.log.threads import on_worker
 from rivven.log.true_times import times_path
 from rivven.records.batch import BatchHeader, CorruptBatch, crc_matches, iterate_batches, seal_batch
@@ -25,10 +26,9 @@ SHARED_BYTES_MAX = 16 << 20
 """The memory limit for batches that are cached for followers."""
 
 
-def _has_wrong_times(log: PartitionLog, result: ReadResult) -> bool:
+def _has_wrong_times(log: PartitionLog, loaded: LoadedLog, result: ReadResult) -> bool:
     """Whether the batches' segment has corrected timestamps in a times file, which is not replicated."""
-    loaded = log.usable()
-    if not result.size or result.first_offset >= loaded.active.base_offset:
+    if not result.size or result.first_offset >= loaded.segments[-1].base_offset:
         return False
     segment = loaded.segments[loaded.number_of(result.first_offset)]
     if segment.index is None:  # The times file is loaded only together with the index.
@@ -84,10 +84,12 @@ class SharedReads:
             self._bytes -= result.size
         else:
             result = log.reader.read(offset, size, log.written_end, at_least_one=True)
-            if result is not None and (_has_wrong_times(log, result) or _may_lack_markers(log, offset)):
+            if result is None or _has_wrong_times(log, loaded := log.usable(), result):
+                return None
+            if loaded.notes.given_up and _may_lack_markers(log, offset):
                 return None
             takers = len(leadership.counted) - 1
-        if fresh and result and result.size:
+        if takers > 1 and fresh and result.size:
             self._keep(leadership, offset, result, takers - 1)
         return result
 
@@ -129,6 +131,7 @@ class FollowerCursor:
         self.allowance = 0
         """The bytes that `rates` have granted for this position. It is 0 without a throttle."""
         self._cold: tuple[tuple[int, int], ReadResult] | None = None
+        """A disk read, with its offset and the `tombstones_end` for which it is valid."""
         self._skip: Restart | None = None
 
     @property
@@ -138,8 +141,12 @@ class FollowerCursor:
     @property
     def due(self) -> bool:
         """Whether the follower needs a response now: batches, or an order to truncate or reset its log."""
-        behind = self.position.end < self.replica.log.written_end
-        return self.awaits_batches and (behind or self.diverged is not None or self._restarts)
+        log, position = self.replica.log, self.position
+        return self.awaits_batches and (
+            position.end < log.written_end
+            or self.diverged is not None
+            or self.leadership.must_restart(self.node, log, position)
+        )
 
     @property
     def stale(self) -> bool:
@@ -148,10 +155,6 @@ class FollowerCursor:
         if committed < replica.high_watermark or start < replica.log_start_offset:
             return True
         return replica.remote is not None and remote_end != replica.remote.trusted_end
-
-    @property
-    def _restarts(self) -> bool:
-        return self.leadership.must_restart(self.node, self.replica.log, self.position)
 
     def news(self) -> Part:
         position, replica = self.position, self.replica
@@ -180,21 +183,19 @@ class FollowerCursor:
         skipped = Skipped(start, remote.era, await producers_at(log, boundary))
         self._skip = Restart(boundary, epochs, log.tombstones_end, skipped)
 
-    def _wanted(self) -> tuple[int, int]:
-        """Returns the offset to read from, and the `tombstones_end` for which that read is valid."""
-        log = self.replica.log
-        return log.log_start_offset if self._restarts else self.position.end, log.tombstones_end
-
     async def read_cold(self) -> None:
         """Does the disk read that `take` needs, on a thread, and keeps the result. Raises RivvenError."""
         if (boundary := self._boundary()) is not None:
             await self._prepare_skip(boundary)
             return
-        log, wanted = self.replica.log, self._wanted()
-        aborted = await _aborted_without_marker(log) if _may_lack_markers(log, wanted[0]) else []
+        log, position = self.replica.log, self.position
+        restarts = self.leadership.must_restart(self.node, log, position)
+        offset = log.log_start_offset if restarts else position.end
+        wanted = offset, log.tombstones_end
+        aborted = await _aborted_without_marker(log) if _may_lack_markers(log, offset) else []
         end = log.written_end
-        result = await log.reader.read_cold(wanted[0], self.allowance or READ_BYTES, end, at_least_one=True)
-        if _has_wrong_times(log, result):
+        result = await log.reader.read_cold(offset, self.allowance or READ_BYTES, end, at_least_one=True)
+        if _has_wrong_times(log, log.usable(), result):
             job = partial(with_true_timestamps, b"".join(result.buffers))
             result = result._replace(buffers=[await on_worker(log.context.threads, log.context.readers, job)])
         if aborted:
@@ -207,40 +208,46 @@ class FollowerCursor:
         """Returns the response part and its batches, or None if `read_cold` must run. Raises RivvenError."""
         if self.diverged is not None:
             return self.news(), []
-        if self._boundary() is not None:
+        replica, leadership, position = self.replica, self.leadership, self.position
+        if replica.remote is not None and self._boundary() is not None:
             part = self.news()
             part.restart, self._skip = self._skip, None
-            ready = part.restart is not None and part.restart.offset >= self.replica.local_start_offset
+            ready = part.restart is not None and part.restart.offset >= replica.local_start_offset
             return (part, []) if ready else None
-        log, position, wanted = self.replica.log, self.position, self._wanted()
+        log = replica.log
+        restarts = leadership.must_restart(self.node, log, position)
+        offset = log.log_start_offset if restarts else position.end
         cold, self._cold = self._cold, None
-        read = partial(reads.read, self.replica, self.leadership)
-        result = cold[1] if cold and cold[0] == wanted else read(wanted[0], self.allowance or READ_BYTES)
-        if result is None:
+        if cold and cold[0] == (offset, log.tombstones_end):
+            result = cold[1]
+        elif found := reads.read(replica, leadership, offset, self.allowance or READ_BYTES):
+            result = found
+        else:
             return None
-        first = result.first_offset if result.size or result.first_offset > wanted[0] else log.written_end
+        first = result.first_offset if result.size or result.first_offset > offset else log.written_end
         part, epochs = self.news(), log.usable().epochs
-        begin = min(wanted[0], first)  # The log start offset may lie inside a batch.
-        if self._restarts and (begin != position.end or misses_tombstones(log, position)):
+        begin = min(offset, first)  # The log start offset may lie inside a batch.
+        if restarts and (begin != position.end or misses_tombstones(log, position)):
             part.restart = Restart(begin, epochs.between(0, begin), log.tombstones_end)
             return part, []
         if begin < position.end:  # Only a log repair leaves a follower's end inside a batch.
             part.diverged = Diverged(position.last_epoch, begin)
             return part, []
-        far = max(first, result.next_offset) - position.end > RELATIVE_OFFSET_MAX
-        if first > position.end and (far or not result.size or first >= self.replica.high_watermark):
-            result = self._end_of_gap(min(first, position.end + RELATIVE_OFFSET_MAX))
+        if first > position.end:
+            far = max(first, result.next_offset) - position.end > RELATIVE_OFFSET_MAX
+            if far or not result.size or first >= replica.high_watermark:
+                result = self._end_of_gap(min(first, position.end + RELATIVE_OFFSET_MAX))
         buffers, part.size, end = list(result.buffers), result.size, result.next_offset
-        while part.size < max_bytes and end < log.written_end and not self.allowance:
-            more = read(end, READ_BYTES)
+        while end < log.written_end and part.size < max_bytes and not self.allowance:
+            more = reads.read(replica, leadership, end, READ_BYTES)
             if more is None or not more.size or more.first_offset != end:
                 break
             buffers += more.buffers
             part.size, end = part.size + more.size, more.next_offset
         if position.got_damage:
             self._check(buffers)
-        if end == log.written_end:
-            self.leadership.sent_all(self.node, now)
+        if end == log.written_end and self.node not in leadership.counted:
+            leadership.sent_all(self.node, now)
         part.epochs = tuple(epochs.between(position.end, end))
         return part, buffers
 

@@ -35,7 +35,8 @@ SESSION_SECONDS = 60.0
 """A fetch session expires after this long without a fetch."""
 ANSWER_BYTES = 4 << 20
 """The soft size limit of a fetch response: the read that reaches it is the last."""
-READS_PER_ANSWER = 128
+READS_PER_SLICE, SLICES_PER_ANSWER = 128, 4
+"""A response gathers small reads over several loop iterations, because each costs the follower a sync."""
 PARTS_PER_ANSWER = 1024
 COLD_READS_MAX = 4
 """The limit on disk reads of one fetch session that are in progress or not yet sent."""
@@ -66,8 +67,9 @@ class _Session:
         self.parked: asyncio.Future[None] | None = None
 
     def wake(self) -> None:
-        if self.parked is not None and not self.parked.done():
-            self.parked.set_result(None)
+        parked, self.parked = self.parked, None
+        if parked is not None and not parked.done():
+            parked.set_result(None)
 
     def hurry(self) -> None:
         self.hurried = True
@@ -184,13 +186,12 @@ class Leader:
         """Advances the high watermark, and marks the followers that must be sent the new offsets."""
         if (leadership := replica.leadership) is None:
             return
-        replica.commit(leadership.committed_end(replica.log))
+        end = leadership.committed_end(replica.log)
+        if moved := end > replica.high_watermark:
+            replica.commit(end)
         for node in leadership.followers:
-            if (
-                (session := self._sessions.get(node))
-                and (cursor := session.cursors.get(replica.key))
-                and cursor.stale
-            ):
+            session = self._sessions.get(node)
+            if session and (cursor := session.cursors.get(replica.key)) and (moved or cursor.stale):
                 session.stale[cursor] = None
 
     def _written(self, replica: Replica) -> None:
@@ -204,7 +205,8 @@ class Leader:
                 and cursor.awaits_batches
             ):
                 session.due[cursor] = None
-                session.wake()
+                if session.parked is not None:
+                    session.wake()
 
     def _decide(self, replica: Replica, silent: Collection[int] = ()) -> None:
         if replica.leadership is not None and replica.leadership.ask(
@@ -265,10 +267,14 @@ class Leader:
             asyncio.get_running_loop().call_later(PARK_SECONDS, self._add_again, replica)
             return
         cursor = session.cursors[key] = FollowerCursor(node, replica, leadership, position, diverged)
-        if cursor.due:
+        follower = leadership.followers[node]
+        if follower.end < replica.log.written_end:  # It is -1 if the follower must truncate or reset its log.
             session.offer(cursor)
         self._watched[replica] = None
-        self._decide(replica)
+        if self.full or follower.lagging or node not in leadership.row.synced:
+            self._decide(replica)
+        else:  # A healthy member's position changes no ISR.
+            self.progressed(replica)
 
     def _add_again(self, replica: Replica) -> None:
         if replica.leadership is not None:
@@ -277,24 +283,28 @@ class Leader:
     async def _answer(self, session: _Session) -> Buffers:
         parts: list[Part] = []
         buffers: list[Buffer] = []
+        room, slices = ANSWER_BYTES, 1
         while True:
             if session.due or session.cold:
-                self._collect(session, parts, buffers)
+                room = self._collect(session, parts, buffers, room)
+            if session.due and room > 0 and slices < SLICES_PER_ANSWER:
+                slices += 1
+                await asyncio.sleep(0)
+                continue
             if parts or session.hurried or session.due:
                 break
             session.parked = asyncio.get_running_loop().create_future()
             await session.parked
-        while session.stale and len(parts) < PARTS_PER_ANSWER:
-            cursor = next(iter(session.stale))
+        for cursor in list(islice(session.stale, PARTS_PER_ANSWER - len(parts))):
             del session.stale[cursor]
-            if cursor.valid and cursor.stale and cursor.awaits_batches and not cursor.due:
+            if cursor.awaits_batches and cursor.valid and cursor.stale and not cursor.due:
                 parts.append(cursor.news())
         session.answered_at = self._clock.monotonic()
         return [encode_parts(parts), *buffers]
 
-    def _collect(self, session: _Session, parts: list[Part], buffers: list[Buffer]) -> None:
-        room = ANSWER_BYTES
-        for _ in range(READS_PER_ANSWER):
+    def _collect(self, session: _Session, parts: list[Part], buffers: list[Buffer], room: int) -> int:
+        """Adds the parts of the cursors that are due, in up to `room` bytes. Returns the room left."""
+        for _ in range(READS_PER_SLICE):
             if not session.due or room <= 0:
                 break
             share = max(READ_BYTES // 2, room // len(session.due))
@@ -304,7 +314,7 @@ class Leader:
             if not (cursor.valid and cursor.due):
                 continue
             cursor.awaits_batches = False
-            if not self._may_send(cursor):
+            if session.node not in cursor.leadership.counted and not self._may_send(cursor):
                 self._held[cursor] = session
                 continue
             try:
@@ -326,6 +336,7 @@ class Leader:
             del session.cold[cursor]
             session.reading.add(cursor)
             self._tasks.spawn(self._read_cold(session, cursor), "read for a follower")
+        return room
 
     def _may_send(self, cursor: FollowerCursor) -> bool:
         """Returns False if the follower is throttled now. Otherwise grants the cursor its byte allowance."""
@@ -395,5 +406,8 @@ class Leader:
             if again or replica.log.copied_end is not None:
                 self._watched[replica] = None
             since = self._now - self._stranded_seconds
-            overdue = (node for node, follower in leadership.followers.items() if follower.since <= since)
-            self._decide(replica, [node for node in overdue if not self._hears(node)])
+            followers = leadership.followers.items()
+            silent = [
+                node for node, follower in followers if follower.since <= since and not self._hears(node)
+            ]
+            self._decide(replica, silent)

@@ -15,6 +15,7 @@ from rivven.app.share_groups import share_handler
 from rivven.cluster.metadata.group_configs import GroupConfigsChanged
 from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, UpgradeCluster
 from rivven.cluster.metadata.placement import Reassign
+from rivven.cluster.replication import leader
 from rivven.core import turns
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
@@ -154,6 +155,26 @@ def test_a_follower_fetch_runs_no_line_for_an_unchanged_partition():
 
     few, many = (World().run(lambda world, size=size: cost(world, size)) for size in (10, 1_000))
     assert many < few + 500
+
+
+def test_small_batches_of_many_partitions_share_one_answer(monkeypatch):
+    async def scenario(world):
+        await world.topic(*[(1, 2)] * 9, flush_messages=1_000)
+        for _ in range(2):  # The first batch opens each log.
+            sizes.clear()
+            for copy in world.up[1].replicas:
+                world.append(copy, (b"", b"value"))
+            await world.whole()
+        assert [count for count in sizes if count] == [8, 1]
+
+    def encode(parts, encode_parts=leader.encode_parts):
+        sizes.append(sum(part.size > 0 for part in parts))
+        return encode_parts(parts)
+
+    sizes = []
+    monkeypatch.setattr(leader, "encode_parts", encode)
+    monkeypatch.setattr(leader, "READS_PER_SLICE", 2)
+    World().run(scenario)
 
 
 @pytest.mark.slow
