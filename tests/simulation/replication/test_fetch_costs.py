@@ -211,6 +211,23 @@ def test_the_members_of_a_group_share_the_periodic_look_that_finds_an_expired_lo
     Sharing().run(scenario)
 
 
+@pytest.mark.parametrize(
+    ("verdict", "fields", "value"),
+    [(RELEASE, {}, b"first"), (None, {"epoch": sessions.CLOSE}, b"first"), (ACCEPT, {}, b"second")],
+)
+def test_a_release_or_room_in_the_window_wakes_another_member(verdict, fields, value):
+    async def scenario(world):
+        await world.share([(2,)] * 2, partition_max_record_locks=1)
+        holder, other = [await world.member(name, node=2) for name in "ab"]
+        await world.produce((b"", b"first"), (b"", b"second"), name="q")
+        assert await holder.fetch() == [b"first"]
+        parked = await other.park()
+        await holder.fetch(verdict, max_records=0, **fields)
+        assert await asyncio.wait_for(parked, 1) == [value]
+
+    Sharing().run(scenario)
+
+
 @simulated
 async def test_waiting_members_take_turns(world):
     await world.share([(1,)] * 2)
@@ -295,15 +312,7 @@ def test_everything_available_is_delivered_without_further_traffic(seed):
     Sharing(seed).run(history)
 
 
-@pytest.mark.parametrize("lost", ["new records", pytest.param("acknowledgements", marks=pytest.mark.slow)])
-def test_a_lost_wake_is_noticed(lost, monkeypatch):
-    def wake(session, partition):
-        if lost != "new records":
-            session.changed((partition.topic_id, partition.index))
-
-    monkeypatch.setattr(sessions.ShareSession, "wake", wake)
-    if lost == "acknowledgements":
-        monkeypatch.setattr(sessions.FetchQueue, "changed", lambda *_: None)
+def test_a_lost_wake_is_noticed(monkeypatch):
+    monkeypatch.setattr(sessions.ShareSession, "wake", lambda *_: None)
     with pytest.raises(AssertionError):
-        for seed in range(10):
-            Sharing(seed).run(history)
+        Sharing().run(history)
