@@ -48,7 +48,9 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="rivven-bench-") as temporary:
         directory, candidates = Path(temporary), {RIVVEN: OURS}
-        if not given.alone and {"kafka", "cluster", "starts"} & set(names):
+        if given.beside:
+            candidates[EARLIER] = candidate_of(given.beside, directory / "beside")
+        elif not given.alone and not given.rows and {"kafka", "cluster", "starts"} & set(names):
             try:
                 candidates[EARLIER] = candidate_of(BASELINE, directory / BASELINE)
             except ValueError as error:
@@ -57,8 +59,6 @@ def main() -> None:
             began, home = time.monotonic(), directory / "scenario"
             seconds = None if given.scenario else min(DEFAULT_RUN[name], end - began)
             home.mkdir()
-            (directory / "bytecode").mkdir(exist_ok=True)
-            (home / "bytecode").symlink_to(directory / "bytecode")
             try:
                 run_apart(name, partial(_run, name, report, home, candidates, given), report, seconds)
             finally:
@@ -129,6 +129,7 @@ def _arguments() -> argparse.Namespace:
     options = parser.add_argument_group("for the scenarios kafka (one node) and cluster (three)")
     options.add_argument("--rows", nargs="+", help="only print these, such as default-produce or parked")
     options.add_argument("--alone", action="store_true", help="only print Rivven's figures")
+    options.add_argument("--beside", metavar="COMMIT", help="also measure this commit or checkout")
     options.add_argument("--rounds", type=int, default=kafka.ROUNDS, help="the most turns of each side")
     options.add_argument("--profile", action="store_true", help="also profile rows that meet their target")
     given = parser.parse_args()

@@ -31,6 +31,7 @@ PAIRS_OF_A_PROCESS = 3
 """Then new brokers start, because one process can be a little slower than another for all its life."""
 SECONDS = 0.1
 ROWS = (
+    "live-100x5000",
     "connections-50",
     "connections-synced-50",
     "latency",
@@ -90,7 +91,7 @@ def compare(
 def started(candidate: Candidate, directory: Path) -> Iterator[Rivven]:
     with tempfile.TemporaryDirectory(dir=directory) as home:
         broker = Rivven(Path(home), FOR_EARLIER_COMMITS, extra={"admin": {"enabled": False}})
-        candidate.install([broker.shipped], directory / "bytecode")
+        candidate.install([broker.shipped])
         with broker.shipped:
             yield broker
 

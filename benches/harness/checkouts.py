@@ -30,13 +30,17 @@ class Candidate:
     checkout: Path
     event_loop: str = ""
     tls_engine: str = ""
+    python: str = sys.executable
+    entry: tuple[str, ...] = ("-m", "rivven")
 
-    def install(self, nodes: list[ShippedBroker], bytecode: Path) -> None:
-        """Let the nodes run this code, which writes nothing into its checkout. The first is the founder."""
+    def install(self, nodes: list[ShippedBroker]) -> None:
+        """Let the nodes run this code. The first is the founder."""
         choices = {"RIVVEN_EVENT_LOOP": self.event_loop, "RIVVEN_SERVER__TLS_ENGINE": self.tls_engine}
         founder, variables = nodes[0], {name: value for name, value in choices.items() if value}
         program = founder.directory / "program"
-        write_program(program, self.checkout, PYTHONPYCACHEPREFIX=bytecode, **variables)
+        write_program(
+            program, self.checkout, self.python, self.entry, PYTHONDONTWRITEBYTECODE="", **variables
+        )
         # This code makes its own data directory, because it may not read ours.
         for made in (founder.data, Path(f"{founder.data}-keys")):
             shutil.rmtree(made, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""Kafka's Java client as a load. One JVM serves all sides and rows, so that it is warmed up once."""
+"""Kafka's Java client as a load. One JVM for each program serves all sides and rows, and warms up once."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from benches.harness.sides import kafka_classpath
 from tests.shipped.connection import Connection
 
 
-class JavaClients:
-    """The program `apache/Load.java`. It starts when it is needed, and ends with this process."""
+class JavaProgram:
+    """A program in `apache/`. It starts when it is needed, and ends with this process."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str, niceness: int) -> None:
+        self._source, self._niceness = Path(__file__).parents[1] / "apache" / name, niceness
         self._process: subprocess.Popen[str] | None = None
 
     def processor_seconds(self) -> float:
@@ -26,29 +27,31 @@ class JavaClients:
 
     @contextmanager
     def client(
-        self, kind: str, connection: Connection, topic: str, partitions: int, record_bytes: int
-    ) -> Iterator[Callable[[float], int]]:
-        """A `producer` takes seconds, and a `consumer` a number of records. Both return the records."""
+        self, kind: str, connection: Connection, topic: str, *numbers: int
+    ) -> Iterator[Callable[[float], list[int]]]:
+        """Yields a function that runs one turn. The program says what it takes and returns."""
         if self._process is None or self._process.poll() is not None:
             java = ["java", "-Xms1G", "-Xmx1G", "-XX:+UseParallelGC"]
-            program = ["-cp", kafka_classpath(), Path(__file__).parents[1] / "apache/Load.java"]
-            command = ["nice", "-n", str(CLIENT_NICENESS), *java, *program]
+            command = ["nice", "-n", str(self._niceness), *java, "-cp", kafka_classpath(), self._source]
             self._process = subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
             )
         with tempfile.TemporaryDirectory() as directory:
-            self._ask(
-                kind, topic, connection.java_file(Path(directory, "settings")), partitions, record_bytes
-            )
-        yield lambda amount: self._ask("run", topic, amount)
-        self._ask("close", topic)
+            self._ask(kind, topic, connection.java_file(Path(directory, "settings")), *numbers)
+        try:
+            yield lambda amount: self._ask("run", topic, amount)
+        finally:
+            if self._process.poll() is None:
+                self._ask("close", topic)
 
-    def _ask(self, *words: object) -> int:
+    def _ask(self, *words: object) -> list[int]:
         print(*words, sep="\t", file=self._process.stdin, flush=True)
         if not (answer := self._process.stdout.readline()):
             self._process.wait()
             raise RuntimeError("the Java client has failed")
-        return int(answer)
+        return [int(word) for word in answer.split()]
 
 
-JAVA = JavaClients()
+JAVA_BATCHES = JavaProgram("Load.java", CLIENT_NICENESS)
+JAVA_LIVE = JavaProgram("Live.java", 0)
+"""A lower priority would add the client's wait for a core to every delay."""

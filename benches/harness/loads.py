@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -12,11 +13,12 @@ from functools import cache, partial
 from itertools import product
 from typing import NamedTuple
 
-from benches.harness import measures
+from benches.harness import live, measures
 from benches.harness.brokers import RELAXED, Rivven
 from benches.harness.comparisons import Sample
-from benches.harness.java import JAVA
+from benches.harness.java import JAVA_BATCHES, JAVA_LIVE
 from benches.harness.librdkafka import yielding
+from benches.harness.live import Traffic
 from benches.harness.sides import Side
 from rivven_cli.bench_batches import BatchProducer, read
 from rivven_cli.bench_clients import back_to_back
@@ -66,7 +68,7 @@ def _sampled(side: Side) -> Iterator[Sample]:
 
     def clocks() -> tuple[float, ...]:
         nodes = (sum(map(clock, side.pids)) for clock in (measures.compiler_seconds, measures.family_seconds))
-        return *nodes, time.process_time() + JAVA.processor_seconds()
+        return *nodes, time.process_time() + JAVA_BATCHES.processor_seconds() + JAVA_LIVE.processor_seconds()
 
     before, sample = clocks(), Sample(time.monotonic())
     yield sample
@@ -115,8 +117,27 @@ def _librdkafka(
         yield yielding(write)
 
 
-def _java(side: Side, protocol: str, topic: str, partitions: int) -> AbstractContextManager:
-    return JAVA.client("producer", side.connection(protocol), topic, partitions, RECORD_BYTES)
+@contextmanager
+def _java(side: Side, protocol: str, topic: str, partitions: int) -> Iterator[Callable[[float], int]]:
+    with JAVA_BATCHES.client("producer", side.connection(protocol), topic, partitions, RECORD_BYTES) as run:
+        yield lambda seconds: run(seconds)[0]
+
+
+@contextmanager
+def _live(
+    client: Callable, traffic: Traffic, config: Mapping[str, str], side: Side, seconds: float
+) -> Iterator[Turn]:
+    def turn() -> Sample:
+        with _sampled(side) as sample:
+            sample.work, sample.p50, sample.p99 = run(3 * seconds)
+        os.sync()  # What is not synced would be written back during the turn of another side.
+        return sample
+
+    with (
+        side.topic(SECURE, traffic.partitions, config) as topic,
+        client(side.connection(SECURE), topic, traffic) as run,
+    ):
+        yield turn
 
 
 @contextmanager
@@ -177,12 +198,12 @@ def _java_fetch(protocol: str, side: Side, seconds: float) -> Iterator[Turn]:
 
     def turn() -> Sample:
         with _sampled(side) as sample:
-            sample.work = fetch(count) * RECORD_BYTES / 1e6
+            sample.work = fetch(count)[0] * RECORD_BYTES / 1e6
         return sample
 
     with (
         _filled(side, protocol, count) as topic,
-        JAVA.client("consumer", side.connection(protocol), topic, PARTITIONS, RECORD_BYTES) as fetch,
+        JAVA_BATCHES.client("consumer", side.connection(protocol), topic, PARTITIONS, RECORD_BYTES) as fetch,
     ):
         yield turn
 
@@ -279,7 +300,24 @@ def _others() -> Iterator[Load]:
     yield Load("recompress-lz4-zstd", "recompress lz4 to zstd", "MB", load, {"cost": 1}, figures=("cost",))
 
 
-LOADS = (*_headline(), *_others())
+def _lives() -> Iterator[Load]:
+    traffics = {
+        f"{p}x{r or 'max'}": Traffic(p, r)
+        for p, r in ((100, 5000), (1000, 5000), (1000, 200), (10, 200), (100, 0))
+    }
+    for name, traffic in (traffics | {"fan": Traffic(16, 2000, 4, 4)}).items():
+        for last, config in (("", RELAXED), ("-synced", SYNCED)):
+            load = partial(_live, live.java, traffic, config)
+            yield Load(
+                f"live-{name}{last}",
+                f"live, {name}{last}",
+                "request",
+                load,
+                figures=("p50", "p99", "rate", "cost"),
+            )
+
+
+LOADS = (*_lives(), *_headline(), *_others())
 WARMING: tuple[Prepared, ...] = (
     partial(_connections, SECURE, RELAXED),
     partial(_produce, _java, SECURE, PARTITIONS, RELAXED),

@@ -182,6 +182,15 @@ def compiler_seconds(pid: int) -> float:
     return total
 
 
+def is_running(pid: int) -> bool:
+    """Whether any thread runs, or waits for a core or the disk."""
+    for path in Path(f"/proc/{pid}/task").glob("*/stat"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if path.read_text().rpartition(")")[2].split()[0] in "RD":
+                return True
+    return False
+
+
 def wait_until_idle(pid: int, seconds_max: float = 2) -> None:
     """Let a process finish its background work, which would count for the next measurement."""
     step, deadline = 0.02, time.monotonic() + seconds_max

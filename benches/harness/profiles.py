@@ -1,11 +1,14 @@
-"""Where processes spend their time, from the samples of Linux's `perf`."""
+"""Where processes spend their time, from the samples of Linux's `perf` and of `py-spy`."""
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import subprocess
+import tempfile
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,6 +27,8 @@ PARTS = {
 }
 SHOWN = ("interpreter", "kernel", "TLS", "libc")
 """The parts that get a column of their own in the results."""
+LOOP = "the event loop itself"
+_SYSTEM_CALL = "raw_syscalls:sys_enter"
 _LINE = re.compile(r"\s*([\d.]+):\s+[0-9a-f]+ (.*) \((.*)\)")
 
 
@@ -36,26 +41,98 @@ class Hit(NamedTuple):
 
 
 @contextmanager
-def profiled(pids: Iterable[int], path: Path) -> Iterator[list[Hit]]:
+def _recorded(pids: Iterable[int], event: list[str], fields: str) -> Iterator[list[str]]:
+    """The lines of `perf script`. The list is filled when the block has ended."""
+    lines: list[str] = []
+    control, answer = os.pipe(), os.pipe()
+    options = ["-q", "-B", "-N", "--no-bpf-event", *event, "-k", "CLOCK_MONOTONIC", "--delay=-1"]
+    options += [f"--control=fd:{control[0]},{answer[1]}", "-p", ",".join(map(str, pids))]
+    os.write(control[1], b"enable\n")
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "perf.data")
+        with subprocess.Popen(
+            ["perf", "record", "-o", path, *options], pass_fds=(control[0], answer[1])
+        ) as perf:
+            try:
+                os.close(answer[1])
+                os.read(answer[0], 16)  # It answers when it takes samples, or it ends.
+                yield lines
+            finally:
+                perf.send_signal(signal.SIGINT)
+        for descriptor in (*control, answer[0]):
+            os.close(descriptor)
+        command = ["perf", "script", "-i", path, "-F", fields]
+        lines += subprocess.run(command, capture_output=True, text=True, check=False).stdout.splitlines()
+
+
+@contextmanager
+def profiled(pids: Iterable[int]) -> Iterator[list[Hit]]:
     """The list is filled when the block has ended."""
     hits: list[Hit] = []
-    options = ["-q", "-B", "-N", "-e", "cpu-clock", "-F", "1999", "-k", "CLOCK_MONOTONIC", "-o", path]
-    control, answer = os.pipe(), os.pipe()
-    options += ["--delay=-1", f"--control=fd:{control[0]},{answer[1]}", "-p", ",".join(map(str, pids))]
-    os.write(control[1], b"enable\n")
-    with subprocess.Popen(["perf", "record", *options], pass_fds=(control[0], answer[1])) as perf:
+    with _recorded(pids, ["-e", "cpu-clock", "-F", "1999"], "time,ip,sym,dso") as lines:
+        yield hits
+    for found in filter(None, map(_LINE.fullmatch, lines)):
+        file = Path(found[3]).name
+        part = next((part for word, part in PARTS.items() if word in file), file.partition(".")[0])
+        hits.append(Hit(float(found[1]), part, found[2]))
+
+
+def can_trace() -> bool:
+    command = ["perf", "stat", "-e", _SYSTEM_CALL, "true"]
+    return (
+        bool(shutil.which("perf"))
+        and not subprocess.run(command, capture_output=True, check=False).returncode
+    )
+
+
+@contextmanager
+def traced(pids: Iterable[int]) -> Iterator[list[Hit]]:
+    """Every system call, named if the kernel's headers are installed. The list is filled at the end."""
+    hits: list[Hit] = []
+    with _recorded(pids, ["-e", _SYSTEM_CALL], "time,trace") as lines:
+        yield hits
+    headers = "".join(path.read_text() for path in Path("/usr/include").glob("*/asm/unistd_64.h"))
+    names = {number: name for name, number in re.findall(r"__NR_(\w+) (\d+)", headers)}
+    for moment, number in re.findall(r"([\d.]+): +NR (\d+)", "\n".join(lines)):
+        hits.append(Hit(float(moment), "kernel", names.get(number, number)))
+
+
+@contextmanager
+def python_stacks(pid: int, path: Path) -> Iterator[Counter[tuple[str, ...]]]:
+    """How often the event loop's thread ran in each stack. The counter is filled when the block has ended."""
+    stacks: Counter[tuple[str, ...]] = Counter()
+    options = ["--nonblocking", "--threads", "--nolineno", "--rate", "500", "--format", "raw", "-o", path]
+    with subprocess.Popen(["py-spy", "record", *options, "-p", str(pid)], stdout=subprocess.PIPE) as spy:
         try:
-            os.close(answer[1])
-            os.read(answer[0], 16)  # It answers when it takes samples, or it ends.
-            yield hits
+            spy.stdout.readline()  # It says that it takes samples, or it ends.
+            yield stacks
         finally:
-            perf.send_signal(signal.SIGINT)
-    for descriptor in (*control, answer[0]):
-        os.close(descriptor)
-    command = ["perf", "script", "-i", path, "-F", "time,ip,sym,dso"]
-    for line in subprocess.run(command, capture_output=True, text=True, check=False).stdout.splitlines():
-        if found := _LINE.fullmatch(line):
-            file = Path(found[3]).name
-            part = next((part for word, part in PARTS.items() if word in file), file.partition(".")[0])
-            hits.append(Hit(float(found[1]), part, found[2]))
+            spy.send_signal(signal.SIGINT)
+            spy.communicate()
+    for line in path.read_text().splitlines() if path.exists() else ():
+        stack, _, count = line.rpartition(" ")
+        thread, *frames = stack.split(";")
+        if frames and (f"({pid})" in thread or "MainThread" in thread):
+            stacks[tuple(re.sub(r"\(.*?([^/]*)\)$", r"(\1)", frame) for frame in frames)] += int(count)
     path.unlink(missing_ok=True)
+
+
+def busiest(stacks: Counter[tuple[str, ...]]) -> tuple[Counter[str], Counter[str]]:
+    """Per cent of the samples for each function: with what it calls, and alone.
+
+    The frames that run the loop are under every stack, so their own time is that of the loop's C code.
+    """
+    within: Counter[str] = Counter()
+    alone: Counter[str] = Counter()
+    for stack, count in stacks.items():
+        within.update(dict.fromkeys(stack, count))
+        alone[stack[-1]] += count
+    total = stacks.total()
+    running = {frame for frame, count in within.items() if count > 0.97 * total}
+    shares: tuple[Counter[str], Counter[str]] = Counter(), Counter()
+    for frame, count in within.items():
+        if frame in running:
+            shares[1][LOOP] += 100 * alone[frame] / total
+        else:
+            shares[0][frame], shares[1][frame] = 100 * count / total, 100 * alone[frame] / total
+    return shares

@@ -84,11 +84,8 @@ class Side:
                 nodes[0].call(ApiKey.CREATE_TOPICS, 7, asked(topics=[topic], timeout_ms=30_000), 40).topics
             )
             assert not made.error_code, made
-            until(
-                lambda: (
-                    not any(nodes[n % size].fetch(name, 0, partition=n).error_code for n in range(partitions))
-                )
-            )
+            for place, node in enumerate(nodes[:partitions]):
+                until(functools.partial(_leads, node, name, range(place, partitions, size)))
             until(lambda: all(len(node.describe_topic(name).partitions) == partitions for node in nodes))
         try:
             yield name
@@ -97,6 +94,14 @@ class Side:
                 assert client.delete_topic(name) == 0
             until(lambda: not (self.data and any(self.data.glob(f"data-*/{name}-*"))))
             self.wait_until_idle()
+
+
+def _leads(node: Client, topic: str, partitions: range) -> bool:
+    asked = m.FetchRequest
+    wanted = [asked.FetchPartition(partition=index, partition_max_bytes=1) for index in partitions]
+    request = asked(max_bytes=1, topics=[asked.FetchTopic(topic=topic, partitions=wanted)])
+    entries = [entry for each in node.call(ApiKey.FETCH, 12, request).responses for entry in each.partitions]
+    return bool(entries) and not any(entry.error_code for entry in entries)
 
 
 @contextmanager
@@ -114,7 +119,7 @@ def rivven_side(
             ShippedBroker(Path(home), **options) if size == 1 else ShippedCluster(Path(home), size, **options)
         )
         nodes = [whole] if size == 1 else list(whole.nodes.values())
-        candidate.install(nodes, directory / "bytecode")
+        candidate.install(nodes)
         with whole:
             account = None
             if (candidate.checkout / "docs/operate/tenants.md").exists():

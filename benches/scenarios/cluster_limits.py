@@ -34,7 +34,7 @@ def measure(report: Report, directory: Path, seconds: float) -> None:
             report.note("profile: there is none of the cluster, because perf is not installed")
             return
         for candidate in (Candidate("Rivven", nodes), Candidate("Rivven, one replica", nodes, 1)):
-            for part, cost in _profile(candidate, directory / "perf.data", seconds).items():
+            for part, cost in _profile(candidate, seconds).items():
                 report.add(GROUP, candidate.name, f"processor time, {part}", cost, "ms/MB")
 
 
@@ -59,9 +59,9 @@ def _append(data: bytes, seconds: float, path: Path) -> float:
     return count / elapsed
 
 
-def _profile(candidate: Candidate, path: Path, seconds: float) -> dict[str, float]:
+def _profile(candidate: Candidate, seconds: float) -> dict[str, float]:
     """The cost of a megabyte, divided as perf's samples are among the libraries."""
-    with profiled(map(candidate.nodes.pid, candidate.nodes.addresses), path) as hits:
+    with profiled(map(candidate.nodes.pid, candidate.nodes.addresses)) as hits:
         _, cost = candidate.throughput(6, seconds)
     parts = Counter(hit.part if hit.part in PARTS.values() else "other" for hit in hits)
     return {part: cost * count / parts.total() for part, count in parts.items()}

@@ -15,7 +15,7 @@ from benches.harness import measures
 from benches.harness.checkouts import Candidate
 from benches.harness.comparisons import DEFAULTS, EARLIER, KAFKA, RIVVEN, Comparison
 from benches.harness.loads import WARMING, Load, Turn, by_shape
-from benches.harness.profiles import SHOWN, profiled
+from benches.harness.profiles import SHOWN, busiest, profiled, python_stacks
 from benches.harness.report import Report
 from benches.harness.sides import Side, kafka_side, rivven_side
 
@@ -113,11 +113,18 @@ class Turns:
 
     def _profile(self, load: Load, side: Side, turn: Turn) -> list[str]:
         """One more turn under perf, as cells of a table. More libraries and functions are only printed."""
+        if shutil.which("py-spy"):
+            with python_stacks(side.pids[0], self.directory / "stacks") as stacks:
+                turn()
+                turn()
+            for title, shares in zip(("with callees", "alone"), busiest(stacks), strict=True):
+                print(f"% of {stacks.total()} samples of the loop, {title}:")
+                print(*(f"{share:6.1f} {name}" for name, share in shares.most_common(30)), sep="\n")
         if shutil.which("perf") is None:
             self.report.note("profiles: perf is not installed")
             return []
         pids = [each for pid in side.pids for each in measures.family(pid)]
-        with profiled(pids, self.directory / "perf.data") as hits:
+        with profiled(pids) as hits:
             sample = turn()
         hits = [hit for hit in hits if 0 <= hit.time - sample.began <= sample.wall]
         parts = Counter(hit.part for hit in hits)
@@ -133,5 +140,5 @@ class Turns:
             shown = ", ".join(f"{name} {share(count)} %" for name, count in counted.most_common(4))
             print(f"{load.name:32}{'profile':18}{shown}")
         counts = [parts[name] for name in SHOWN]
-        busiest, count = functions.most_common(1)[0]
-        return [*map(share, [*counts, len(hits) - sum(counts)]), busiest, share(count)]
+        most, count = functions.most_common(1)[0]
+        return [*map(share, [*counts, len(hits) - sum(counts)]), most, share(count)]

@@ -23,7 +23,7 @@ def measure(report: Report, directory: Path, candidates: Mapping[str, Candidate]
     starts, requests = ({key: [] for key in names} for _ in range(2))
     brokers = {key: ShippedBroker(directory / f"starts-{key}") for key in names}
     for key, broker in brokers.items():
-        candidates[key].install([broker], directory / "bytecode")
+        candidates[key].install([broker])
         _turn(broker)  # It compiles the modules.
     for number in range(rounds):
         for key in reversed(brokers) if number % 2 else brokers:

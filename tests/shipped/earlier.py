@@ -23,10 +23,10 @@ def export(commit, directory):
     return True
 
 
-def write_program(path, first, **variables):
+def write_program(path, first, python=sys.executable, entry=("-m", "rivven"), **variables):
     """A `rivven` command whose processes, workers included, look for modules in the directory `first`."""
     words = [f"{name}={value}" for name, value in {"PYTHONPATH": first, **variables}.items()]
-    command = shlex.join(["env", *words, sys.executable, "-P", "-m", "rivven"])
+    command = shlex.join(["env", *words, python, "-P", *entry])
     path.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
     path.chmod(0o700)
     return path
