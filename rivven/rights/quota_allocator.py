@@ -112,8 +112,11 @@ class QuotaAllocator:
         seen = report.seen if report.book else 0
         if not self.is_complete(alive, now):
             return UsageGrant(self._name, seen)
+        nodes = max(len(alive), 1)
+        # A live node that this allocator has not heard from may still hold any share.
+        most = 1.0 if self._has_heard(alive) else 1.0 / nodes
         shares = {
-            realm: {quota: self._grant(node, self._rates[realm, quota], len(alive)) for quota in uses}
+            realm: {quota: self._grant(node, self._rates[realm, quota], nodes, most) for quota in uses}
             for realm, uses in report.rates.items()
         }
         return UsageGrant(self._name, self._version, shares, self._elsewhere(node, seen), whole=not seen)
@@ -124,18 +127,21 @@ class QuotaAllocator:
 
     def is_complete(self, alive: Collection[int], now: float) -> bool:
         """Whether every live node has reported, or `PATIENCE_S` has passed."""
-        return now - self._opened >= PATIENCE_S or all(each in self._reported for each in alive)
+        return now - self._opened >= PATIENCE_S or self._has_heard(alive)
 
-    def _grant(self, node: int, uses: dict[int, RateUse], nodes: int) -> float:
+    def _has_heard(self, nodes: Collection[int]) -> bool:
+        return all(each in self._reported for each in nodes)
+
+    def _grant(self, node: int, uses: dict[int, RateUse], nodes: int, most: float) -> float:
         """Returns a node's new share. It grows only by the fraction that no other node holds, so that the
-        shares do not add up to more than the quota.
+        shares do not add up to more than the quota, and it does not grow beyond `most`.
         """
-        own, least = uses[node], RESERVE / max(nodes, 1)
+        own, least = uses[node], RESERVE / nodes
         wishes = {each: 1.0 if use.throttled else use.used * HEADROOM + least for each, use in uses.items()}
         parts = divide(1.0, wishes)
         fair = parts[node] + (1.0 - sum(parts.values())) / len(parts)
         free = 1.0 - sum(use.share for each, use in uses.items() if each != node)
-        share = max(min(fair, max(free, own.share)), least)
+        share = max(min(fair, max(min(free, most), own.share)), least)
         uses[node] = RateUse(own.used, own.throttled, share)
         return share
 

@@ -128,6 +128,16 @@ def test_without_a_controller_the_last_shares_stay():
     assert sharing.part(10, 70, 0) > 0.9 and sharing.part(10, 70) < 1.1
 
 
+def test_a_new_controller_does_not_give_away_the_share_of_a_node_that_it_has_not_heard():
+    sharing = Sharing(0)
+    sharing.wants |= {0: 5000, 1: 5000, 2: 5000}
+    sharing.run(10)
+    sharing.due = sorted(each for each in sharing.due if each[2:] != (sharing.report, 2))
+    sharing.elect()
+    sharing.run(20)
+    assert 0.95 < sharing.part(10, 30) < 1.05
+
+
 def test_a_node_that_is_down_loses_its_share_and_its_sums():
     sharing = Sharing(0)
     sharing.wants |= {0: 5000, 1: 5000}
