@@ -231,9 +231,9 @@ class Dispatch:
             for each in prepared.produces:
                 if size < each.front.size:
                     continue
-                start, number, head, index = each.front.unpack_from(frame)
+                start, number, head = each.front.unpack_from(frame)
                 if head == each.head and start == each.start:
-                    if each.serve(frame, number, index, self._clock.now_ms(), produced, mute, failed):
+                    if each.serve(frame, number, self._clock.now_ms(), produced, mute, failed):
                         return None
                     known = True
                     break

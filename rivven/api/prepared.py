@@ -23,20 +23,19 @@ HEAD_BYTES_MAX = 448
 
 
 class PreparedProduce(Protocol):
-    """A Produce for one partition of a topic."""
+    """A Produce for partitions of one topic."""
 
     start: bytes
     """API key and version."""
     head: bytes
-    """The bytes between the correlation id and the partition's index."""
+    """The bytes between the correlation id and the count of partitions."""
     front: Struct
-    """Reads `start`, the correlation id, `head` and the partition's index from a frame."""
+    """Reads `start`, the correlation id and `head` from a frame."""
 
     def serve(
         self,
         frame: memoryview,
         number: int,
-        index: int,
         now_ms: int,
         produced: Callable[[Buffers | None], None],
         mute: Callable[[int], None],

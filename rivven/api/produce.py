@@ -1,5 +1,7 @@
 """Produce (key 0): check, append in arrival order, answer when the high watermark covers it.
 
+The request is the unit: one pass checks a topic's batches, one appends them, and one callback answers.
+
 `start` is synchronous. Batches that are cheap to check are appended before it returns, so that pipelined
 requests of one connection keep their order while their waits overlap. Other batches (large compressed ones,
 or those that need recompression or further checks) reserve a place in their principal's order while a
@@ -10,17 +12,19 @@ holds back only the later batches of its own producer. The checks and the append
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
+from typing import cast
 from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.rules import Require, Split
-from rivven.api.topic_handle import Opening, TopicHandle, TopicHandles
+from rivven.api.topic_handle import Checked, Opening, TopicHandles, detached
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.api.transactions import known_code
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
+from rivven.cluster.waiting import RequestWait
 from rivven.core.tasks import Tasks
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError
@@ -44,6 +48,11 @@ _Entry = m.ProduceResponse.PartitionProduceResponse
 _TopicEntry = m.ProduceResponse.TopicProduceResponse
 _RecordError = m.ProduceResponse.BatchIndexAndErrorMessage
 _Respond = Callable[[m.ProduceResponse | None], None]
+_Topic = tuple[m.ProduceRequest.TopicProduceData, list[int], list[Partition | None]]
+"""A requested topic, with the index and the partition of each batch. A refused batch may have none."""
+_Append = Callable[[memoryview], None]
+_Refuse = Callable[[RivvenError], None]
+_new_entry: Callable[[], _Entry] = partial(object.__new__, _Entry)
 
 
 def _deny(
@@ -70,40 +79,6 @@ PRODUCE_RULES = (
 )
 
 
-class _Pending:
-    """One Produce request between its appends and its answer."""
-
-    __slots__ = ("entries", "outstanding", "respond", "response", "silent", "timer")
-
-    def __init__(self, response: m.ProduceResponse, respond: _Respond, *, silent: bool) -> None:
-        self.response = response
-        self.silent = silent
-        """acks=0: nothing is sent, but the request ends when its batches are placed or refused."""
-        self.respond: _Respond | None = respond
-        self.outstanding = 1  # held by `start` itself until every partition has been begun
-        self.entries: dict[int, _Entry] = {}
-        """Entries not committed yet, by identity: structs compare by value."""
-        self.timer: asyncio.TimerHandle | None = None
-
-    def finish_one(self) -> None:
-        self.outstanding -= 1
-        if self.outstanding == 0 and self.respond is not None:
-            if self.timer is not None:
-                self.timer.cancel()
-            respond, self.respond = self.respond, None
-            respond(None if self.silent else self.response)
-
-    def time_out(self) -> None:
-        """The client's own timeout passed: what is not committed yet is reported as timed out."""
-        if self.respond is None:
-            return
-        for entry in self.entries.values():
-            entry.error_code = ErrorCode.REQUEST_TIMED_OUT
-            entry.base_offset = -1
-        respond, self.respond = self.respond, None
-        respond(self.response)
-
-
 class ProduceHandler:
     """Handles Produce 3-13. A single node has no `topology`."""
 
@@ -121,131 +96,153 @@ class ProduceHandler:
         self._admitting: dict[tuple[Partition, ProducerEpoch], asyncio.Task[RivvenError | None]] = {}
         """The newest batch of each transactional producer that is not appended yet."""
         self._gaps = handles.gaps
+        self._default_timeout_ms = None if topology is None else DEFAULT_TIMEOUT_MS
         self.timers = TimerWheel()
 
     def start(self, context: RequestContext, request: m.ProduceRequest, respond: _Respond) -> None:
         """Begin every partition's append; `respond` gets the response, or None for acks=0."""
-        acks = request.acks
-        response = m.ProduceResponse()
-        if self._topology is not None and acks:
-            respond = partial(_respond_with_leaders, self._topology, context, respond)
-        pending = _Pending(response, respond, silent=acks == 0)
+        acks, transactional_id, version = request.acks, request.transactional_id, context.api_version
+        wait = RequestWait(sum([len(topic.partition_data) for topic in request.topic_data]))
+        topics: list[_Topic] = []
+        first = 0
         for topic in request.topic_data:
-            entries: list[_Entry] = []
-            response.responses.append(
-                _TopicEntry(name=topic.name, topic_id=topic.topic_id, partition_responses=entries)
-            )
             handle = self.handles.get(context, topic.name)
-            topic_id = topic.topic_id if context.api_version >= TOPIC_IDS_SINCE else None
-            for data in topic.partition_data:
-                entry = _Entry(index=data.index, base_offset=-1)
-                entries.append(entry)
-                records = memoryview(data.records) if isinstance(data.records, bytes) else data.records
-                assert not isinstance(records, list)  # Only a writer makes lists.
-                try:
-                    self._begin(context, pending, request, handle, topic_id, records, entry)
-                except RivvenError as error:
-                    _report(entry, error)
+            topic_id = topic.topic_id if version >= TOPIC_IDS_SINCE else None
+            indexes = [data.index for data in topic.partition_data]
+            # Only a writer makes other records than views.
+            batches = cast("list[memoryview | None]", [data.records for data in topic.partition_data])
+            found = handle.check(
+                indexes,
+                batches,
+                topic_id,
+                acks,
+                version,
+                context.now_ms,
+                transactional=bool(transactional_id),
+            )
+            ready: list[tuple[int, Checked]] = []
+            for position, batch in enumerate(found, first):
+                if not isinstance(batch, tuple):
                     if self._topology is not None:
-                        self._gaps.refused(topic.name, data.index, records, error)
+                        at = position - first
+                        self._gaps.refused(topic.name, indexes[at], batches[at], batch)
                     if topic_id is not None and name_problem(topic.name):
-                        entry.error_code = ErrorCode.UNKNOWN_TOPIC_ID
-        if pending.silent:
-            _close_on_error(context, response)
-        elif pending.outstanding > 1 and (request.timeout_ms > 0 or self._topology is not None):
-            timeout_ms = request.timeout_ms if request.timeout_ms > 0 else DEFAULT_TIMEOUT_MS
-            pending.timer = asyncio.get_running_loop().call_later(timeout_ms / 1000, pending.time_out)
-        pending.finish_one()
+                        batch = RivvenError(str(batch), ErrorCode.UNKNOWN_TOPIC_ID)
+                    wait.settle(position, batch)
+                    continue
+                may_wait = transactional_id or batch[3] or batch[0].slots
+                if not may_wait or not self._defer(context, request, wait, position, batch):
+                    ready.append((position, batch))
+            handle.append(ready, wait, acks, context.now_ms)
+            topics.append((topic, indexes, [each[0] if isinstance(each, tuple) else None for each in found]))
+            first += len(found)
+        timeout_ms = request.timeout_ms if request.timeout_ms > 0 else self._default_timeout_ms
+        answer = partial(self._answer, context, acks, topics, wait, respond)
+        wait.then(answer, self.timers, timeout_ms if acks else None)
 
-    def _begin(
+    def _answer(
+        self, context: RequestContext, acks: int, topics: list[_Topic], wait: RequestWait, respond: _Respond
+    ) -> None:
+        if not acks:  # Nothing is sent, but the request ends when its batches are placed or refused.
+            close_on_error(context, wait)
+            respond(None)
+            return
+        response, outcomes = m.ProduceResponse(), iter(wait.outcomes)
+        for topic, indexes, partitions in topics:
+            batches = zip(indexes, partitions, outcomes, strict=False)  # The next topic takes the rest.
+            self.report(context, response, topic.name, topic.topic_id, batches)
+        respond(response)
+
+    def report(
         self,
         context: RequestContext,
-        pending: _Pending,
-        request: m.ProduceRequest,
-        topic: TopicHandle,
-        topic_id: UUID | None,
-        records: memoryview | None,
-        entry: _Entry,
+        response: m.ProduceResponse,
+        name: str,
+        topic_id: UUID,
+        batches: Iterable[tuple[int, Partition | None, Appended | RivvenError]],
     ) -> None:
-        acks, transactional_id = request.acks, request.transactional_id
-        partition, header, opened = topic.check(
-            entry.index,
-            records,
-            topic_id,
-            acks,
-            context.api_version,
-            context.now_ms,
-            transactional=bool(transactional_id),
-        )
-        assert records is not None
-        pending.outstanding += 1
-        pending.entries[id(entry)] = entry
-        if transactional_id and header.is_transactional:
-            self._append_transactional(
-                transactional_id, opened, pending, partition, records, header, context, acks, entry
-            )
-        elif opened is not None:
+        """Add a topic to a response, with the index, the partition and the outcome of each batch."""
+        entries: list[_Entry] = []
+        response.responses.append(_TopicEntry(name=name, topic_id=topic_id, partition_responses=entries))
+        for index, partition, outcome in batches:
+            if isinstance(outcome, tuple):
+                assert partition is not None
+                entry = _new_entry()  # The constructor with its keywords takes twice as long.
+                entry.index, entry.error_code, entry.record_errors = index, 0, []
+                entry.base_offset, entry.log_append_time_ms = outcome.base_offset, outcome.log_append_time_ms
+                entry.log_start_offset = partition.log_start_offset
+                entry.error_message = entry.current_leader = None
+            else:
+                entry = _refusal(index, outcome)
+                if self._topology is not None and outcome.code in LEADER_MOVED:
+                    self._topology.name_leader(response, entry, name, index, context.session.listener)
+            entries.append(entry)
+
+    def _defer(
+        self,
+        context: RequestContext,
+        request: m.ProduceRequest,
+        wait: RequestWait,
+        position: int,
+        batch: Checked,
+    ) -> bool:
+        """Arrange the append of a batch that must wait for something. Returns False if it need not wait."""
+        partition, _, header, opening = batch
+        append = partial(self._append, context, request.acks, wait, position, partition)
+        refuse = partial(wait.settle, position)
+        if request.transactional_id and header.is_transactional:
+            return self._defer_transactional(context, request.transactional_id, batch, append, refuse)
+        if opening is not None:
             slot = partition.reserve_slot(context.principal)
             self._tasks.spawn(
-                self._open_then_append(context, pending, partition, slot, opened, acks, entry),
-                f"open batch for {topic.name}-{entry.index}",
+                _open_then_append(slot, opening, append, refuse),
+                f"open batch for {partition.topic_name}-{partition.index}",
             )
-        elif partition.has_slots:
-            partition.in_order(
-                context.principal,
-                lambda: self._append(pending, partition, records, header, context, acks, entry),
-            )
+        elif partition.slots and context.principal in partition.slots:
+            partition.reserve_slot(context.principal).run(partial(append, batch[1]))
         else:
-            self._append(pending, partition, records, header, context, acks, entry)
+            return False
+        return True
 
-    def _append_transactional(
-        self,
-        transactional_id: str,
-        opened: Opening | None,
-        pending: _Pending,
-        partition: Partition,
-        records: memoryview,
-        header: BatchHeader,
-        context: RequestContext,
-        acks: int,
-        entry: _Entry,
-    ) -> None:
-        """Append a transactional batch without a slot, so that its wait blocks only its own producer."""
+    def _defer_transactional(
+        self, context: RequestContext, transactional_id: str, batch: Checked, append: _Append, refuse: _Refuse
+    ) -> bool:
+        """A transactional batch waits without a slot, so that it blocks only its own producer."""
+        partition, records, header, opening = batch
         producer = ProducerEpoch(header.producer_id, header.producer_epoch)
         key = partition, producer
         earlier = self._admitting.get(key)
-        acks = acks and -1  # A commit must not outlive its records.
-        if earlier is None and opened is None and partition.has_open_transaction(*producer):
-            self._append(pending, partition, records, header, context, acks, entry)
-            return
+        if earlier is None and opening is None and partition.has_open_transaction(*producer):
+            return False
 
         async def admit_then_append() -> RivvenError | None:
             """Returns the coordinator's refusal, which also holds for the batches behind this one."""
             refusal = None
             try:
                 try:
-                    view = records if opened is None else await opened()
+                    view = records if opening is None else await opening()
                 finally:
                     refusal = None if earlier is None else await earlier
                 refusal = refusal or await self._admit(transactional_id, partition, header, context)
             except RivvenError as error:
-                self._refuse(context, pending, entry, acks, error)
+                refuse(detached(error))
             except BaseException:
-                self._refuse(context, pending, entry, acks, InvalidRequest("not appended"))
+                refuse(InvalidRequest("not appended"))
                 raise
             else:
                 if refusal is None:
-                    self._append(pending, partition, view, parse_header(view), context, acks, entry)
+                    append(view)
                 else:
                     if self._topology is not None:
                         self._gaps.refused(partition.topic_name, partition.index, header, refusal)
-                    self._refuse(context, pending, entry, acks, refusal)
+                    refuse(refusal)
             finally:
                 if self._admitting.get(key) is asyncio.current_task():
                     del self._admitting[key]
             return refusal
 
         self._admitting[key] = self._tasks.spawn(admit_then_append(), "append a transactional batch")
+        return True
 
     async def _admit(
         self, transactional_id: str, partition: Partition, header: BatchHeader, context: RequestContext
@@ -272,117 +269,48 @@ class ProduceHandler:
             return RivvenError(error.message, known_code(error, context.api_version >= 11))
         return None
 
-    async def _open_then_append(
-        self,
-        context: RequestContext,
-        pending: _Pending,
-        partition: Partition,
-        slot: AppendSlot,
-        opened: Opening,
-        acks: int,
-        entry: _Entry,
-    ) -> None:
-        """Open a batch and append it in its reserved slot. A refused batch releases the slot."""
-        try:
-            view = await opened()
-            new_header = parse_header(view)
-        except RivvenError as error:
-            failure = error
-            slot.run(lambda: self._refuse(context, pending, entry, acks, failure))
-        except BaseException:
-            slot.run(lambda: self._refuse(context, pending, entry, acks, InvalidRequest("not appended")))
-            raise
-        else:
-            slot.run(lambda: self._append(pending, partition, view, new_header, context, acks, entry))
-
     def _append(
         self,
-        pending: _Pending,
-        partition: Partition,
-        records: memoryview,
-        header: BatchHeader,
         context: RequestContext,
         acks: int,
-        entry: _Entry,
+        wait: RequestWait,
+        position: int,
+        partition: Partition,
+        records: memoryview,
     ) -> None:
-        topic = self.handles.get(context, partition.topic_name)
-        try:
-            appended = topic.append(partition, records, header, context.now_ms)
-        except RivvenError as error:
-            self._refuse(context, pending, entry, acks, error)
-            return
-        if acks == 0:
-            del pending.entries[id(entry)]
-            pending.finish_one()
-            return
-
-        def committed(error: RivvenError | None) -> None:
-            if error is None:
-                _succeed(entry, appended, partition)
-            else:
-                _report(entry, error)
-            del pending.entries[id(entry)]
-            pending.finish_one()
-
-        topic.when_acknowledgeable(partition, appended, acks, committed)
-
-    def single_response(
-        self, context: RequestContext, name: str, topic_id: UUID, index: int, error: RivvenError | None
-    ) -> m.ProduceResponse:
-        """The response about one partition, without offsets."""
-        entry = _Entry(index=index)
-        topic = _TopicEntry(name=name, topic_id=topic_id, partition_responses=[entry])
-        response = m.ProduceResponse(responses=[topic])
-        if error is not None:
-            _report(entry, error)
-            if self._topology is not None and error.code in LEADER_MOVED:
-                self._topology.name_leader(response, entry, name, index, context.session.listener)
-        return response
-
-    @staticmethod
-    def _refuse(
-        context: RequestContext, pending: _Pending, entry: _Entry, acks: int, error: RivvenError
-    ) -> None:
-        _report(entry, error)
-        if acks == 0:
-            context.session.closing = f"produce with acks=0 failed: {error.code.name}"
-        del pending.entries[id(entry)]
-        pending.finish_one()
+        """Append a batch that has waited, through the handle that its topic has by now."""
+        batch = partition, records, parse_header(records), None
+        self.handles.get(context, partition.topic_name).append(
+            [(position, batch)], wait, acks, context.now_ms
+        )
 
 
-def _respond_with_leaders(
-    topology: Topology, context: RequestContext, respond: _Respond, response: m.ProduceResponse | None
-) -> None:
-    assert response is not None  # This function is not used with acks=0.
-    for topic in response.responses:
-        for entry in topic.partition_responses:
-            if entry.error_code in LEADER_MOVED:
-                topology.name_leader(response, entry, topic.name, entry.index, context.session.listener)
-    respond(response)
-
-
-def _succeed(entry: _Entry, appended: Appended, partition: Partition) -> None:
-    entry.base_offset = appended.base_offset
-    entry.log_append_time_ms = appended.log_append_time_ms
-    entry.log_start_offset = partition.log_start_offset
-
-
-def _report(entry: _Entry, error: RivvenError) -> None:
-    entry.error_code = error.code
-    entry.error_message = str(error) or None
-    entry.base_offset = -1
+def _refusal(index: int, error: RivvenError) -> _Entry:
+    entry = _Entry(index=index, error_code=error.code, error_message=str(error) or None, base_offset=-1)
     if isinstance(error, InvalidRecord):
         entry.record_errors = [
-            _RecordError(batch_index=index, batch_index_error_message=reason)
-            for index, reason in error.record_errors
+            _RecordError(batch_index=record, batch_index_error_message=reason)
+            for record, reason in error.record_errors
         ]
+    return entry
 
 
-def _close_on_error(context: RequestContext, response: m.ProduceResponse) -> None:
+async def _open_then_append(slot: AppendSlot, opening: Opening, append: _Append, refuse: _Refuse) -> None:
+    """Open a batch and append it in its reserved slot. A refused batch releases the slot."""
+    try:
+        view = await opening()
+    except RivvenError as error:
+        slot.run(partial(refuse, detached(error)))
+    except BaseException:
+        slot.run(partial(refuse, InvalidRequest("not appended")))
+        raise
+    else:
+        slot.run(partial(append, view))
+
+
+def close_on_error(context: RequestContext, wait: RequestWait) -> None:
     """acks=0 has no response: Kafka closes the connection so that the client notices."""
-    for topic in response.responses:
-        for entry in topic.partition_responses:
-            if entry.error_code:
-                name = ErrorCode(entry.error_code).name
-                context.session.closing = f"produce with acks=0 failed: {name}"
-                return
+    for outcome in wait.outcomes:
+        if not isinstance(outcome, tuple):
+            context.session.closing = f"produce with acks=0 failed: {outcome.code.name}"
+            return

@@ -1,6 +1,6 @@
-"""A Produce that differs from an earlier one only in its partition and its batch (ADR 0021).
+"""A Produce that differs from an earlier one only in its partitions and their batches (ADR 0021).
 
-The topic handle checks and appends the batch, and has its quotas. This module only spares decoding and
+The topic handle checks and appends the batches, and has its quotas. This module only spares decoding and
 encoding: the codec writes the fixed bytes of the request and of its answer once.
 """
 
@@ -9,24 +9,25 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from struct import Struct
+from struct import Struct, calcsize
 from time import perf_counter
 
 from rivven.api.context import RequestContext
 from rivven.api.dispatch import guarded
 from rivven.api.prepared import HEAD_BYTES_MAX, Buffers
-from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler
-from rivven.api.topic_handle import TopicHandle
+from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler, close_on_error
+from rivven.api.topic_handle import Checked
 from rivven.audit.requests import CURRENT
 from rivven.cluster.partition import Partition
-from rivven.errors import ErrorCode, RivvenError
-from rivven.log.writer import Appended
+from rivven.cluster.waiting import RequestWait
+from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey, is_flexible
 from rivven.protocol.codec import RequestHeader, request_header_bytes, write_request, write_response_buffers
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.namespaces import local
-from rivven.protocol.primitives import read_uvarint
+from rivven.protocol.primitives import FOREIGN_BYTES_ERRORS, read_uvarint, uvarint
+from rivven.protocol.source import PIECE_ELEMENTS
 from rivven.records.batch import HEADER_BYTES
 from rivven.rights.authorizer import Action
 from rivven.types import Operation, ResourceType
@@ -42,22 +43,35 @@ _BEFORE_THE_BATCH = frozenset(
         ErrorCode.KAFKA_STORAGE_ERROR,
     }
 )
-"""Errors that are found before the batch is validated, and so need not pause the fast path."""
+"""Errors that are found before a request's only batch is validated, and so need not pause the fast path."""
+
+BATCHES_MAX = PIECE_ELEMENTS - 2
+"""A request with more batches is long: it is decoded and appended in time slices."""
 
 _FIXED_BYTES_MAX = 48
 _LOG_START_SINCE = 5
-_TAG_BYTES = 3
-"""A flexible request ends with a zero each for the tags of its partition, of its topic and of itself."""
 _int32 = Struct(">i")
-_entry = Struct(">ihqqq")
+_index_and_length = Struct(">ii").unpack_from
+_index_and_varint = Struct(">iBB").unpack_from
+_pack_size_and_number = Struct(">ii").pack_into
+_MALFORMED = (ProtocolError, *FOREIGN_BYTES_ERRORS)
+_COUNTS = (
+    [_int32.pack(count) for count in range(BATCHES_MAX + 1)],
+    [uvarint(count + 1) for count in range(BATCHES_MAX + 1)],
+)
+"""The bytes of each count of partitions, in a classic and in a flexible version."""
+_ENTRY = ">ihqqq"
 """Index, error code, base offset, log append time and log start offset."""
+
+_Split = tuple[list[int], list[memoryview]]
+"""The indexes of a request's partitions, and their batches."""
 
 
 def prepare_produce(
     handler: ProduceHandler, context: RequestContext, request: m.ProduceRequest
 ) -> RepeatedProduce | None:
-    """Returns a fast path for repeats of an authorised single-partition Produce, or None if it is unusual."""
-    if len(request.topic_data) != 1 or len(request.topic_data[0].partition_data) != 1:
+    """Returns a fast path for repeats of an authorised single-topic Produce, or None if it is unusual."""
+    if len(request.topic_data) != 1:
         return None
     topic = request.topic_data[0]
     usual = (
@@ -88,120 +102,154 @@ class RepeatedProduce:
         bare = m.ProduceRequest(acks=request.acks, timeout_ms=request.timeout_ms, topic_data=[data])
         frame = request_header_bytes(RequestHeader(ApiKey.PRODUCE, version, 0, context.client_id))
         frame += write_request(ApiKey.PRODUCE, version, bare)
-        self._length_at = len(frame) - _int32.size  # A compact length and tags take as much.
-        self.start, self.head = frame[:4], frame[8 : self._length_at - _int32.size]
-        self.front = Struct(f">4si{len(self.head)}si")
-        self._template, other = (b"".join(self._encode(0, index, None, 0)) for index in (0, -1))
-        self._entry_at = next(at for at, byte in enumerate(other) if byte != self._template[at])
-        self._throttle_at = len(self._template) - _int32.size - self._flexible  # Only empty tags follow it.
+        # The count of partitions, the index, the length and three sets of tags follow the head.
+        self._count_at = len(frame) - (9 if self._flexible else 12)
+        self.start, self.head = frame[:4], frame[8 : self._count_at]
+        self.front = Struct(f">4si{len(self.head)}s")
+        self._split = _split_flexible if self._flexible else _split_classic
+        one, other, two = (self._template(*indexes) for indexes in ([0], [-1], [0, 0]))
+        entry_at = next(at for at, byte in enumerate(other) if byte != one[at])
+        offsets_end, entry_end = entry_at + calcsize(_ENTRY), entry_at + len(two) - len(one)
+        self._answer_head = one[: entry_at - (1 if self._flexible else _int32.size)]
+        self._entry_tail, self._answer_tail = one[offsets_end:entry_end], one[entry_end:]
+        self._pack_entry = Struct(f"{_ENTRY}{len(self._entry_tail)}s").pack
+
+    def _template(self, *indexes: int) -> bytes:
+        """The answer for these partitions, without offsets."""
+        entries = [m.ProduceResponse.PartitionProduceResponse(index=index) for index in indexes]
+        topic = m.ProduceResponse.TopicProduceResponse(
+            name=self._name, topic_id=self._topic_id, partition_responses=entries
+        )
+        return b"".join(self._encode(m.ProduceResponse(responses=[topic]), 0))
 
     def serve(
         self,
         frame: memoryview,
         number: int,
-        index: int,
         now_ms: int,
         produced: Callable[[Buffers | None], None],
         mute: Callable[[int], None],
         failed: Callable[[], None],
     ) -> bool:
-        context, acks, at, started = self._context, self._acks, self._length_at, perf_counter()
-        end = len(frame)
-        if self._pause or end - at < HEADER_BYTES:
-            self._pause = max(self._pause - 1, 0)
+        context, acks, started = self._context, self._acks, perf_counter()
+        if self._pause:
+            self._pause -= 1
             return False
-        if self._flexible:  # The length is a varint of the size plus one.
-            try:
-                length, at = read_uvarint(frame, at)
-            except ProtocolError:
-                return False
-            length, end = length - 1, end - _TAG_BYTES
-            if frame[-1] or frame[-2] or frame[-3]:
-                return False
-        else:
-            length, at = _int32.unpack_from(frame, at)[0], at + _int32.size
-        if at + length != end:
+        try:
+            split = self._split(frame, self._count_at)
+        except _MALFORMED:
             return False
-        records, context.correlation_id = frame[at:end], number
+        if split is None:
+            return False
+        indexes, batches = split
+        context.correlation_id = number
         if CURRENT.get() is not context:  # Setting it allocates; a reader task keeps its value.
             CURRENT.set(context)
-        handles = self._handler.handles
-        topic = handles.get(context, self._name)
-        try:
-            partition, header, opening = topic.check(
-                index, records, self._asked_id, acks, context.api_version, now_ms
-            )
-        except RivvenError as error:
-            self._pause = 0 if error.code in _BEFORE_THE_BATCH else PAUSE_REQUESTS
-            return False
-        if opening is not None or partition.has_slots or not context.access.grants_one(self._action):
+        topic = self._handler.handles.get(context, self._name)
+        found = topic.check(indexes, batches, self._asked_id, acks, context.api_version, now_ms)
+        ready: list[tuple[int, Checked]] = []
+        partitions: list[Partition] = []
+        for position, batch in enumerate(found):
+            if not isinstance(batch, tuple) or batch[3] is not None or batch[0].slots:
+                cheap = not isinstance(batch, tuple) and batch.code in _BEFORE_THE_BATCH and len(found) == 1
+                self._pause = 0 if cheap else PAUSE_REQUESTS
+                return False
+            ready.append((position, batch))
+            partitions.append(batch[0])
+        if not context.access.grants_one(self._action):
             self._pause = PAUSE_REQUESTS
             return False
-        outcome: Appended | RivvenError
-        try:
-            outcome = topic.append(partition, records, header, now_ms)
-        except RivvenError as error:
-            outcome = error.with_traceback(None)  # A traceback would keep the batch in a cycle.
-            if not acks:
-                context.session.closing = f"produce with acks=0 failed: {error.code.name}"
-        quotas = topic.quotas
-        settle = None if quotas is None else quotas.charge(length, perf_counter() - started, mute)
-        if (
-            not acks
-            or isinstance(outcome, RivvenError)
-            or (outcome.last_offset < partition.high_watermark and not handles.clustered)
-        ):
-            self._answer(number, partition, settle, produced, outcome)
+        wait = RequestWait(len(ready))
+        topic.append(ready, wait, acks, now_ms)
+        quotas, settle = topic.quotas, None
+        if quotas is not None:
+            settle = quotas.charge(sum(map(len, batches)), perf_counter() - started, mute)
+        if wait.outstanding:
+            answer = partial(self._answer, number, partitions, settle, produced)
+            wait.then(partial(guarded, answer, failed, wait), self._handler.timers, self._timeout_ms)
         else:
-            answer = partial(self._answer, number, partition, settle, produced)
-            self._wait(topic, partition, outcome, answer, failed)
+            self._answer(number, partitions, settle, produced, wait)
         return True
-
-    def _wait(
-        self,
-        topic: TopicHandle,
-        partition: Partition,
-        appended: Appended,
-        answer: Callable[[Appended | RivvenError], None],
-        failed: Callable[[], None],
-    ) -> None:
-        def time_out() -> None:
-            guarded(answer, failed, RivvenError("", ErrorCode.REQUEST_TIMED_OUT))
-
-        def committed(error: RivvenError | None) -> None:
-            if time_out in slot:
-                del slot[time_out]
-                guarded(answer, failed, appended if error is None else error)
-
-        slot = self._handler.timers.add(self._timeout_ms, time_out)
-        topic.when_acknowledgeable(partition, appended, self._acks, committed)
 
     def _answer(
         self,
         number: int,
-        partition: Partition,
+        partitions: list[Partition],
         settle: Callable[[], int] | None,
         produced: Callable[[Buffers | None], None],
-        outcome: Appended | RivvenError,
+        wait: RequestWait,
     ) -> None:
         throttle_ms = 0 if settle is None else settle()
         if not self._acks:
+            close_on_error(self._context, wait)
             produced(None)
-        elif isinstance(outcome, RivvenError):
-            produced(self._encode(number, partition.index, outcome, throttle_ms))
-        else:
-            answer, start = bytearray(self._template), partition.log_start_offset
+            return
+        answer, pack, tail = bytearray(self._answer_head), self._pack_entry, self._entry_tail
+        answer += _COUNTS[self._flexible][len(partitions)]
+        for position, outcome in enumerate(wait.outcomes):
+            if throttle_ms or not isinstance(outcome, tuple):
+                produced(self._unusual_answer(number, partitions, wait, throttle_ms))
+                return
+            partition = partitions[position]
             offset, time_ms = outcome.base_offset, outcome.log_append_time_ms
-            _int32.pack_into(answer, 4, number)
-            _entry.pack_into(answer, self._entry_at, partition.index, 0, offset, time_ms, start)
-            if throttle_ms:
-                _int32.pack_into(answer, self._throttle_at, throttle_ms)
-            produced([answer])
+            answer += pack(partition.index, 0, offset, time_ms, partition.log_start_offset, tail)
+        answer += self._answer_tail
+        _pack_size_and_number(answer, 0, len(answer) - _int32.size, number)
+        produced([answer])
 
-    def _encode(self, number: int, index: int, error: RivvenError | None, throttle_ms: int) -> Buffers:
-        response = self._handler.single_response(self._context, self._name, self._topic_id, index, error)
-        response.throttle_time_ms = throttle_ms
+    def _unusual_answer(
+        self, number: int, partitions: list[Partition], wait: RequestWait, throttle_ms: int
+    ) -> Buffers:
+        """The codec writes an answer that has an error or a throttle time."""
+        response = m.ProduceResponse(throttle_time_ms=throttle_ms)
+        batches = [
+            (each.index, each, outcome) for each, outcome in zip(partitions, wait.outcomes, strict=True)
+        ]
+        self._handler.report(self._context, response, self._name, self._topic_id, batches)
+        return self._encode(response, number)
+
+    def _encode(self, response: m.ProduceResponse, number: int) -> Buffers:
         context = self._context
         return write_response_buffers(
             ApiKey.PRODUCE, context.api_version, response, number, context.translation
         )
+
+
+def _split_classic(frame: memoryview, at: int) -> _Split | None:
+    """Read a frame's partitions from their count on. Returns None unless the frame is short and usual."""
+    (count,) = _int32.unpack_from(frame, at)
+    if not 0 < count <= BATCHES_MAX:
+        return None
+    at += 4
+    indexes, batches = [], []
+    for _ in range(count):
+        index, length = _index_and_length(frame, at)
+        if length < HEADER_BYTES:
+            return None
+        at += 8 + length
+        indexes.append(index)
+        batches.append(frame[at - length : at])
+    return (indexes, batches) if at == len(frame) else None
+
+
+def _split_flexible(frame: memoryview, at: int) -> _Split | None:
+    """Like `_split_classic`. A count or length is a varint of its value plus one. Tags are unusual."""
+    count, at = (frame[at], at + 1) if frame[at] < 0x80 else read_uvarint(frame, at)
+    if not 0 < count - 1 <= BATCHES_MAX:
+        return None
+    indexes, batches = [], []
+    for _ in range(count - 1):
+        index, low, high = _index_and_varint(frame, at)
+        if low < 0x80:
+            length, at = low, at + 5
+        elif high < 0x80:
+            length, at = low & 0x7F | high << 7, at + 6
+        else:
+            length, at = read_uvarint(frame, at + 4)
+        end = at + length - 1
+        if length <= HEADER_BYTES or frame[end]:
+            return None
+        indexes.append(index)
+        batches.append(frame[at:end])
+        at = end + 1
+    return (indexes, batches) if at + 2 == len(frame) and not frame[-2] and not frame[-1] else None

@@ -278,7 +278,7 @@ class MeteredProduce:
 
 def _produced(request: m.ProduceRequest) -> dict[str, int]:
     return _by_topic(
-        (topic.name, sum(len(data.records or b"") for data in topic.partition_data))
+        (topic.name, sum([len(data.records or b"") for data in topic.partition_data]))
         for topic in request.topic_data
     )
 

@@ -10,7 +10,7 @@ here, at each read.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
 from uuid import UUID
@@ -23,7 +23,7 @@ from rivven.api.sequence_gaps import SequenceGaps
 from rivven.api.throttling import MeteredProduce, ProduceQuotas, Throttling
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.cluster.waiting import Committed
+from rivven.cluster.waiting import RequestWait
 from rivven.errors import (
     ErrorCode,
     InvalidRecord,
@@ -39,13 +39,12 @@ from rivven.log.batch_search import ReadRequest
 from rivven.log.producers import SentBatch, SequenceRefused
 from rivven.log.reader import Place
 from rivven.log.workers import WorkerPool
-from rivven.log.writer import Appended
 from rivven.protocol.namespaces import realm_of
 from rivven.protocol.primitives import Buffer
 from rivven.protocol.schema import NULL_UUID
 from rivven.records.batch import BatchHeader, patch_max_timestamp
 from rivven.records.limits import RecordLimits
-from rivven.records.record_checks import RecordRules, compiled
+from rivven.records.record_checks import RecordRules, compiled, ordinary_headers
 from rivven.records.validation import (
     INLINE_INFLATED_MAX,
     NeedsPython,
@@ -67,10 +66,16 @@ TURN_BYTES = 1 << 20
 BUCKET_SECONDS = 8.0
 """The longest wait for the bucket. It is shorter than the console's timeout for a call to another node."""
 
+_KEEP_PLAIN = ("producer", "uncompressed")
+"""The values of compression.type that store an uncompressed batch as it is."""
+
 _Found = tuple[list[Buffer], int, list[Aborted] | None]
 
 Opening = Callable[[], Awaitable[memoryview]]
 """Finishes the checks of a batch off the loop, and returns the batch to append. Raises RivvenError."""
+
+Checked = tuple[Partition, memoryview, BatchHeader, Opening | None]
+"""A batch that `check` has accepted. If it has an `Opening`, append only the batch that this returns."""
 
 
 class TopicHandles:
@@ -172,41 +177,79 @@ class TopicHandle:
 
     def check(
         self,
-        index: int,
-        records: memoryview | None,
+        indexes: Sequence[int],
+        batches: Sequence[memoryview | None],
         topic_id: UUID | None,
         acks: int,
         api_version: int,
         now_ms: int,
         *,
         transactional: bool = False,
-    ) -> tuple[Partition, BatchHeader, Opening | None]:
-        """Validate a produced batch, or raise the error for its producer. If an `Opening` is returned, append
-        only the batch that it returns.
+    ) -> list[Checked | RivvenError]:
+        """Validate a request's batches for the partitions `indexes`. A refused one gets its producer's error.
 
         The fast path for repeated Produce may decline a batch after this check, and the normal path then
-        checks it again. So this must have no side effect, except to correct the batch's largest timestamp.
+        checks it again. So this must have no side effect, except to correct a batch's largest timestamp.
         """
         shared, config = self._shared, self.config
         if acks not in (-1, 0, 1):
-            raise RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)
-        partition = shared.replicas.leader(self.name, index)
+            return [RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)] * len(indexes)
+        closed = self._read_only or (topic_id is not None and topic_id.int != self.topic_id.int)
+        rules = None if config is None or closed else rules_for(config, shared.limits, now_ms)
+        if config is None or rules is None or self._ruled or config.compression_type not in _KEEP_PLAIN:
+            headers: Sequence[BatchHeader | None] = [None] * len(batches)
+        else:
+            headers = ordinary_headers(batches, rules, config.max_message_bytes, transactional)
+        hosted, replicated = shared.replicas.by_index(self.name), shared.clustered and acks == -1
+        checked: list[Checked | RivvenError] = []
+        for position, header in enumerate(headers):
+            partition, records = hosted.get(indexes[position]), batches[position]
+            try:
+                if partition is None or partition.kept or not partition.leads:
+                    partition = shared.replicas.leader(self.name, indexes[position])  # It names the error.
+                if rules is None:
+                    raise self._closed(topic_id)
+                if header is None or records is None or partition.deleted:
+                    batch = self._examine(partition, records, rules, api_version, replicated, transactional)
+                else:
+                    if transactional:  # Otherwise `append` is the first to use the log, and checks it.
+                        partition.check_online()
+                    if replicated:
+                        partition.check_replicas()
+                    batch = partition, records, header, None
+                checked.append(batch)
+            except RivvenError as error:
+                checked.append(detached(error))
+        return checked
+
+    def _closed(self, topic_id: UUID | None) -> RivvenError:
+        """Why the topic takes no batch of a request at all."""
+        if topic_id is not None and topic_id != self.topic_id:
+            return RivvenError("the topic was deleted", ErrorCode.UNKNOWN_TOPIC_ID)
+        if self._mirror:
+            return TopicIsMirror()
+        return RivvenError("clients cannot write to internal topics", ErrorCode.INVALID_TOPIC_EXCEPTION)
+
+    def _examine(
+        self,
+        partition: Partition,
+        records: memoryview | None,
+        rules: RecordRules,
+        api_version: int,
+        replicated: bool,
+        transactional: bool,
+    ) -> Checked:
+        """Check a batch that the compiled checks have not accepted. Raises the error for its producer."""
+        shared, config = self._shared, self.config
         assert config is not None
-        if topic_id is not None and topic_id.int != self.topic_id.int:
-            raise RivvenError("the topic was deleted", ErrorCode.UNKNOWN_TOPIC_ID)
-        if self._read_only:
-            if self._mirror:
-                raise TopicIsMirror
-            raise RivvenError("clients cannot write to internal topics", ErrorCode.INVALID_TOPIC_EXCEPTION)
         partition.check_online()
         if records is None:
             raise InvalidRecord("no record batch")
         header = validate_produce(
             records, api_version=api_version, config=config, transactional=transactional
         )
-        if shared.clustered and acks == -1:
+        if replicated:
             partition.check_replicas()
-        rules = rules_for(config, shared.limits, now_ms)
         codec = None if config.compression_type == "producer" else target_codec(header, config)
         largest = check_inline(records, header, rules, shared.room) if codec is None else None
         opening: Opening | None = None
@@ -217,7 +260,7 @@ class TopicHandle:
             header = header._replace(max_timestamp=largest)
         if self._ruled:
             opening = partial(self._apply_rules, partition, header, records, opening)
-        return partition, header, opening
+        return partition, records, header, opening
 
     async def _apply_rules(
         self, partition: Partition, header: BatchHeader, records: memoryview, opening: Opening | None
@@ -254,39 +297,55 @@ class TopicHandle:
         rewritten = await workers.run("open_and_validate", records, tuple(rules), codec, max_bytes)
         return records if rewritten is None else memoryview(bytearray(rewritten))
 
-    def append(self, partition: Partition, records: memoryview, header: BatchHeader, now_ms: int) -> Appended:
-        """Append a checked batch now. Raises the error for its producer."""
+    def append(
+        self, batches: Iterable[tuple[int, Checked]], wait: RequestWait, acks: int, now_ms: int
+    ) -> None:
+        """Append checked batches now, in their order. Each settles its position in `wait`: with the error for
+        its producer, or with its offsets as soon as `acks` allows an answer."""
         shared, meter = self._shared, self._meter
-        if partition.kept:  # Its topic was deleted while the batch waited.
-            raise PartitionDeleted
-        try:
-            if meter is not None and meter.full is not None and _first_attempt(partition, header) is None:
-                raise meter.refused(meter.full)
+        clustered, count, size = shared.clustered, 0, 0
+        for position, (partition, records, header, _) in batches:
+            try:
+                if partition.kept:  # Its topic was deleted while the batch waited.
+                    raise PartitionDeleted
+                if meter is not None and meter.full is not None and _first_attempt(partition, header) is None:
+                    raise meter.refused(meter.full)
+                if header.producer_id >= 0:
+                    loaded = partition.log.loaded
+                    if loaded is None or loaded.producers.get(header.producer_id) is None:
+                        self._admit(partition, header, now_ms)
+                appended = partition.append(records, header, now_ms)
+            except RivvenError as error:
+                told = shared.gaps.answer(error, partition, header, now_ms) if clustered else error
+                if clustered:
+                    shared.gaps.refused(partition.topic_name, partition.index, header, told)
+                wait.settle(position, detached(told))
+                continue
+            count += header.record_count
+            size += len(records)
+            if not acks or (appended.last_offset < partition.high_watermark and not clustered):
+                wait.outcomes[position] = appended
+                wait.outstanding -= 1
+            elif clustered and acks == 1 and not header.is_transactional:  # A commit must not outlive it.
+                partition.when_stored(appended.last_offset, partial(wait.settle, position, appended))
+            else:
+                partition.settle_when_committed(wait, position, appended)
+        if count:
+            shared.produced(count, size)
+            if meter is not None:
+                meter.produced.total += size
+                meter.records.total += count
+        if not wait.outstanding:
+            wait.end()
+
+    def _admit(self, partition: Partition, header: BatchHeader, now_ms: int) -> None:
+        """Raises RivvenError if the log does not know the batch's producer, and may not learn of it now."""
+        shared = self._shared
+        if partition.log.usable().producers.get(header.producer_id) is None:
             # A busy rule engine may have refused the producer's first batch. Transactions check separately.
             if shared.clustered or (self._ruled and not header.is_transactional):
                 shared.gaps.check_first(partition, header, now_ms)
-            if header.producer_id >= 0 and partition.log.usable().producers.get(header.producer_id) is None:
-                shared.producers.admit(self.subject.principal, partition, now_ms)
-            appended = partition.append(records, header, now_ms)
-        except RivvenError as error:
-            if not shared.clustered:
-                raise
-            told = shared.gaps.answer(error, partition, header, now_ms)
-            shared.gaps.refused(partition.topic_name, partition.index, header, told)
-            raise told from None
-        shared.produced(header.record_count, len(records))
-        if meter is not None:
-            meter.produced.total += len(records)
-            meter.records.total += header.record_count
-        return appended
-
-    def when_acknowledgeable(
-        self, partition: Partition, appended: Appended, acks: int, committed: Committed
-    ) -> None:
-        if acks == 1 and self._shared.clustered:
-            partition.when_stored(appended.last_offset, committed)
-        else:
-            partition.when_committed(appended.last_offset, committed)
+            shared.producers.admit(self.subject.principal, partition, now_ms)
 
     # -- reading ---------------------------------------------------------------------------------------------
 
@@ -390,6 +449,12 @@ class TopicHandle:
                 if largest is not None and (found := await reader.first_since(largest, start, end, 0)):
                     return _place(partition, found, bound)
         return local
+
+
+def detached(error: RivvenError) -> RivvenError:
+    """Returns the error without its tracebacks, which would keep the request's batches in a cycle."""
+    error.__traceback__ = error.__context__ = error.__cause__ = None
+    return error
 
 
 @asynccontextmanager

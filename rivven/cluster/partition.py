@@ -16,7 +16,7 @@ from uuid import UUID
 
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_names import is_kept
-from rivven.cluster.waiting import Committed, CommitWaiters, Wakeable
+from rivven.cluster.waiting import Committed, CommitWaiters, RequestWait, Wakeable
 from rivven.errors import NotLeaderOrFollower, PartitionDeleted, RivvenError, StorageFailed
 from rivven.log.batch_search import ReadResult
 from rivven.log.partition_log import PartitionLog
@@ -58,7 +58,6 @@ class Partition:
     __slots__ = (
         "_commit_waiters",
         "_fetch_waiters",
-        "_slots",
         "_woken_start",
         "deleted",
         "high_watermark",
@@ -67,6 +66,7 @@ class Partition:
         "log",
         "offline_listener",
         "remote",
+        "slots",
         "topic_id",
         "topic_name",
     )
@@ -91,7 +91,8 @@ class Partition:
         """Called once when the log goes offline, so that cached responses about it are invalidated."""
         self._commit_waiters: CommitWaiters | None = None
         self._fetch_waiters: set[Wakeable] | None = None
-        self._slots: dict[Hashable, deque[AppendSlot]] | None = None
+        self.slots: dict[Hashable, deque[AppendSlot]] | None = None
+        """By principal, each `AppendSlot` that is reserved and has not run yet."""
         self.remote: RemotePart | None = None
         """None unless the partition is tiered, or the bucket holds a backup of it."""
         self.attach(log)
@@ -217,26 +218,14 @@ class Partition:
         """Append one validated batch now; see `LogWriter.append` for what it raises."""
         return self.log.writer.append(batch, header, now_ms, internal=internal)
 
-    @property
-    def has_slots(self) -> bool:
-        """Whether any `AppendSlot` is reserved and has not run yet."""
-        return bool(self._slots)
-
-    def in_order(self, who: Hashable, action: Callable[[], None]) -> None:
-        """Runs an append now, or after the same principal's earlier batches that are still being decoded.
+    def reserve_slot(self, who: Hashable) -> AppendSlot:
+        """Hold a place in a principal's append order, for a batch that needs off-loop work or is behind one.
 
         Order is not promised between principals, and one principal's batch must not delay the others.
         """
-        if self._slots:
-            AppendSlot(self._slots, who).run(action)
-        else:
-            action()
-
-    def reserve_slot(self, who: Hashable) -> AppendSlot:
-        """Hold a place in a principal's append order for a batch that needs off-loop work first."""
-        if self._slots is None:
-            self._slots = {}
-        return AppendSlot(self._slots, who)
+        if self.slots is None:
+            self.slots = {}
+        return AppendSlot(self.slots, who)
 
     # -- transactions ----------------------------------------------------------------------------------------
 
@@ -307,6 +296,17 @@ class Partition:
         if self._commit_waiters is None:
             self._commit_waiters = CommitWaiters()
         self._commit_waiters.add(last_offset, callback)
+
+    def settle_when_committed(self, wait: RequestWait, position: int, appended: Appended) -> None:
+        """Like `when_committed`, for the batch at a `position` of a request, usually without a callback."""
+        last_offset, waiters = appended.last_offset, self._commit_waiters
+        ended = self.deleted or not self.leads or self.log.offline_reason is not None
+        if ended or waiters is None or last_offset < self.high_watermark:
+            self.when_committed(last_offset, partial(wait.settle, position, appended))
+        elif waiters and waiters[-1][0] > last_offset:
+            waiters.add(last_offset, (wait, position, appended))
+        else:
+            waiters.append((last_offset, (wait, position, appended)))
 
     def when_stored(self, last_offset: int, callback: Committed) -> None:
         """Call back when acks=1 may be answered for `last_offset`."""

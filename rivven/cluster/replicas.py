@@ -144,6 +144,11 @@ class Replicas:
         hosted = self._topics.get(topic)
         return None if hosted is None else hosted.by_index.get(index)
 
+    def by_index(self, topic: str) -> Mapping[int, Partition]:
+        """The hosted partitions of a topic, for a caller that looks up many of them without a wait."""
+        hosted = self._topics.get(topic)
+        return {} if hosted is None else hosted.by_index
+
     def leader(self, topic: str, index: int, *, kept: bool = False) -> Partition:
         """Returns a partition that this node leads. Raises UNKNOWN_TOPIC_OR_PARTITION,
         NOT_LEADER_OR_FOLLOWER.

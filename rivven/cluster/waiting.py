@@ -10,39 +10,90 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
-from rivven.errors import RivvenError
+from rivven.core.timer_wheel import TimerWheel
+from rivven.errors import ErrorCode, RivvenError
+from rivven.log.writer import Appended
 
 Committed = Callable[[RivvenError | None], None]
 
+TIMED_OUT = RivvenError("", ErrorCode.REQUEST_TIMED_OUT)
+"""The outcome of a batch that is neither committed nor refused yet. It is shared, so it is never raised."""
 
-class CommitWaiters(deque[tuple[int, Committed]]):
-    """Callbacks ordered by the offset they need committed. Bounded by requests in flight per connection."""
+
+class RequestWait:
+    """The outcomes of one request's batches, by their position in it. The request waits for all as one."""
+
+    __slots__ = ("_answer", "_timer", "outcomes", "outstanding")
+
+    def __init__(self, batches: int) -> None:
+        self.outcomes: list[Appended | RivvenError] = [TIMED_OUT] * batches
+        self.outstanding = batches
+        self._answer: Callable[[], None] | None = None
+
+    def settle(
+        self, position: int, outcome: Appended | RivvenError, error: RivvenError | None = None
+    ) -> None:
+        """Give a batch its outcome. An `error` replaces it, so that this can serve as a `Committed`."""
+        self.outcomes[position] = outcome if error is None else error
+        self.outstanding -= 1
+        if not self.outstanding:
+            self.end()
+
+    def then(self, answer: Callable[[], None], timers: TimerWheel, timeout_ms: int | None) -> None:
+        """Call `answer` once, when no batch is outstanding or the timeout has passed. That may be now."""
+        if not self.outstanding:
+            answer()
+            return
+        self._answer = answer
+        self._timer = {} if timeout_ms is None else timers.add(timeout_ms, self.end)
+
+    def end(self) -> None:
+        answer, self._answer = self._answer, None
+        if answer is not None:
+            self._timer.pop(self.end, None)
+            answer()
+
+
+Batch = tuple[RequestWait, int, Appended]
+"""A produced batch that waits: its request, its position there, and its outcome once it is committed."""
+
+
+class CommitWaiters(deque[tuple[int, Committed | Batch]]):
+    """Waiters ordered by the offset they need committed. Bounded by requests in flight per connection."""
 
     __slots__ = ()
 
-    def add(self, last_offset: int, callback: Committed) -> None:
-        """Call back once the high watermark is beyond `last_offset`."""
-        if not self or self[-1][0] <= last_offset:
-            self.append((last_offset, callback))
-            return
+    def add(self, last_offset: int, waiter: Committed | Batch) -> None:
+        """Release the waiter once the high watermark is beyond `last_offset`."""
         # A duplicate batch waits for its original's offset, which may be below those already queued.
         index = len(self)
         while index and self[index - 1][0] > last_offset:
             index -= 1
-        self.insert(index, (last_offset, callback))
+        self.insert(index, (last_offset, waiter))
 
     def committed(self, high_watermark: int) -> None:
-        """Runs the callbacks of all offsets below the new high watermark."""
+        """Releases the waiters of all offsets below the new high watermark."""
         while self and self[0][0] < high_watermark:
-            self.popleft()[1](None)
+            waiter = self.popleft()[1]
+            if isinstance(waiter, tuple):
+                wait, position, appended = waiter
+                wait.outcomes[position] = appended
+                wait.outstanding -= 1  # This is `settle`, without a call for each batch.
+                if not wait.outstanding:
+                    wait.end()
+            else:
+                waiter(None)
 
     def fail(self, error: RivvenError, from_offset: int = 0) -> None:
-        """Fails the callbacks from `from_offset` on, because the log went offline or a write failed."""
+        """Fails the waiters from `from_offset` on, because the log went offline or a write failed."""
         failed = []
         while self and self[-1][0] >= from_offset:
             failed.append(self.pop())
-        for _, callback in reversed(failed):
-            callback(error)
+        for _, waiter in reversed(failed):
+            if isinstance(waiter, tuple):
+                waiter[0].settle(waiter[1], error)
+            else:
+                waiter(error)
 
 
 class Wakeable(Protocol):

@@ -1,12 +1,17 @@
 """Kafka's checks for every record of a produced batch, and the batch's real largest timestamp. Pure.
 
-If `native.c` was compiled, `largest_timestamp` accepts a batch quickly or returns `LOOK_CLOSER`.
-`check_records` does the same in Python, at 2 µs a record, and names the error. Always change both together.
+If `native.c` was compiled, `ordinary_headers` accepts whole batches and `largest_timestamp` accepts records,
+quickly and without naming an error. `validation.validate_produce` and `check_records` do the same in Python,
+at 2 µs a record, and name the error. Always change both together.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from typing import Any, NamedTuple
+
+from crc32c import crc32c
 
 from rivven.errors import ErrorCode, InvalidRecord, RivvenError
 from rivven.records.batch import NO_TIMESTAMP, BatchHeader, BytesLike, batch_spans
@@ -15,8 +20,12 @@ from rivven.records.record import check_headers, read_varint, write_record_tail
 
 try:
     from rivven.records.native import largest_timestamp as _native
-except ImportError:  # The package was installed without a C compiler.
+    from rivven.records.native import ordinary_headers as _native_headers
+except ImportError:  # The package was installed without a C compiler, or an older native.c was compiled.
     _native = None  # type: ignore[assignment]
+
+FAST_RECORDS_MAX = 20_000
+"""Most records of a batch that the compiled checks handle on the event loop: up to half a millisecond."""
 
 LOOK_CLOSER = -2
 """Returned instead of a timestamp if a record may be invalid or the C code is not compiled."""
@@ -62,9 +71,29 @@ class Checked(NamedTuple):
     in_sequence: bool
 
 
+_new_header = partial(tuple.__new__, BatchHeader)  # The constructors are Python code.
+_new_checked = partial(tuple.__new__, Checked)
+
+
 def compiled() -> bool:
     """Whether the fast checks in C are available."""
     return _native is not None
+
+
+def ordinary_headers(
+    batches: Sequence[memoryview | None], rules: RecordRules, bytes_max: int, transactional: bool
+) -> Sequence[BatchHeader | None]:
+    """Check the headers, CRCs and records of produced batches, with one call into C for all of them.
+
+    Returns the header of each uncompressed batch that can be stored as it is. For any other batch it returns
+    None, and `validation` must decide. `transactional` says that the request has a transactional id.
+    """
+    keyed, oldest_ms, newest_ms, limits = rules
+    if _native is None or limits is not None:
+        return [None] * len(batches)
+    return _native_headers(
+        batches, crc32c, _new_header, bytes_max, FAST_RECORDS_MAX, transactional, oldest_ms, newest_ms, keyed
+    )
 
 
 def largest_timestamp(body: BytesLike, start: int, header: BatchHeader, rules: RecordRules) -> int:
@@ -117,7 +146,7 @@ def check_records(
     if errors:
         refusal = TimestampOutOfRange if untimely else InvalidRecord
         raise refusal(f"record {errors[0][0]}: {errors[0][1]}", tuple(errors))
-    return Checked(largest, in_sequence)
+    return _new_checked((largest, in_sequence))
 
 
 def renumbered(header: BatchHeader, body: bytes) -> bytearray:

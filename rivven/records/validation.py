@@ -43,6 +43,7 @@ from rivven.records.compression import (
 )
 from rivven.records.limits import RecordLimits
 from rivven.records.record_checks import (
+    FAST_RECORDS_MAX,
     INT64_MAX,
     INT64_MIN,
     LOOK_CLOSER,
@@ -64,8 +65,6 @@ INLINE_RECORDS_MAX = 32
 worker process costs."""
 INLINE_HEADERS_MAX = 1024
 """Most headers of a batch that is checked inline. They take half a millisecond."""
-FAST_RECORDS_MAX = 20_000
-"""Most records that the compiled checks handle on the event loop. They take up to half a millisecond."""
 INLINE_BYTES_MAX = 64 * 1024
 """The largest compressed batch that is inflated on the event loop."""
 INLINE_INFLATED_MAX = 256 * 1024

@@ -15,10 +15,13 @@ from rivven_cli.main import run
 shipped_check, shipped_read = TopicHandle.check, TopicHandle.read
 
 
-def check(self, index, records, *more, **named):
-    if b"forbidden" in bytes(records):
-        raise InvalidRecord("it does not match the schema")
-    return shipped_check(self, index, records, *more, **named)
+def check(self, indexes, batches, *more, **named):
+    checked = shipped_check(self, indexes, batches, *more, **named)
+    refusal = InvalidRecord("it does not match the schema")
+    return [
+        refusal if b"forbidden" in bytes(batch) else each
+        for batch, each in zip(batches, checked, strict=True)
+    ]
 
 
 async def read(self, *arguments, **named):

@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rivven.errors import InvalidRecord
-from rivven.records.batch import Record, batch_body, build_batch, parse_header
+from rivven.config.topic_settings import TopicConfig
+from rivven.errors import InvalidRecord, RivvenError
+from rivven.records.batch import (
+    HEADER,
+    HEADER_BYTES,
+    LOCAL_PRODUCER_IDS,
+    TRANSACTIONAL,
+    BatchHeader,
+    Record,
+    batch_body,
+    build_batch,
+    parse_header,
+    seal_batch,
+)
 from rivven.records.record_checks import (
     INT64_MAX,
     INT64_MIN,
@@ -16,8 +30,10 @@ from rivven.records.record_checks import (
     check_records,
     compiled,
     largest_timestamp,
+    ordinary_headers,
 )
 from rivven.records.unreadable import RecordsUnreadable
+from rivven.records.validation import validate_produce
 
 pytestmark = pytest.mark.skipif(
     not compiled(), reason="rivven/records/native.c was not compiled: there was no compiler"
@@ -102,3 +118,58 @@ def test_whole_batches_are_right() -> None:
     body = batch_body(batch, 0, parse_header(batch))
     assert by_compiled(body, 300, 1000, RecordRules(True)) == 1000
     assert by_python(body, 300, 1000, RecordRules(True)) == 1000
+
+
+def header_by_python(batch, asked: RecordRules, bytes_max: int, transactional: bool) -> BatchHeader | None:
+    """The header of an uncompressed batch that Python accepts without a change."""
+    config = TopicConfig(max_message_bytes=bytes_max)
+    try:
+        header = validate_produce(batch, api_version=9, config=config, transactional=transactional)
+        checked = None if header.codec else check_records(header, bytes(batch[HEADER_BYTES:]), asked)
+    except RivvenError:
+        return None
+    return header if checked == (header.max_timestamp, True) else None
+
+
+EDGES = {
+    "base_offset": [1, -1],
+    "leader_epoch": [0, 7, -(2**31)],
+    "magic": [1, 3, -1],
+    "attributes": [TRANSACTIONAL, TRANSACTIONAL, TRANSACTIONAL | 1, -1, *(1 << bit for bit in range(15))],
+    "last_offset_delta": [-1, 0, 1, 2**31 - 1],
+    "base_timestamp": [-1, 0, INT64_MIN, INT64_MAX],
+    "max_timestamp": [-2, -1, 0, INT64_MAX],
+    "producer_id": [-2, -1, 0, LOCAL_PRODUCER_IDS - 1, LOCAL_PRODUCER_IDS],
+    "producer_epoch": [-1, 0, 2**15 - 1],
+    "base_sequence": [-1, 0, 2**31 - 1],
+    "record_count": [-1, 0, 1, 2, 2**31 - 1],
+}
+
+
+def some_batch(chance: random.Random) -> memoryview:
+    """A batch that is sound, has a header at the edge of a rule, or is damaged before or after its CRC."""
+    keys, count = (None, b"k", b"key", b""), chance.randrange(1, 4)
+    records = [Record(n, chance.randrange(-1, 40), chance.choice(keys), bytes(n * 70)) for n in range(count)]
+    batch = build_batch(
+        records, **chance.choice(({}, {"producer_id": 5, "producer_epoch": 1, "base_sequence": 3}))
+    )
+    damage = [(chance.randrange(2000), chance.choice("=+-"), chance.randrange(256))]
+    edges = {name: chance.choice(EDGES[name]) for name in chance.sample(sorted(EDGES), chance.randrange(3))}
+    body = changed(batch[HEADER_BYTES:], damage if chance.random() < 0.15 else [])
+    batch = seal_batch(parse_header(batch)._replace(**edges), body)
+    cut = chance.randrange(HEADER.size + 2) if chance.random() < 0.02 else None
+    return memoryview(changed(batch, damage if chance.random() < 0.15 else [])[:cut])
+
+
+def test_all_batches_of_a_request_in_one_call() -> None:
+    chance, accepted = random.Random(4), []
+    for _ in range(400):
+        batches = [some_batch(chance) for _ in range(chance.randrange(20))]
+        asked = RecordRules(
+            chance.random() < 0.2, chance.choice((INT64_MIN, 3)), chance.choice((INT64_MAX, 36))
+        )
+        limits = chance.choice((1 << 20, 1 << 20, *map(len, batches[:1]))), chance.random() < 0.5
+        expected = [header_by_python(batch, asked, *limits) for batch in batches]
+        assert ordinary_headers([None, *batches], asked, *limits) == [None, *expected]
+        accepted += filter(None, ordinary_headers(batches, asked, *limits))
+    assert len(accepted) > 500 and any(header.is_transactional for header in accepted)

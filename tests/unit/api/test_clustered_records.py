@@ -28,6 +28,7 @@ class Served:
             is_internal=lambda _: False,
             is_mirror=lambda _: False,
             partitions_of=lambda _: [copy],
+            by_index=lambda _: {0: copy},
             version=0,
         )
         handles = handles_of(replicas, clustered=True)

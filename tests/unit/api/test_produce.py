@@ -75,7 +75,7 @@ async def test_the_answer_waits_for_every_partition(produced: Produced, acks: in
     assert produced.codes() == [0, 0]
     first, second = produced.answers[0].responses[0].partition_responses
     assert (first.base_offset, second.base_offset, first.log_start_offset) == (0, 0, 0)
-    assert [records for records, _ in produced.counted] == [2, 1]
+    assert [records for records, _ in produced.counted] == [3]
 
 
 async def test_a_request_without_batches_is_answered_at_once(produced: Produced) -> None:
@@ -180,3 +180,35 @@ async def test_deletion_answers_what_is_in_flight(produced: Produced) -> None:
     assert partition is not None
     partition.retire()
     assert produced.codes() == [E.UNKNOWN_TOPIC_OR_PARTITION]
+
+
+async def test_each_batch_of_a_request_has_its_own_outcome(produced: Produced) -> None:
+    """Over two topics, with a partition named twice, a duplicate, and a partition that goes away."""
+    plane, first = produced.plane, {"producer_id": 5, "producer_epoch": 0, "base_sequence": 0}
+    await plane.topic("t", 3)
+    await plane.topic("u", 2)
+    produced.start(produce("t", batch_of(b"a", **first), batch_of(b"a"), batch_of(b"a")))
+    await produced.wait()
+    request = produce("t", batch_of(b"a", **first), batch_of(b"b"), batch_of(b"b"), batch_of(b"c", b"d"))
+    request.topic_data[0].partition_data[3].index = 1
+    request.topic_data += produce("u", None, batch_of(b"a"), batch_of(b"a")).topic_data
+    produced.start(request)
+    retired = plane.replicas.leader("t", 2)
+    retired.retire()
+    assert len(produced.answers) == 1
+    await produced.wait(2)
+    t, u = (
+        [(entry.index, entry.error_code, entry.base_offset) for entry in topic.partition_responses]
+        for topic in produced.answers[1].responses
+    )
+    assert t == [(0, 0, 0), (1, 0, 1), (2, E.UNKNOWN_TOPIC_OR_PARTITION, -1), (1, 0, 2)]
+    assert u == [(0, E.INVALID_RECORD, -1), (1, 0, 0), (2, E.UNKNOWN_TOPIC_OR_PARTITION, -1)]
+
+
+async def test_a_small_batch_stays_behind_one_of_the_same_request_that_is_opened(produced: Produced) -> None:
+    await produced.plane.topic("t", compression_type="uncompressed")
+    request = produce("t", batch_of(b"a", b"b", codec=CODECS["gzip"]), batch_of(b"c"))
+    request.topic_data[0].partition_data[1].index = 0
+    produced.start(request)
+    await produced.wait()
+    assert [entry.base_offset for entry in produced.answers[0].responses[0].partition_responses] == [0, 2]

@@ -98,16 +98,16 @@ async def test_deletion_answers_everybody(plane: DataPlane) -> None:
 async def test_turns_keep_arrival_order_while_batches_are_opened(plane: DataPlane) -> None:
     partition = await plane.partition()
     order: list[str] = []
-    partition.in_order("a", lambda: order.append("before"))
+    partition.reserve_slot("a").run(lambda: order.append("before"))
     first, second = partition.reserve_slot("a"), partition.reserve_slot("a")
-    partition.in_order("a", lambda: order.append("small"))
-    assert partition.has_slots
+    partition.reserve_slot("a").run(lambda: order.append("small"))
+    assert partition.slots
     second.run(lambda: order.append("second"))
     assert order == ["before"], "the first is still being opened"
     first.run(lambda: order.append("first failed"))
     assert order == ["before", "first failed", "second", "small"]
-    assert not partition.has_slots
-    partition.in_order("a", lambda: order.append("after"))
+    assert not partition.slots
+    partition.reserve_slot("a").run(lambda: order.append("after"))
     assert order[-1] == "after"
 
 
@@ -115,12 +115,12 @@ async def test_a_batch_that_is_being_opened_holds_up_no_other_principal(plane: D
     partition = await plane.partition()
     order: list[str] = []
     slow = partition.reserve_slot("a")
-    partition.in_order("a", lambda: order.append("behind it"))
-    partition.in_order("b", lambda: order.append("small"))
+    partition.reserve_slot("a").run(lambda: order.append("behind it"))
+    partition.reserve_slot("b").run(lambda: order.append("small"))
     partition.reserve_slot("b").run(lambda: order.append("opened"))
     assert order == ["small", "opened"]
     slow.run(lambda: order.append("slow"))
-    assert order[2:] == ["slow", "behind it"] and not partition.has_slots
+    assert order[2:] == ["slow", "behind it"] and not partition.slots
 
 
 async def test_the_coordinators_view(plane: DataPlane) -> None:

@@ -1,7 +1,9 @@
 """Those who wait for a high watermark are released in offset order, once, or told of the failure."""
 
-from rivven.cluster.waiting import CommitWaiters, FetchWaiter
+from rivven.cluster.waiting import TIMED_OUT, CommitWaiters, FetchWaiter, RequestWait
+from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import RivvenError, StorageFailed
+from rivven.log.writer import Appended
 
 
 def _recorder(log: list[tuple[str, RivvenError | None]], name: str):
@@ -58,3 +60,18 @@ async def test_a_wake_between_arming_and_waiting_is_not_lost() -> None:
     waiter.wake()
     waiter.wake()
     await moved
+
+
+async def test_a_request_is_answered_once_with_the_outcome_of_each_batch() -> None:
+    first, second, wait, answers = CommitWaiters(), CommitWaiters(), RequestWait(3), []
+    appended, error = Appended(3, 4, -1, False), StorageFailed("disk full")
+    first.add(4, (wait, 0, appended))
+    second.add(4, (wait, 1, appended))
+    first.add(9, (wait, 2, appended))
+    wait.then(lambda: answers.append(list(wait.outcomes)), TimerWheel(), 60_000)
+    first.fail(error, from_offset=5)
+    first.committed(10)  # Other batches have taken the offsets of the failed one.
+    assert answers == [] and wait.outcomes == [appended, TIMED_OUT, error]
+    second.committed(5)
+    wait.end()
+    assert answers == [[appended, appended, error]]

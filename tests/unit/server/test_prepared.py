@@ -19,7 +19,7 @@ from rivven.api.gate import Gate
 from rivven.api.idle_fetch import IdleFetch
 from rivven.api.memory import MemoryBudget
 from rivven.api.produce import PRODUCE_RULES, ProduceHandler
-from rivven.api.repeated_produce import prepare_produce
+from rivven.api.repeated_produce import BATCHES_MAX, prepare_produce
 from rivven.api.rules import Reach
 from rivven.api.table import Row, Table
 from rivven.api.throttling import RealmLimits, Throttling
@@ -213,6 +213,36 @@ async def test_produce_requests_whole_and_damaged_end_alike(nodes, version, conf
     assert plain.decoded - fast.decoded > 40
 
 
+def frame_of_many(version, batches, indexes, number=1):
+    request = produce("t", *batches)
+    request.topic_data[0].topic_id = ID
+    for data, index in zip(request.topic_data[0].partition_data, indexes, strict=True):
+        data.index = index
+    return bytearray(framed(ApiKey.PRODUCE, version, request, number))
+
+
+@pytest.mark.parametrize(("version", "configs"), [(5, {}), (8, RELAXED), (9, {}), (13, RELAXED)])
+async def test_requests_of_many_batches_end_alike(nodes, version, configs):
+    chance = random.Random(version)
+    fast, plain = await nodes(configs), await nodes(configs, prepares=False)
+    for number in range(60):
+        size = {30: 130, 31: BATCHES_MAX}.get(number) or chance.randrange(1, 6)
+        producers = [{"producer_id": 5, "producer_epoch": 0, "base_sequence": n} for n in range(4)]
+        batches = [
+            batch_of(bytes(chance.choice((1, 100, 20_000 // size))), **chance.choice([{}, *producers]))
+            for _ in range(size)
+        ]
+        frame = frame_of_many(version, batches, [chance.randrange(2) for _ in batches], number)
+        if size < 6 and chance.random() < 0.3:  # The bytes between two batches are the likeliest to matter.
+            frame[frame.rindex(batches[-1]) - chance.randrange(1, 10)] ^= 1 << chance.randrange(8)
+        for prepared in fast.wired.session.prepared.produces if fast.wired.session.prepared else ():
+            prepared._pause = 0
+        assert fast.outcome(frame) == plain.outcome(frame), number
+    assert await fast.stored_batches() == await plain.stored_batches()
+    assert fast.decisions == plain.decisions
+    assert plain.decoded - fast.decoded > 30
+
+
 def entry_of(outcome):
     frame = b"".join(outcome[2][0])[4:]
     response = parse_response(ApiKey.PRODUCE, 9, frame, parse_response_header(ApiKey.PRODUCE, 9, frame)[1])
@@ -307,10 +337,10 @@ async def test_a_check_that_is_added_to_the_handle_reaches_both_ways(nodes, monk
     for node in (fast, plain):
         node.outcome(produce_frame(9, batch_of(b"good")))
 
-    def check(self, index, records, *more, **named):
-        if b"bad" in bytes(records):
-            raise InvalidRecord("it does not match the schema")
-        return shipped(self, index, records, *more, **named)
+    def check(self, indexes, batches, *more, **named):
+        if b"bad" in bytes(batches[0]):
+            return [InvalidRecord("it does not match the schema")]
+        return shipped(self, indexes, batches, *more, **named)
 
     monkeypatch.setattr(TopicHandle, "check", check)
     for node in (fast, plain):
