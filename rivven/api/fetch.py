@@ -1,8 +1,11 @@
 """Fetch (key 1): whole batches below the high watermark, long polling, KIP-74 limits, topics by name or id.
 
-A parked fetch registers with its partitions before it checks them, and counts the available bytes by
-position. Records are read only when the answer is due. With read_committed, the last stable offset takes the
-place of the high watermark, and the answer names the aborted transactions, whose batches the consumer drops.
+A request works on the due partitions of its session (`fetch_sessions`). A connection that fetches without a
+session gets one that its client does not know of. Rights are decided for every topic of every request.
+
+A partition is registered before it is checked. A parked fetch counts the available bytes by position, and
+reads only when the answer is due. With read_committed, the last stable offset takes the place of the high
+watermark, and the answer names the aborted transactions, whose batches the consumer drops.
 Records in the bucket count once they are in memory, so a download holds up no other partition.
 
 Every caller is a consumer, whatever replica id it states: followers fetch on the listener for peers.
@@ -11,10 +14,21 @@ Every caller is a consumer, whatever replica id it states: followers fetch on th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from itertools import count
 
 from rivven.api.context import RequestContext
-from rivven.api.fetch_sessions import NO_SESSION, TOPIC_IDS_SINCE, Asked, FetchSessions, TopicKey, asked_for
+from rivven.api.fetch_sessions import (
+    NO_SESSION,
+    PARTITIONS_OF_ONE_MAX,
+    SESSIONLESS_PARTITIONS_MAX,
+    TOPIC_IDS_SINCE,
+    Asked,
+    FetchSession,
+    FetchSessions,
+    WantedPartition,
+    fits_a_session,
+)
 from rivven.api.hooks import BridgeAdmission
 from rivven.api.idle_fetch import PARTITIONS_MAX, WAIT_MS_MAX, IdleFetch
 from rivven.api.memory import Lease, MemoryBudget
@@ -37,7 +51,7 @@ from rivven.errors import (
 from rivven.protocol import messages as m
 from rivven.records.memory import uncleared
 from rivven.telemetry import Metrics
-from rivven.types import Operation, ResourceType
+from rivven.types import Operation, Principal, ResourceType
 
 _Data = m.FetchResponse.PartitionData
 _Topic = m.FetchResponse.FetchableTopicResponse
@@ -64,6 +78,12 @@ MASKED_GROWTH, MASKED_SPARE_BYTES = 4, 64 << 10
 HEAP_PIN_BYTES, HEAP_PIN_SECONDS = 2 << 20, 1.0
 """The size of the block that `_pin_heap` holds (too large for any heap gap), and for how long."""
 
+REMEMBERED_FROM = 8
+"""A fetch without a session is remembered from this many partitions on. Fewer are as quickly checked anew."""
+
+READS_AT_ONCE = 128
+"""How many partitions are read from memory between two chances to pause."""
+
 FETCH_RULES = (READ_TOPIC,)
 
 
@@ -83,65 +103,18 @@ def _failed(index: int, code: ErrorCode) -> _Data:
     return _Data(partition_index=index, error_code=code, high_watermark=-1, records=b"")
 
 
-class _Wanted:
-    """One readable partition of a fetch."""
-
-    __slots__ = ("available", "committed_only", "entry", "max_bytes", "offset", "partition", "role")
-
-    def __init__(self, partition: Partition, offset: int, max_bytes: int, entry: _Data) -> None:
-        self.partition = partition
-        self.offset = offset
-        self.max_bytes = max_bytes
-        self.entry = entry
-        self.committed_only = entry.aborted_transactions is not None
-        self.role = None if partition.row is None else (partition.leads, partition.leader_epoch)
-        self.available = 0
-        """Bytes below the bound at the last check, up to min_bytes."""
-
-    @property
-    def bound(self) -> int:
-        """The consumer's read limit: the high watermark, or the last stable offset for read_committed."""
-        partition = self.partition
-        end = partition.high_watermark
-        return partition.log.stable_end(end) if self.committed_only else end
-
-    @property
-    def moved(self) -> bool:
-        """Whether leadership changed since the request was checked, or the log is truncating or deleted."""
-        if self.role is None:
-            return False
-        partition, log = self.partition, self.partition.log
-        return self.role != (partition.leads, partition.leader_epoch) or log.truncating or log.deleted
-
-    @property
-    def must_answer(self) -> bool:
-        """Whether waiting is pointless: the partition is offline, deleted, moved or past the offset."""
-        partition = self.partition
-        return (
-            not partition.online or partition.kept or self.offset < partition.log_start_offset or self.moved
-        )
-
-    @property
-    def idle(self) -> bool:
-        """Whether the finished entry says that there is nothing to read, and that is still so."""
-        entry, partition = self.entry, self.partition
-        return (
-            not entry.error_code
-            and not entry.records
-            and self.offset >= self.bound
-            and entry.high_watermark == partition.high_watermark
-            and entry.log_start_offset == partition.log_start_offset
-            and partition.leads
-            and not self.must_answer
-        )
-
-    def look(self, cap: int) -> int:
-        """Recount the readable bytes, up to `cap`, and return the increase since the last call."""
-        partition, before = self.partition, self.available
-        if self.offset >= partition.high_watermark:
-            return 0
-        self.available = partition.bytes_available(self.offset, self.bound, cap)
-        return self.available - before
+def _entry(partition: Partition, committed_only: bool, code: int = 0) -> _Data:
+    """Returns an entry without records that has the partition's offsets as they are now."""
+    end = partition.high_watermark
+    return _Data(
+        partition_index=partition.index,
+        error_code=code,
+        high_watermark=end,
+        last_stable_offset=partition.log.stable_end(end),
+        log_start_offset=partition.log_start_offset,
+        aborted_transactions=[] if committed_only else None,
+        records=b"",
+    )
 
 
 class FetchHandler:
@@ -161,6 +134,9 @@ class FetchHandler:
         self._topology = topology
         self._handles = handles
         self._sessions = sessions
+        self._sessionless = FetchSessions(
+            count(1).__next__, SESSIONLESS_PARTITIONS_MAX // REMEMBERED_FROM, SESSIONLESS_PARTITIONS_MAX
+        )
         self._budget = budget
         self._fetch_bytes_max = fetch_bytes_max
         self._metrics = observer
@@ -178,132 +154,190 @@ class FetchHandler:
             session = self._sessions.opened(subject.principal, by_id, request)
         except RivvenError as error:
             return m.FetchResponse(error_code=error.code)
+        sessionless = session is None
         if session is None:
-            response, waited = await self._answer(context, request, asked_for(request, by_id))
-        else:
-            session.busy = True
-            try:
-                await this_turn().through(session.update(request))
-                response, waited = await self._answer(context, request, session.asked())
-                await this_turn().through(session.leave_news(response))
-                response.session_id = self._sessions.keep(session, asyncio.get_running_loop().time())
-            finally:
-                session.busy = False
-        if response.session_id == NO_SESSION:
-            session = None
-        if (
-            0 < len(waited) <= PARTITIONS_MAX
-            and response.session_id == request.session_id
-            and (session is None or not response.responses)
-            and request.max_wait_ms <= WAIT_MS_MAX
-            and not (request.rack_id and self._topology)  # A nearer follower may appear at any time.
-            and all(want.idle for want in waited)
-        ):
-            partitions = [want.partition for want in waited]
-            context.idle = IdleFetch(
-                context,
-                request,
-                response,
-                partitions,
-                self._timers,
-                self._handles.throttling,
-                self._sessions,
-                session,
-            )
-        return response
-
-    async def _answer(
-        self, context: RequestContext, request: m.FetchRequest, asked_for: Iterable[tuple[TopicKey, Asked]]
-    ) -> tuple[m.FetchResponse, list[_Wanted]]:
-        """Returns the response for these partitions and, if the fetch had to wait, those it waited on."""
-        response = m.FetchResponse()
-        waited: list[_Wanted] = []
-        wanted: list[_Wanted] = []
-        answer_now = denied = False
-        committed_only, turn = request.isolation_level == READ_COMMITTED, this_turn()
-        topics: dict[TopicKey, str | ErrorCode] = {}
-        last: TopicKey | None = None
-        entries: list[_Data] = []
-        topology, rack = self._topology, request.rack_id
-        near = topology.nearer_than_this(rack, context.session.listener) if topology and rack else None
-        for key, asked in asked_for:
-            name = topics.get(key)
-            if name is None:
-                name = topics[key] = context.names.resolve(READ_TOPIC, key)
-                if isinstance(name, ErrorCode) and (isinstance(key, str) or context.names.by_id(key)):
-                    denied = True
-            if key != last:
-                last, entries = key, []
-                response.responses.append(_topic_entry(key, name, entries))
-            if isinstance(name, ErrorCode):
-                entries.append(_failed(asked.partition, name))
-                want = None
+            session = self._last_of_connection(context, subject.principal, by_id)
+        response, turn = m.FetchResponse(), this_turn()
+        session.busy = True
+        try:
+            if sessionless:
+                runs = await turn.through(session.replace(request))
+                answered, waited = await self._answer(context, request, session, sessionless)
             else:
-                want = self._resolve(context, name, key, asked, entries, committed_only)
-            if want is None or (
-                near and not self._is_mirror(want.partition) and _sent_to_follower(want, near)
-            ):
-                answer_now = True
+                await turn.through(session.update(request))
+                answered, waited = await self._answer(context, request, session, sessionless)
+                runs = await turn.through(session.news(answered))
+            for run in runs:
+                response.responses.append(_topic_entry(run))
+                if turn.over():
+                    await turn.next()
+            if self._topology is not None:
+                await _name_leaders(self._topology, context, response, answered)
+            now_s = asyncio.get_running_loop().time()
+            if not sessionless:
+                response.session_id = self._sessions.keep(session, now_s)
+            elif session.size >= REMEMBERED_FROM and fits_a_session(request):
+                self._sessionless.keep(session, now_s)
             else:
-                wanted.append(want)
-            if turn.over():
-                await turn.next()
-        if denied:
-            self._metrics.denied(context.api_key)
-        if (
-            wanted
-            and not answer_now
-            and request.max_wait_ms > 0
-            and await self._wait_for_bytes(context, wanted, request)
-        ):
-            waited, wanted = wanted, await _still_allowed(context, wanted)
-        await self._read(context, request, wanted)
-        if topology is not None:
-            await _name_leaders(topology, context, response)
-        return response, waited
+                session.close()
+            if waited and session.size <= PARTITIONS_MAX:
+                self._prepare_repeat(context, request, response, session)
+            elif session.size > PARTITIONS_OF_ONE_MAX:
+                await turn.through(session.emptying())
+            return response
+        except BaseException:
+            if sessionless or session.size != session.counted:  # What it has gained is in no pool's count.
+                session.close()
+            raise
+        finally:
+            session.finish_request()
 
-    def _resolve(
+    @staticmethod
+    def _last_of_connection(context: RequestContext, owner: Principal, by_id: bool) -> FetchSession:
+        """Returns the session that stands for a connection's requests without one."""
+        last: FetchSession | None = context.session.last_fetch
+        if last is None or last.holder is None or last.busy or last.by_id != by_id or last.owner != owner:
+            if last is not None:
+                last.close()
+            last = context.session.last_fetch = FetchSession(owner, by_id)
+        return last
+
+    def _prepare_repeat(
         self,
         context: RequestContext,
-        topic: str,
-        key: TopicKey,
-        asked: Asked,
-        entries: list[_Data],
-        committed_only: bool,
-    ) -> _Wanted | None:
-        """Build a partition's entry. Returns None if the entry is final and must be sent at once."""
-        try:
-            partition = self._check(context.api_version, topic, key, asked)
-        except RivvenError as error:
-            entries.append(_failed(asked.partition, error.code))
-            return None
-        entry = _Data(partition_index=asked.partition, records=b"")
-        entry.aborted_transactions = [] if committed_only else None
-        entries.append(entry)
-        if self._diverges(partition, asked, entry):
-            return None
-        # The consumer may have read from a replica that knew a higher watermark than this one does yet.
-        end = partition.high_watermark if partition.row is None else partition.log_end_offset
-        if not partition.log_start_offset <= asked.fetch_offset <= end:
-            entry.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
-            _fill_ends(entry, partition)
-            return None
-        return _Wanted(partition, asked.fetch_offset, asked.partition_max_bytes, entry)
+        request: m.FetchRequest,
+        response: m.FetchResponse,
+        session: FetchSession,
+    ) -> None:
+        """Lets a repeat of this request skip the handler, if it has waited in vain and nothing is pending."""
+        in_session = response.session_id != NO_SESSION
+        if (
+            response.session_id != request.session_id
+            or (in_session and response.responses)
+            or request.max_wait_ms > WAIT_MS_MAX
+            or (request.rack_id and self._topology)  # A nearer follower may appear at any time.
+        ):
+            return
+        committed_only = request.isolation_level == READ_COMMITTED
+        if not all(_is_idle(want, committed_only) for want in session.due):
+            return
+        context.idle = IdleFetch(
+            context,
+            request,
+            response,
+            [want.partition for topic in session.topics.values() for want in topic.partitions.values()],
+            self._timers,
+            self._handles.throttling,
+            self._sessions,
+            session if in_session else None,
+        )
 
-    def _check(self, version: int, topic: str, key: TopicKey, asked: Asked) -> Partition:
-        partition = self._handles.replicas.readable(topic, asked.partition)
-        if key not in (topic, partition.topic_id):
-            raise UnknownTopicOrPartition()  # The replica may belong to a deleted topic of this name.
+    async def _answer(
+        self, context: RequestContext, request: m.FetchRequest, session: FetchSession, sessionless: bool
+    ) -> tuple[list[WantedPartition], bool]:
+        """Gives each due partition its entry. Returns them in order, and whether the fetch had to wait."""
+        committed_only, turn = request.isolation_level == READ_COMMITTED, this_turn()
+        topology, rack = self._topology, request.rack_id
+        near = topology.nearer_than_this(rack, context.session.listener) if topology and rack else None
+        # A follower's progress wakes nobody, and the bridge policy decides for every partition.
+        may_rest = not near and not context.bridged
+        view = (self._handles.replicas.version, committed_only, may_rest)
+        outdated, session.view = view != session.view, None
+        answer_now = denied = False
+        for topic in session.topics.values():
+            key, before = topic.key, topic.name
+            name = topic.name = context.names.resolve(READ_TOPIC, key)
+            if isinstance(name, ErrorCode) and (isinstance(key, str) or context.names.by_id(key)):
+                denied = True
+            if outdated or name != before:
+                session.make_due(topic)
+            if turn.over():
+                await turn.next()
+        session.view = view
+        if denied:
+            self._metrics.denied(context.api_key)
+        for want in session.due_in_order():
+            final = self._resolve(context.api_version, want, committed_only, near)
+            want.settled = final is not None
+            if final is not None:
+                want.entry, answer_now = final, True
+            elif may_rest and want.asked.fetch_offset >= (partition := want.partition).high_watermark:
+                if not partition.leads:
+                    pass  # Whether a follower may serve depends on more than what wakes.
+                elif sessionless:
+                    want.entry = _entry(partition, committed_only)
+                    del session.due[want]
+                elif (
+                    want.high_watermark == partition.high_watermark
+                    and want.log_start_offset == partition.log_start_offset
+                ):
+                    del session.due[want]
+            if turn.over():
+                await turn.next()
+        waited = (
+            session.size > 0
+            and not answer_now
+            and request.max_wait_ms > 0
+            and await self._wait_for_bytes(context, session, request)
+        )
+        if waited:
+            await _authorise_again(context, session, committed_only)
+        answered = session.due_in_order()
+        if wanted := [want for want in answered if not want.settled]:
+            await self._read(context, request, wanted)
+        return answered, waited
+
+    def _resolve(
+        self, version: int, want: WantedPartition, committed_only: bool, near: list[int] | None
+    ) -> _Data | None:
+        """Checks a partition. Returns its entry if that is final and must be sent at once, else None."""
+        asked, name = want.asked, want.topic.name
+        if not isinstance(name, str):
+            return _failed(asked.partition, name)
+        try:
+            partition = self._check(version, name, want)
+        except RivvenError as error:
+            return _failed(asked.partition, error.code)
+        if asked.last_fetched_epoch >= 0 and (diverging := _divergence(partition, asked)):
+            entry = _entry(partition, committed_only)
+            entry.diverging_epoch = diverging
+            return entry
+        # The consumer may have read from a replica that knew a higher watermark than this one does yet.
+        end = partition.high_watermark if partition.row is None else partition.log.log_end_offset
+        if not partition.log_start_offset <= asked.fetch_offset <= end:
+            return _entry(partition, committed_only, ErrorCode.OFFSET_OUT_OF_RANGE)
+        if near and partition.leads and not self._is_mirror(partition):
+            node = read_replica(partition, asked.fetch_offset, near)
+            if node >= 0:  # Name a follower in the consumer's rack instead of sending records.
+                entry = _entry(partition, committed_only)
+                entry.preferred_read_replica = node
+                return entry
+        return None
+
+    def _check(self, version: int, topic: str, want: WantedPartition) -> Partition:
+        """Returns the readable partition, with which `want` is then registered. Raises RivvenError."""
+        asked, topology = want.asked, self._topology
+        partition = None if want.role is None else want.partition
+        if partition is None or not partition.leads or partition.deleted or partition.topic_name != topic:
+            partition = self._handles.replicas.readable(topic, asked.partition)
+            key = want.topic.key
+            if not isinstance(key, str) and key.int != partition.topic_id.int:
+                raise UnknownTopicOrPartition()  # The replica may belong to a deleted topic of this name.
+            want.follow(partition)
         # A client takes UNKNOWN_LEADER_EPOCH for a short delay, and would wait here until the links heal.
-        cut_off = self._topology is not None and self._topology.cut_off
-        if not partition.leads and (partition.log.truncating or not partition.online or cut_off):
+        if not partition.leads and (
+            partition.log.truncating or not partition.online or (topology and topology.cut_off)
+        ):
             raise NotLeaderOrFollower
         partition.check_online()
-        check_leader_epoch(partition, asked.current_leader_epoch)
+        epoch = partition.leader_epoch
+        if asked.current_leader_epoch != epoch and asked.current_leader_epoch >= 0:
+            check_leader_epoch(partition, asked.current_leader_epoch)
         if not partition.leads and not (version >= FOLLOWERS_SINCE and self._may_serve(partition, asked)):
             raise NotLeaderOrFollower
-        if self._topology and asked.fetch_offset > partition.log_end_offset and not self._topology.informed:
+        if topology and asked.fetch_offset > partition.log.log_end_offset and not topology.informed:
             raise NotLeaderOrFollower  # The consumer may have that position from a newer leader.
+        want.role = () if partition.row is None else (partition.leads, epoch)
         return partition
 
     def _is_mirror(self, partition: Partition) -> bool:
@@ -317,36 +351,23 @@ class FetchHandler:
             and not self._is_mirror(follower)
             and self._topology.follows_closely(follower)
             and follower.local_start_offset <= asked.fetch_offset <= follower.log_end_offset
-            and not self._diverges(follower, asked, _Data())
+            and not (asked.last_fetched_epoch >= 0 and _divergence(follower, asked))
         )
 
-    @staticmethod
-    def _diverges(partition: Partition, asked: Asked, entry: _Data) -> bool:
-        """KIP-595 truncation detection for clients that say which epoch they last read (v12+)."""
-        if asked.last_fetched_epoch < 0:
-            return False
-        epoch, end_offset = partition.log.epoch_end_offset(asked.last_fetched_epoch)
-        if epoch < 0 or (epoch >= asked.last_fetched_epoch and end_offset >= asked.fetch_offset):
-            return False
-        entry.diverging_epoch = _EpochEnd(epoch=epoch, end_offset=end_offset)
-        _fill_ends(entry, partition)
-        return True
-
     async def _wait_for_bytes(
-        self, context: RequestContext, wanted: list[_Wanted], request: m.FetchRequest
+        self, context: RequestContext, session: FetchSession, request: m.FetchRequest
     ) -> bool:
         """Park until min_bytes are below the high watermarks, a partition fails, or time is up; returns
         whether it had to."""
         min_bytes = min(request.min_bytes, request.max_bytes, self._fetch_bytes_max)
-        if min_bytes <= 0 or (min_bytes == 1 and _any_readable(wanted)):
+        committed_only, look_at = request.isolation_level == READ_COMMITTED, list(session.due)
+        if min_bytes <= 0 or (min_bytes == 1 and _any_readable(look_at, committed_only)):
             return False
         who = context.principal
-        if not self._parked.fits(who, len(wanted), WAITING_PARTITIONS_MAX):
+        if not self._parked.fits(who, session.size, WAITING_PARTITIONS_MAX):
             return False
         loop, turn = asyncio.get_running_loop(), this_turn()
-        waiter = FetchWaiter()
-        for want in wanted:
-            want.partition.add_fetch_waiter(waiter)
+        waiter = session.waiter = FetchWaiter()
         timer: asyncio.TimerHandle | None = None
         timed_out = False
 
@@ -355,19 +376,21 @@ class FetchHandler:
             timed_out = True
             waiter.wake()
 
-        by_partition: dict[object, list[_Wanted]] = {}
-        for want in wanted:
-            by_partition.setdefault(want.partition, []).append(want)
+        available: dict[WantedPartition, int] = {}
         total = 0
-        look_at = wanted
-        self._parked.add(who, len(wanted))
+        self._parked.add(who, session.size)
         try:
             while not timed_out:
                 moved = waiter.arm()
                 for want in look_at:
                     if want.must_answer:
                         return timer is not None
-                    total += want.look(min_bytes)
+                    partition, offset = want.partition, want.asked.fetch_offset
+                    if offset < partition.high_watermark:
+                        total -= available.get(want, 0)
+                        bound = _bound(partition, committed_only)
+                        available[want] = partition.bytes_available(offset, bound, min_bytes)
+                        total += available[want]
                     if turn.over():
                         await turn.next()
                 if total >= min_bytes:
@@ -376,40 +399,42 @@ class FetchHandler:
                     timer = loop.call_later(min(request.max_wait_ms, MAX_WAIT_MS) / 1000, time_out)
                 await moved
                 turn.again()
-                look_at = [want for part in waiter.take_moved() for want in by_partition[part]]
+                look_at = list(waiter.take_moved())  # type: ignore[arg-type]  # Only a `WantedPartition` wakes it.
+                if min_bytes == 1 and _any_readable(look_at, committed_only):
+                    break
             return True
         finally:
-            self._parked.add(who, -len(wanted))
+            session.waiter = None
+            self._parked.add(who, -session.size)
             if timer is not None:
                 timer.cancel()
-            for want in wanted:
-                want.partition.remove_fetch_waiter(waiter)
 
-    async def _read(self, context: RequestContext, request: m.FetchRequest, wanted: list[_Wanted]) -> None:
-        """Read in request order within the request's, the broker's and the memory budget's limits."""
+    async def _read(
+        self, context: RequestContext, request: m.FetchRequest, wanted: list[WantedPartition]
+    ) -> None:
+        """Read in order within the request's, the broker's and the memory budget's limits."""
         limit, turn = min(request.max_bytes, self._fetch_bytes_max), this_turn()
-        if not wanted:
-            return
         subject, overdrawn = context.access.subject, False
         if subject and subject.principal.realm and (meter := self._handles.throttling.meter_of(subject)):
             room = meter.fetch_room()
             limit, overdrawn = int(max(min(limit, room), 0)), room <= 0
-        available = largest = 0
-        for want in wanted:
-            end = want.partition.high_watermark
-            largest = max(largest, want.partition.log.config.max_message_bytes)
-            if want.offset < end and want.offset < want.bound and (want.role is None or not want.moved):
-                log = want.partition.log
-                # The index lookup lands before the bound, which would cut most transactions short.
-                end = log.written_end if log.transactions else end
-                most, local = min(want.max_bytes, limit), want.offset >= log.log_start_offset
-                available += log.reader.bytes_available(want.offset, end, most) if local else most
-            if turn.over():
-                await turn.next()
-        context.lease = self._budget.take_share(max(min(limit, available), 1), largest, context.principal)
-        used, commits = 0, self._handles.commits
-        for want in wanted:
-            used += await self._read_one(context, want, limit, used, at_least_one=used == 0 and not overdrawn)
+        largest = max([want.partition.log.config.max_message_bytes for want in wanted])
+        lease = context.lease = self._budget.take_share(max(limit, 1), largest, context.principal)
+        committed_only, commits = request.isolation_level == READ_COMMITTED, self._handles.commits
+        used = at = 0
+        estimated = False
+        while at < len(wanted):
+            some, room = wanted[at : at + READS_AT_ONCE], min(limit, context.lease.granted)
+            done, used = self._read_tails(context, some, room, used, committed_only, overdrawn)
+            at += done
+            if done < len(some):
+                if not estimated:  # The other reads wait, and must not hold more memory than they need.
+                    estimated = True
+                    needed = used + await _estimate(wanted[at:], limit, committed_only)
+                    lease.settle(min(lease.granted, max(needed, 1)))
+                first = used == 0 and not overdrawn
+                used += await self._read_one(context, wanted[at], limit, used, committed_only, first)
+                at += 1
             if turn.over():
                 await turn.next()
         if context.masks is not None or self._handles.commits != commits:
@@ -420,6 +445,39 @@ class FetchHandler:
         self._metrics.fetched(used)
         if used > HEAP_PIN_BYTES and not self._heap_pins:
             self._pin_heap()
+
+    def _read_tails(
+        self,
+        context: RequestContext,
+        wanted: list[WantedPartition],
+        limit: int,
+        used: int,
+        committed_only: bool,
+        overdrawn: bool,
+    ) -> tuple[int, int]:
+        """Answers from memory, up to the first partition that needs `_read_one` for a wait or an error.
+        Returns how many were answered, and the new `used`."""
+        topic = None
+        for done, want in enumerate(wanted):
+            partition, asked = want.partition, want.asked
+            log = partition.log
+            if partition.kept or partition.deleted or log.deleted or log.truncating:
+                return done, used
+            if log.offline_reason is not None or (want.role and want.moved):
+                return done, used
+            want.entry = entry = _entry(partition, committed_only)
+            if asked.fetch_offset < partition.high_watermark:
+                if topic is None or topic.name != partition.topic_name:
+                    topic = self._handles.get(context, partition.topic_name)
+                room = max(min(asked.partition_max_bytes, limit - used), 0)
+                found = topic.read_tail(
+                    partition, asked.fetch_offset, room, committed_only, not used and not overdrawn
+                )
+                if found is None:
+                    return done, used
+                entry.records = found[0] or b""  # type: ignore[assignment]  # The codec takes a bytearray too.
+                used += found[1]
+        return len(wanted), used
 
     def _pin_heap(self) -> None:
         """Hold an untouched block above a large answer. glibc would otherwise give the answer's memory back
@@ -434,7 +492,7 @@ class FetchHandler:
         wanted = min(limit, MASKED_GROWTH * held + MASKED_SPARE_BYTES)
         return self._budget.take_share(max(wanted, held), held, context.principal)
 
-    async def _drop_unmasked(self, context: RequestContext, wanted: list[_Wanted]) -> int:
+    async def _drop_unmasked(self, context: RequestContext, wanted: list[WantedPartition]) -> int:
         """Drop records that lack a mask which has come to apply since the read. Returns the bytes dropped."""
         dropped, turn = 0, this_turn()
         for want in wanted:
@@ -448,10 +506,14 @@ class FetchHandler:
                     await turn.next()
         return dropped
 
-    def _drop_refused(self, context: RequestContext, request: m.FetchRequest, wanted: list[_Wanted]) -> int:
+    def _drop_refused(
+        self, context: RequestContext, request: m.FetchRequest, wanted: list[WantedPartition]
+    ) -> int:
         """Drop records that the bridge policy refuses after the read. Returns the bytes dropped."""
         sizes = [sum(map(len, want.entry.records or ())) for want in wanted]  # type: ignore[arg-type]
-        read = [(want.partition, want.offset, size) for want, size in zip(wanted, sizes, strict=True)]
+        read = [
+            (want.partition, want.asked.fetch_offset, size) for want, size in zip(wanted, sizes, strict=True)
+        ]
         refused = self.bridges().refusals(context, request.rack_id, read)
         for want in wanted:
             if want.partition in refused:
@@ -459,99 +521,143 @@ class FetchHandler:
         return sum(size for partition, _, size in read if partition in refused)
 
     async def _read_one(
-        self, context: RequestContext, want: _Wanted, limit: int, used: int, *, at_least_one: bool
+        self,
+        context: RequestContext,
+        want: WantedPartition,
+        limit: int,
+        used: int,
+        committed_only: bool,
+        first: bool,
     ) -> int:
-        partition, entry, size = want.partition, want.entry, 0
+        """Gives a partition its entry and returns the size of its records. `first` grants one batch."""
+        partition, asked = want.partition, want.asked
         try:
-            if want.role is not None and want.moved:
+            if want.moved:
                 raise NotLeaderOrFollower
             if partition.kept:
                 raise PartitionDeleted
             partition.check_online()
-            if want.offset < partition.high_watermark:
-                topic, lease = self._handles.get(context, partition.topic_name), context.lease
-                assert lease is not None
-                if topic.rules is not None and topic.rules.masks and context.masks is None:
-                    lease = context.lease = self._widened(context, lease, limit)
-                buffers, found, aborted = await topic.read(
-                    partition,
-                    want.offset,
-                    max(min(want.max_bytes, limit - used, lease.granted - used), 0),
-                    committed_only=want.committed_only,
-                    at_least_one=at_least_one,
-                    context=context,
-                    spans=lease.granted >= context.session.spans_from_bytes,
-                )
-                if aborted is not None:
-                    if want.moved:
-                        raise NotLeaderOrFollower
-                    entry.aborted_transactions = [
-                        _Aborted(producer_id=each.producer_id, first_offset=each.first_offset)
-                        for each in aborted
-                    ]
-                entry.records = buffers or b""  # type: ignore[assignment]  # The codec takes a bytearray too.
-                size = found
-        except OffsetOutOfRange as error:
-            entry.error_code = error.code if partition.leads else ErrorCode.NOT_LEADER_OR_FOLLOWER
+            if asked.fetch_offset >= partition.high_watermark:
+                want.entry = _entry(partition, committed_only)
+                return 0
+            topic, lease = self._handles.get(context, partition.topic_name), context.lease
+            assert lease is not None
+            if topic.rules is not None and topic.rules.masks and context.masks is None:
+                lease = context.lease = self._widened(context, lease, limit)
+            buffers, size, aborted = await topic.read(
+                partition,
+                asked.fetch_offset,
+                max(min(asked.partition_max_bytes, limit - used, lease.granted - used), 0),
+                committed_only=committed_only,
+                at_least_one=first,
+                context=context,
+                spans=lease.granted >= context.session.spans_from_bytes,
+            )
+            if aborted is not None and want.moved:
+                raise NotLeaderOrFollower
         except RivvenError as error:
-            entry.error_code = error.code
-        _fill_ends(entry, partition)
+            on_follower = isinstance(error, OffsetOutOfRange) and not partition.leads
+            code = ErrorCode.NOT_LEADER_OR_FOLLOWER if on_follower else error.code
+            want.entry = _entry(partition, committed_only, code)
+            return 0
+        want.entry = entry = _entry(partition, committed_only)
+        entry.records = buffers or b""  # type: ignore[assignment]  # The codec takes a bytearray too.
+        if aborted is not None:
+            entry.aborted_transactions = [
+                _Aborted(producer_id=each.producer_id, first_offset=each.first_offset) for each in aborted
+            ]
         return size
 
 
-def _any_readable(wanted: list[_Wanted]) -> bool:
-    """Whether any partition has a readable byte. Offsets mostly tell, without an index or a waiter."""
+def _bound(partition: Partition, committed_only: bool) -> int:
+    """The consumer's read limit: the high watermark, or the last stable offset for read_committed."""
+    return partition.last_stable_offset if committed_only else partition.high_watermark
+
+
+def _any_readable(wanted: list[WantedPartition], committed_only: bool) -> bool:
+    """Whether any partition has a readable byte. Offsets mostly tell, without an index."""
     for want in wanted:
-        partition, offset = want.partition, want.offset
-        if offset >= partition.high_watermark or offset >= want.bound:
+        partition, offset = want.partition, want.asked.fetch_offset
+        if offset >= partition.high_watermark or offset >= (bound := _bound(partition, committed_only)):
             continue
-        if partition.remote is None or partition.bytes_available(offset, want.bound, 1):
+        if partition.remote is None or want.must_answer or partition.bytes_available(offset, bound, 1):
             return True
     return False
 
 
-def _sent_to_follower(want: _Wanted, near: list[int]) -> bool:
-    """Name a follower in the consumer's rack instead of sending records, if there is one."""
-    if not want.partition.leads or (node := read_replica(want.partition, want.offset, near)) < 0:
-        return False
-    want.entry.preferred_read_replica = node
-    _fill_ends(want.entry, want.partition)
-    return True
+async def _estimate(wanted: list[WantedPartition], limit: int, committed_only: bool) -> int:
+    """Estimates the bytes that the partitions will return."""
+    available, turn = 0, this_turn()
+    for want in wanted:
+        partition, offset = want.partition, want.asked.fetch_offset
+        if offset < _bound(partition, committed_only) and not want.moved and not partition.deleted:
+            log = partition.log
+            # The index lookup lands before the bound, which would cut most transactions short.
+            end = log.written_end if log.transactions else partition.high_watermark
+            most, local = min(want.asked.partition_max_bytes, limit), offset >= log.log_start_offset
+            available += log.reader.bytes_available(offset, end, most) if local else most
+        if turn.over():
+            await turn.next()
+    return available
 
 
-async def _name_leaders(topology: Topology, context: RequestContext, response: m.FetchResponse) -> None:
+def _is_idle(want: WantedPartition, committed_only: bool) -> bool:
+    """Whether a due partition's entry says that there is nothing to read, and that is still so."""
+    partition, entry = want.partition, want.entry
+    return (
+        not entry.error_code
+        and not entry.records
+        and want.asked.fetch_offset >= _bound(partition, committed_only)
+        and entry.high_watermark == partition.high_watermark
+        and entry.log_start_offset == partition.log_start_offset
+        and partition.leads
+        and not want.must_answer
+    )
+
+
+def _divergence(partition: Partition, asked: Asked) -> _EpochEnd | None:
+    """KIP-595 truncation detection for a client that says which epoch it last read (v12+)."""
+    epoch, end_offset = partition.log.epoch_end_offset(asked.last_fetched_epoch)
+    if epoch < 0 or (epoch >= asked.last_fetched_epoch and end_offset >= asked.fetch_offset):
+        return None
+    return _EpochEnd(epoch=epoch, end_offset=end_offset)
+
+
+async def _name_leaders(
+    topology: Topology, context: RequestContext, response: m.FetchResponse, answered: list[WantedPartition]
+) -> None:
     turn, listener = this_turn(), context.session.listener
-    for topic in response.responses:
-        for entry in topic.partitions:
-            if entry.error_code in LEADER_MOVED:
-                topology.name_leader(response, entry, topic.topic, entry.partition_index, listener)
-            if turn.over():
-                await turn.next()
+    for want in [want for want in answered if want.entry.error_code in LEADER_MOVED]:
+        topology.name_leader(response, want.entry, str(want.topic.name), want.asked.partition, listener)
+        if turn.over():
+            await turn.next()
 
 
-def _topic_entry(key: TopicKey, name: str | ErrorCode, entries: list[_Data]) -> _Topic:
+def _topic_entry(run: list[WantedPartition]) -> _Topic:
     """Build a topic's entry, with its name whenever that is known, because quotas are counted by name."""
+    key, name, entries = run[0].topic.key, run[0].topic.name, [want.entry for want in run]
     if isinstance(key, str):
         return _Topic(topic=key, partitions=entries)
     return _Topic(topic=name if isinstance(name, str) else "", topic_id=key, partitions=entries)
 
 
-async def _still_allowed(context: RequestContext, wanted: list[_Wanted]) -> list[_Wanted]:
+async def _authorise_again(context: RequestContext, session: FetchSession, committed_only: bool) -> None:
     """Authorise a parked fetch again, because its permission may have been revoked. A revocation does not
     wake the fetch; it is enough that no records are sent."""
-    denied, turn = set(), this_turn()
-    for topic in {want.partition.topic_name for want in wanted if not want.partition.kept}:
-        if context.names.revoked(Operation.READ, ResourceType.TOPIC, topic):
-            denied.add(topic)
+    turn, denied = this_turn(), set[str]()
+    # A resting partition has the name that its topic had before the wait, because a rename wakes.
+    sample = [next(iter(topic.partitions.values())) for topic in session.topics.values()]
+    for name in {want.partition.topic_name for want in (*sample, *session.due) if not want.partition.kept}:
+        if context.names.revoked(Operation.READ, ResourceType.TOPIC, name):
+            denied.add(name)
         if turn.over():
             await turn.next()
-    if not denied:
-        return wanted
-    for want in wanted:
-        if want.partition.topic_name in denied:
-            want.entry.error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-            want.entry.high_watermark = -1
-    return [want for want in wanted if want.partition.topic_name not in denied]
+    for topic in session.topics.values() if denied else ():
+        for want in topic.partitions.values():
+            if want.partition.topic_name in denied:
+                want.entry = _failed(want.asked.partition, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+                want.entry.aborted_transactions = [] if committed_only else None
+                want.settled, session.due[want] = True, None
 
 
 def check_leader_epoch(partition: Partition, epoch: int) -> None:
@@ -563,9 +669,3 @@ def check_leader_epoch(partition: Partition, epoch: int) -> None:
         raise RivvenError("an older leader epoch", ErrorCode.FENCED_LEADER_EPOCH)
     if epoch > partition.leader_epoch:
         raise RivvenError("a newer leader epoch", ErrorCode.UNKNOWN_LEADER_EPOCH)
-
-
-def _fill_ends(entry: _Data, partition: Partition) -> None:
-    entry.high_watermark = partition.high_watermark
-    entry.last_stable_offset = partition.log.stable_end(partition.high_watermark)
-    entry.log_start_offset = partition.log_start_offset

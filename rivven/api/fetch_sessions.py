@@ -1,17 +1,24 @@
 """Fetch sessions (KIP-227) remember which partitions a client reads, so that it sends only changes.
 
-This module is pure: ids come from outside, and long work yields where it can pause. A session belongs to its
+A session stays registered with its partitions. A partition is either *due*, and the next request checks it,
+or it *rests*: the client has read it to its end and knows its offsets. A resting partition costs a request
+nothing, and becomes due when it wakes the session or when a request names it.
+
+Ids and times come from outside, and long work yields where it can pause. A session belongs to its
 creator and may continue on another connection. A session that no longer fits is dropped. The client then gets
 session id 0 and sends a full request.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
+from operator import attrgetter
 from typing import Final
 from uuid import UUID
 
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
+from rivven.cluster.partition import Partition
+from rivven.cluster.waiting import Wakeable
 from rivven.core.shares import Ledger, room
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
@@ -31,6 +38,8 @@ PARTITIONS_MAX: Final = 200_000
 """The most partitions in all fetch sessions together, which take about 70 MB."""
 PARTITIONS_OF_ONE_MAX: Final = 10_000
 """The most partitions in one session (3 ms to free). A client that reads more must send full requests."""
+SESSIONLESS_PARTITIONS_MAX: Final = 50_000
+"""The most partitions that are remembered for all connections that fetch without a session (about 30 MB)."""
 IDLE_SECONDS: Final = 120.0
 """A session used within this time is not evicted, as in Kafka."""
 
@@ -41,101 +50,290 @@ TopicKey = str | UUID
 """How a request names its topics: by name before version 13, by id since."""
 
 Asked = m.FetchRequest.FetchPartition
-_NamesTopic = (
-    m.FetchRequest.FetchTopic | m.FetchRequest.ForgottenTopic | m.FetchResponse.FetchableTopicResponse
-)
+Entry = m.FetchResponse.PartitionData
+
+_STEP: Final = 256
+"""How many partitions are handled between two chances to pause."""
+_RANK = attrgetter("rank")
 
 
-def topic_key(topic: _NamesTopic, by_id: bool) -> TopicKey:
-    """The name or id that identifies the topic of an entry."""
-    return topic.topic_id if by_id else topic.topic
+class WantedTopic:
+    """A topic of a session."""
+
+    __slots__ = ("key", "name", "partitions")
+
+    def __init__(self, key: TopicKey) -> None:
+        self.key = key
+        self.name: str | ErrorCode = ""
+        """The topic's stored name, or why the caller may not read it. Every request decides this anew."""
+        self.partitions: dict[object, WantedPartition] = {}
+        """By index. A request without a session may repeat an index, and the repeats get other keys."""
 
 
-def asked_for(request: m.FetchRequest, by_id: bool) -> Iterator[tuple[TopicKey, Asked]]:
-    """The partitions a request lists, each with its topic."""
-    for topic in request.topics:
-        for asked in topic.partitions:
-            yield topic_key(topic, by_id), asked
-
-
-class _Followed:
+class WantedPartition:
     """A partition of a session: what is asked of it, and what the client was last told."""
 
-    __slots__ = ("asked", "high_watermark", "log_start_offset")
+    __slots__ = (
+        "asked",
+        "entry",
+        "high_watermark",
+        "log_start_offset",
+        "partition",
+        "rank",
+        "role",
+        "session",
+        "settled",
+        "topic",
+    )
 
-    def __init__(self, asked: Asked) -> None:
+    partition: Partition
+    """The partition that passed the last check. It is set only while `role` is not None."""
+    entry: Entry
+    """The entry of the current response. Without a session id, a resting partition keeps it for the next."""
+
+    def __init__(self, session: FetchSession, topic: WantedTopic, asked: Asked, rank: int) -> None:
+        self.session = session
+        self.topic = topic
         self.asked = asked
-        self.high_watermark: int | None = None
-        self.log_start_offset: int | None = None
+        self.rank = rank
+        """The place in the order of reading."""
+        self.role: tuple[bool, int] | tuple[()] | None = None
+        """Whether the replica led at the last check, and in which epoch. It is empty on a single node, and
+        None while this is not registered with a partition."""
+        self.settled = False
+        """Whether the current request reads nothing, because `entry` is an error or a redirection."""
+        self.high_watermark = self.log_start_offset = -1
 
-    def is_news(self, entry: m.FetchResponse.PartitionData) -> bool:
-        """Whether this entry must be sent to the client. If so, it is remembered as sent."""
-        if entry.error_code or entry.preferred_read_replica >= 0:
-            self.high_watermark = None  # The entry after an error or a redirection is always sent.
-            return True
-        ends = (entry.high_watermark, entry.log_start_offset)
-        news = ends != (self.high_watermark, self.log_start_offset)
-        self.high_watermark, self.log_start_offset = ends
-        return news or bool(entry.records) or entry.diverging_epoch is not None
+    def follow(self, partition: Partition) -> None:
+        self.release()
+        self.partition, self.role = partition, ()
+        partition.add_fetch_waiter(self)
+
+    def release(self) -> None:
+        if self.role is not None:
+            self.partition.remove_fetch_waiter(self)
+            self.role = None
+            del self.partition
+
+    def wake(self, _partition: object, /) -> None:
+        session = self.session
+        if self.role is None:
+            return  # Another waiter of the partition has just ended the session.
+        if session.waiter is not None:
+            session.waiter.wake(self)
+        elif not session.busy and (self in session.due or self.partition.deleted):
+            self.release()  # The client may be dead. It must neither slow appends nor keep a log in memory.
+        session.due[self] = None
+
+    @property
+    def moved(self) -> bool:
+        """Whether leadership changed since the last check, or the replica's log is truncating or deleted."""
+        if not self.role:
+            return False
+        partition, log = self.partition, self.partition.log
+        return self.role != (partition.leads, partition.leader_epoch) or log.truncating or log.deleted
+
+    @property
+    def must_answer(self) -> bool:
+        """Whether waiting is pointless: the partition is offline, deleted, moved or past the offset."""
+        partition = self.partition
+        return (
+            not partition.online
+            or partition.kept
+            or self.asked.fetch_offset < partition.log_start_offset
+            or self.moved
+        )
+
+
+NO_ENTRY: Final = Entry()
+"""Takes the place of a sent entry, so that no session keeps records in memory."""
 
 
 class FetchSession:
-    """One client's partitions, ordered by when they last returned records, oldest first."""
+    """One client's partitions. They are read in the order of their ranks."""
 
-    __slots__ = ("busy", "by_id", "counted", "epoch", "id", "owner", "partitions", "used_s")
+    __slots__ = (
+        "_ranks",
+        "busy",
+        "by_id",
+        "counted",
+        "due",
+        "epoch",
+        "holder",
+        "id",
+        "owner",
+        "size",
+        "topics",
+        "used_s",
+        "view",
+        "waiter",
+    )
 
     def __init__(self, owner: Principal, by_id: bool) -> None:
         self.id = NO_SESSION
         """The session id, which is assigned with the first response."""
+        self.holder: FetchSessions | None = None
+        """The pool that stores the session, if any does."""
         self.owner = owner
         self.by_id = by_id
         self.epoch = 1
         """The epoch that the next request must have."""
         self.busy = False
         """Whether a request is in progress. Only that request may change the session."""
-        self.partitions: dict[tuple[TopicKey, int], _Followed] = {}
+        self.topics: dict[TopicKey, WantedTopic] = {}
+        self.size = 0
+        """The number of partitions."""
+        self.due: dict[WantedPartition, None] = {}
+        self.view: object = None
+        """What the resting partitions depend on without being woken by it. A change makes all of them due."""
+        self.waiter: Wakeable | None = None
+        """The parked request. It is woken with the `WantedPartition` whose partition changed."""
         self.counted = 0
         """This session's share of the total number of partitions."""
         self.used_s = 0.0
+        self._ranks = 0
+
+    def _topic(self, key: TopicKey) -> WantedTopic:
+        topic = self.topics.get(key)
+        if topic is None:
+            topic = self.topics[key] = WantedTopic(key)
+        return topic
 
     def update(self, request: m.FetchRequest) -> Generator[None, None, None]:
-        """Apply the additions, changes and removals of a request."""
-        for key, asked in asked_for(request, self.by_id):
-            followed = self.partitions.get((key, asked.partition))
-            if followed is None:
-                self.partitions[key, asked.partition] = _Followed(asked)
-            else:
-                followed.asked = asked
+        """Apply the additions, changes and removals of a request that has or begins a session."""
+        due = self.due
+        for named in request.topics:
+            if named.partitions:
+                topic = self._topic(named.topic_id if self.by_id else named.topic)
+                for count, asked in enumerate(named.partitions, 1):
+                    want = topic.partitions.get(asked.partition)
+                    if want is None:
+                        self._ranks += 1
+                        self.size += 1
+                        want = topic.partitions[asked.partition] = WantedPartition(
+                            self, topic, asked, self._ranks
+                        )
+                    want.asked = asked
+                    due[want] = None
+                    if not count % _STEP:
+                        yield
             yield
-        for topic in request.forgotten_topics_data:
-            for index in topic.partitions:
-                self.partitions.pop((topic_key(topic, self.by_id), index), None)
+        for forgotten in request.forgotten_topics_data:
+            for index in forgotten.partitions:
+                known = self.topics.get(forgotten.topic_id if self.by_id else forgotten.topic)
+                if known is not None and index in known.partitions:
+                    self._remove(known, index)
                 yield
 
-    def asked(self) -> Iterator[tuple[TopicKey, Asked]]:
-        """Returns every partition in the session with its topic, as `asked_for` does for a request."""
-        return ((key, followed.asked) for (key, _), followed in self.partitions.items())
-
-    def leave_news(self, response: m.FetchResponse) -> Generator[None, None, None]:
-        """Remove unchanged entries from an answer. Partitions that returned records move to the end, so that
-        the same ones do not fill every answer."""
-        topics = []
-        for topic in response.responses:
-            news, key = [], topic_key(topic, self.by_id)
-            for entry in topic.partitions:
-                place = (key, entry.partition_index)
-                if self.partitions[place].is_news(entry):
-                    news.append(entry)
-                    if entry.records:
-                        self.partitions[place] = self.partitions.pop(place)
+    def replace(self, request: m.FetchRequest) -> Generator[None, None, list[list[WantedPartition]]]:
+        """Take exactly the partitions of a request without a session, and return them in its order, topic by
+        topic. Those that the last request asked for in the same way go on resting."""
+        due, before, listed = self.due, self._ranks, list[list[WantedPartition]]()
+        for named in request.topics:
+            if named.partitions:
+                topic = self._topic(named.topic_id if self.by_id else named.topic)
+                if not listed or listed[-1][0].topic is not topic:
+                    listed.append([])
+                known, run, first = topic.partitions, listed[-1], self._ranks + 1
+                self._ranks += len(named.partitions)
+                for rank, asked in enumerate(named.partitions, first):
+                    want = known.get(asked.partition)
+                    if want is None or want.rank > before:
+                        key = asked.partition if want is None else (rank,)
+                        want = known[key] = WantedPartition(self, topic, asked, rank)
+                        self.size += 1
+                        due[want] = None
+                    else:
+                        old, want.asked, want.rank = want.asked, asked, rank
+                        if (
+                            old.fetch_offset != asked.fetch_offset
+                            or old.current_leader_epoch != asked.current_leader_epoch
+                            or old.last_fetched_epoch != asked.last_fetched_epoch
+                        ):
+                            due[want] = None
+                    run.append(want)
+                    if not rank % _STEP:
+                        yield
+            yield
+        if self.size > self._ranks - before:
+            for topic in list(self.topics.values()):
+                for place in [place for place, want in topic.partitions.items() if want.rank <= before]:
+                    self._remove(topic, place)
                 yield
-            if news:
-                topic.partitions = news
-                topics.append(topic)
-        response.responses = topics
+        return listed
+
+    def _remove(self, topic: WantedTopic, place: object) -> None:
+        want = topic.partitions.pop(place)
+        want.release()
+        self.due.pop(want, None)
+        self.size -= 1
+        if not topic.partitions:
+            del self.topics[topic.key]
+
+    def make_due(self, topic: WantedTopic) -> None:
+        self.due.update(dict.fromkeys(topic.partitions.values()))
+
+    def due_in_order(self) -> list[WantedPartition]:
+        return sorted(self.due, key=_RANK)
+
+    def news(self, answered: list[WantedPartition]) -> Generator[None, None, list[list[WantedPartition]]]:
+        """Returns those whose entry the client must get, topic by topic, and remembers them as sent.
+
+        Partitions that return records move to the end, so that the same ones do not fill every answer.
+        """
+        runs, topic = list[list[WantedPartition]](), None
+        for count, want in enumerate(answered, 1):
+            entry = want.entry
+            if not count % _STEP:
+                yield
+            if entry.records:
+                want.rank = self._ranks = self._ranks + 1
+            if entry.error_code or entry.preferred_read_replica >= 0:
+                want.high_watermark = -1  # The entry after an error or a redirection is always sent.
+            elif (
+                entry.records
+                or entry.high_watermark != want.high_watermark
+                or entry.log_start_offset != want.log_start_offset
+                or entry.diverging_epoch is not None
+            ):
+                want.high_watermark, want.log_start_offset = entry.high_watermark, entry.log_start_offset
+            else:
+                continue
+            if want.topic is not topic:
+                topic = want.topic
+                runs.append([])
+            runs[-1].append(want)
+        return runs
+
+    def emptying(self) -> Generator[None, None, None]:
+        """Unregister from all partitions."""
+        for topic in list(self.topics.values()):
+            while topic.partitions:
+                want = topic.partitions.popitem()[1]
+                want.release()
+                self.due.pop(want, None)
+                self.size -= 1
+                if not self.size % _STEP:
+                    yield
+        self.topics.clear()
+
+    def finish_request(self) -> None:
+        self.busy = False
+        if self.holder is None:
+            self.close()
+        for want in self.due:
+            want.entry = NO_ENTRY
+
+    def close(self) -> None:
+        """End the session. If a request is in progress, the partitions are released when it finishes."""
+        if self.holder is not None:
+            self.holder.forget(self)
+        if not self.busy:
+            for _ in self.emptying():
+                pass
 
 
-def _fits_a_session(request: m.FetchRequest) -> bool:
+def fits_a_session(request: m.FetchRequest) -> bool:
     """Whether a request is within a session's limits on partitions and on the length of topic names."""
     room = PARTITIONS_OF_ONE_MAX
     for topic in request.topics:
@@ -146,7 +344,7 @@ def _fits_a_session(request: m.FetchRequest) -> bool:
 
 
 class FetchSessions:
-    """All sessions of the broker. `new_id` returns unpredictable positive numbers."""
+    """A pool of sessions. `new_id` returns unpredictable positive numbers."""
 
     def __init__(
         self,
@@ -175,11 +373,11 @@ class FetchSessions:
             session = None
         if request.session_epoch in (INITIAL_EPOCH, FINAL_EPOCH):
             if session is not None:
-                self._forget(session)
-            wanted = request.session_epoch == INITIAL_EPOCH and _fits_a_session(request)
+                session.close()
+            wanted = request.session_epoch == INITIAL_EPOCH and fits_a_session(request)
             return FetchSession(owner, by_id) if wanted else None
-        if session is not None and not _fits_a_session(request):
-            self._forget(session)
+        if session is not None and not fits_a_session(request):
+            session.close()
             session = None
         if session is None:
             raise RivvenError("there is no such fetch session", ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
@@ -204,22 +402,23 @@ class FetchSessions:
     def keep(self, session: FetchSession, now_s: float) -> int:
         """Store the session. Returns its id for the client's next request, or 0 if it was not stored."""
         if session.id != NO_SESSION:
-            if self._sessions.get(session.id) is not session:
+            if session.holder is None:
                 return NO_SESSION  # somebody ended it meanwhile
-            self._forget(session)
-        count = len(session.partitions)
+            self.forget(session)
+        count = session.size
         if not 0 < count <= PARTITIONS_OF_ONE_MAX or not self._has_room(session.owner, count, now_s):
             return NO_SESSION
         while session.id == NO_SESSION or session.id in self._sessions:
             session.id = self._new_id()
         self._sessions[session.id] = session
-        session.counted, session.used_s = count, now_s
+        session.holder, session.counted, session.used_s = self, count, now_s
         self._counts.add(session.owner)
         self._partitions.add(session.owner, count)
         return session.id
 
-    def _forget(self, session: FetchSession) -> None:
+    def forget(self, session: FetchSession) -> None:
         del self._sessions[session.id]
+        session.holder = None
         self._counts.add(session.owner, -1)
         self._partitions.add(session.owner, -session.counted)
 
@@ -234,5 +433,5 @@ class FetchSessions:
             oldest = next(iter(self._sessions.values()))
             if oldest.busy or now_s - oldest.used_s < IDLE_SECONDS:
                 return False
-            self._forget(oldest)
+            oldest.close()
         return True

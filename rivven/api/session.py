@@ -92,6 +92,8 @@ class Session:
     prepared: Prepared | None = None
     topics: dict[str, Any] = field(default_factory=dict)
     """The session's `TopicHandle`s by name. The type is Any, because that module imports this one."""
+    last_fetch: Any = None
+    """The `FetchSession` of the connection's fetches without a session. It closes with the connection."""
     id: str = field(init=False)
 
     def __post_init__(self) -> None:

@@ -258,6 +258,8 @@ class ClientConnection:
             self._exclusive.cancel()
         self.session.prepared = None
         self.session.topics.clear()
+        if self.session.last_fetch is not None:
+            self.session.last_fetch.close()
         self._release_all()
         self._closed(self)
 

@@ -1097,6 +1097,12 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="api.fetch_sessions",
         ),
         Pool(
+            "partitions remembered for all fetches without a session",
+            "api.fetch_sessions:SESSIONLESS_PARTITIONS_MAX",
+            "each such fetch checks all its partitions",
+            kept_in="api.fetch_sessions",
+        ),
+        Pool(
             "share sessions of a broker",
             "group.share.max.share.sessions",
             "`SHARE_SESSION_LIMIT_REACHED` (133)",

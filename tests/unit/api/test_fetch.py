@@ -1,6 +1,7 @@
 """Fetch parks, wakes, reads and accounts for every byte it holds."""
 
 import asyncio
+import sys
 from collections.abc import Sequence
 from itertools import count
 from types import SimpleNamespace
@@ -10,8 +11,9 @@ from uuid import UUID, uuid4
 import pytest
 
 from rivven.api.fetch import FetchHandler, check_leader_epoch, fetch_failed
-from rivven.api.fetch_sessions import FetchSessions
+from rivven.api.fetch_sessions import IDLE_SECONDS, FetchSessions
 from rivven.api.memory import MemoryBudget
+from rivven.core.turns import Scheduler
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.protocol import messages as m
@@ -333,6 +335,71 @@ async def test_a_parked_request_keeps_its_session_to_itself(fetched: Fetched) ->
     append(partition, b"a")
     answer = await fetched.plane.run(task)
     assert (answer.session_id, size_of(answer.responses[0].partitions[0]) > 60) == (session, True)
+
+
+def wide(count: int, **fields: Any) -> Any:
+    request = fetch("t", 0, **fields)
+    request.topics[0].partitions = [
+        m.FetchRequest.FetchPartition(partition=index, partition_max_bytes=1 << 20) for index in range(count)
+    ]
+    return request
+
+
+@pytest.mark.parametrize("in_session", [True, False])
+async def test_partitions_without_news_cost_a_fetch_no_call(in_session: bool) -> None:
+    calls = []
+    for size in (10, 60):
+        fetched, asking = Fetched(), context(12)
+        await fetched.plane.topic("t", size)
+        Scheduler(60).begin()
+        first = await fetched.handler.fetch(asking, wide(size, session_epoch=0 if in_session else -1))
+        later = [fetch("t", 0, session_id=first.session_id, session_epoch=epoch) for epoch in (1, 2)]
+        await fetched.handler.fetch(asking, later[0] if in_session else wide(size))
+        append(fetched.plane.replicas.leader("t", 7), b"a")
+        await fetched.plane.settle()
+        request, events = later[1] if in_session else wide(size), []
+        sys.setprofile(lambda at, event, _, seen=events: seen.append((event, at.f_code.co_filename)))
+        try:
+            [topic] = (await fetched.handler.fetch(asking, request)).responses
+        finally:
+            sys.setprofile(None)
+        assert [entry.partition_index for entry in topic.partitions if entry.records] == [7]
+        assert len(topic.partitions) == (1 if in_session else size)
+        calls.append(sum(event == "call" and "/api/fetch" in file for event, file in events))
+    assert calls[0] == calls[1]
+
+
+async def test_a_session_that_nobody_uses_leaves_its_partition_and_misses_nothing(fetched: Fetched) -> None:
+    partition = await fetched.plane.partition()
+    session = (await said(fetched, fetch("t", 0, session_epoch=0))).session_id
+    assert not (await said(fetched, m.FetchRequest(session_id=session, session_epoch=1))).responses
+    for _ in range(2):
+        assert partition._fetch_waiters
+        append(partition, b"a")
+        await fetched.plane.settle()
+    assert not partition._fetch_waiters
+    answer = await said(fetched, m.FetchRequest(session_id=session, session_epoch=2, max_bytes=1000))
+    assert answer.responses[0].partitions[0].high_watermark == 2
+
+
+async def test_sessions_that_are_refused_or_evicted_leave_their_partitions(fetched: Fetched) -> None:
+    fetched.sessions._sessions_max = 1
+    partition = await fetched.plane.partition()
+    assert [(await said(fetched, fetch("t", 0, session_epoch=0))).session_id for _ in range(2)] == [1, 0]
+    [first] = partition._fetch_waiters
+    first.session.used_s -= IDLE_SECONDS
+    assert (await said(fetched, fetch("t", 0, session_epoch=0))).session_id == 2
+    assert [want.session.id for want in partition._fetch_waiters] == [2]
+
+
+async def test_a_cancelled_request_cannot_grow_a_session_beyond_its_count(fetched: Fetched) -> None:
+    await fetched.plane.topic("t", 2)
+    session = (await said(fetched, fetch("t", 0, session_epoch=0))).session_id
+    task = fetched.begin(wide(2, session_id=session, session_epoch=1, max_wait_ms=60_000))
+    await parked(fetched.plane.replicas.leader("t", 1))
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+    assert not len(fetched.sessions) and not any(each._fetch_waiters for each in fetched.plane.replicas)
 
 
 @pytest.mark.parametrize("version", [4, 7, 13])

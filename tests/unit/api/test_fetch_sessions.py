@@ -168,10 +168,6 @@ class TestRoom:
 
 
 class TestNews:
-    def answer(self, *entries: Any) -> Any:
-        topic = m.FetchResponse.FetchableTopicResponse(topic="t", partitions=list(entries))
-        return m.FetchResponse(responses=[topic])
-
     def entry(self, index: int, **values: Any) -> Any:
         return m.FetchResponse.PartitionData(
             **(
@@ -181,9 +177,12 @@ class TestNews:
         )
 
     def told(self, session: FetchSession, *entries: Any) -> list[int]:
-        answer = self.answer(*entries)
-        list(session.leave_news(answer))
-        return [entry.partition_index for topic in answer.responses for entry in topic.partitions]
+        wanted = session.topics["t"].partitions
+        for entry in entries:
+            wanted[entry.partition_index].entry = entry
+        with pytest.raises(StopIteration) as ended:
+            next(session.news(session.due_in_order()))
+        return [want.asked.partition for run in ended.value.value for want in run]
 
     def session(self, *partitions: int) -> FetchSession:
         session = FetchSession(ALICE, by_id=False)
@@ -219,4 +218,4 @@ class TestNews:
     def test_what_had_records_is_asked_last(self) -> None:
         session = self.session(0, 1, 2)
         self.told(session, self.entry(0, records=b"x"), self.entry(1), self.entry(2))
-        assert [asked.partition for _, asked in session.asked()] == [1, 2, 0]
+        assert [want.asked.partition for want in session.due_in_order()] == [1, 2, 0]

@@ -553,7 +553,19 @@ async def test_an_idle_fetch_is_dropped_with_its_connection(nodes, end):
     node = await parked_again(nodes)
     end(node.wired.connection)
     await node.wired.turn()
-    assert node.wired.closed and not node.partition._fetch_waiters
+    assert node.wired.closed and IdleFetch not in map(type, node.partition._fetch_waiters)
+    node.sessions.opened(node.wired.session.subject.principal, False, fetch("t", 0, session_id=1))
+    assert not node.partition._fetch_waiters, "only the session, which outlives its connection, was left"
+
+
+async def test_fetches_without_a_session_are_forgotten_with_their_connection(nodes, monkeypatch):
+    monkeypatch.setattr("rivven.api.fetch.REMEMBERED_FROM", 1)
+    node = await nodes()
+    node.send(fetch_frame(12, 0))
+    await node.wired.answers(1)
+    assert node.partition._fetch_waiters
+    node.wired.connection.abort("")
+    assert not node.partition._fetch_waiters
 
 
 async def test_the_wheel_runs_what_was_not_cancelled_and_has_few_slots():
