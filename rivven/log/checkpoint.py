@@ -32,7 +32,7 @@ from uuid import UUID
 from crc32c import crc32c
 
 from rivven.errors import StorageFailed
-from rivven.log.committer import NOTHING, Committer, SyncPlan
+from rivven.log.committer import Committer, SyncPlan
 from rivven.log.files import NO_SPACE, File, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged, encode, replace
 from rivven.log.threads import Cancellable, Job, Threads, Worker, settle
@@ -176,7 +176,8 @@ class CheckpointManager:
         self._path = path
         self._threads = threads
         self._committer: Committer | None = None
-        self._moved: dict[CheckpointedLog, None] = {}
+        self.moved: dict[CheckpointedLog, None] = {}
+        """The logs that the next checkpoint covers already."""
         self._saving: list[tuple[CheckpointedLog, CheckpointEntry]] = []
         self._waiting: list[Waiter] = []
         self._served: list[Waiter] = []
@@ -197,13 +198,13 @@ class CheckpointManager:
         """Put the log's new position into the next checkpoint, unless the log is deleted."""
         if log.deleted:
             return
-        self._moved[log] = None
+        self.moved[log] = None
         if self._timer is None and not self._closed:
             self._timer = self._threads.later(CHECKPOINT_SECONDS, self._due)
 
     def forget(self, log: CheckpointedLog) -> None:
         """Remove the entry of a deleted partition."""
-        self._moved.pop(log, None)
+        self.moved.pop(log, None)
         self._saving = [pair for pair in self._saving if pair[0] is not log]
         self.remove(log.key)
 
@@ -216,7 +217,7 @@ class CheckpointManager:
         """Wait until the entry is durable or the directory has failed. A full disk raises StorageFailed."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if log is not None and not log.deleted:
-            self._moved[log] = None
+            self.moved[log] = None
         self._waiting.append(partial(settle, future))
         self._mark()
         await future
@@ -230,23 +231,22 @@ class CheckpointManager:
 
     def take_entries(self) -> None:
         """Update the table with the entries of the logs that have changed."""
-        for log in self._moved:
+        for log in self.moved:
             entry = log.checkpoint_entry
             self.table.put(log.key, entry)
             self._saving.append((log, entry))
             self._changed = True
-        self._moved.clear()
+        self.moved.clear()
 
     # -- the commit round's member ---------------------------------------------------------------------------
 
-    def begin_sync(self) -> SyncPlan:
+    def begin_sync(self, plan: SyncPlan) -> None:
         self._served += self._waiting
         self._waiting = []
         self.take_entries()
-        if not self._changed:
-            return NOTHING
-        self._changed = False
-        return SyncPlan(jobs=(partial(self._write, self.table.image(clean=False)),))
+        if self._changed:
+            self._changed = False
+            plan.jobs.append(partial(self._write, self.table.image(clean=False)))
 
     def synced(self) -> None:
         error, self._no_space = self._no_space, None
@@ -374,35 +374,30 @@ class DurableEnds:
             self._free_slot(name)
 
     def get(self, key: PartitionKey) -> Noted | None:
-        slot = self._slots.get(_name_of(key))
+        slot = self._slots.get(name_of(key))
         return None if slot is None else Noted(*_end_entry.unpack_from(self._image, slot)[2:])
 
     def put(self, key: PartitionKey, noted: Noted) -> None:
         """Set the entry that the next commit round writes."""
-        name = _name_of(key)
-        slot = self._slots.get(name)
-        if slot is None:
-            slot = self._slots[name] = self._free.pop() if self._free else self._grow()
+        name = name_of(key)
+        slot = self._slots.get(name) or self._add(name)
         _end_entry.pack_into(self._image, slot, key[0].bytes, key[1], *noted)
-        self._seal(slot)
+        self.move({name: noted.durable_end})
 
-    def rise(self, key: PartitionKey, durable_end: int) -> None:
-        """Like `put`, but changes only the durable end offset. It is called for every partition in every
-        group commit.
-        """
-        slot = self._slots.get(_name_of(key))
-        if slot is None:
-            self.put(key, Noted(durable_end, 0))
-            return
-        _end.pack_into(self._image, slot + _END_AT, durable_end)
-        self._seal(slot)
+    def move(self, ends: dict[bytes, int]) -> None:
+        """Like `put`, but changes only the durable end offsets, of the partitions with these names."""
+        image, slots = self._image, [self._slots.get(name) or self._add(name) for name in ends]
+        for slot, end in zip(slots, ends.values(), strict=True):
+            _end.pack_into(image, slot + _END_AT, end)
+            _crc.pack_into(image, slot + _CRC_AT, crc32c(image[slot : slot + _CRC_AT]))
+        self._touch(min(slots), max(slots))
 
     def lower(self, key: PartitionKey, durable_end: int) -> Job:
         """Lower a durable end offset. Returns a job for the commit thread that syncs the change or raises
         OSError.
         """
-        self.rise(key, durable_end)
-        return self._saving([self._slots[_name_of(key)]])
+        self.move({name_of(key): durable_end})
+        return self._saving([self._slots[name_of(key)]])
 
     def removals(self) -> Job:
         """A job for the commit thread that makes all removals durable, or raises OSError."""
@@ -424,7 +419,7 @@ class DurableEnds:
 
     def remove(self, key: PartitionKey) -> None:
         """Remove the entry of a deleted partition."""
-        self._free_slot(_name_of(key))
+        self._free_slot(name_of(key))
 
     def _free_slot(self, name: bytes) -> None:
         slot = self._slots.pop(name, None)
@@ -432,7 +427,7 @@ class DurableEnds:
             self._image[slot : slot + END_ENTRY_BYTES] = _FREE_END
             self._free.append(slot)
             self._freed.add(slot)
-            self._touch(slot)
+            self._touch(slot, slot)
 
     def take(self) -> Job | None:
         """Return a job that writes the changes. The commit thread runs it once those ends are durable."""
@@ -482,21 +477,13 @@ class DurableEnds:
         except OSError as error:
             _log.warning("%s: not synced: %s", self._path, error)
 
-    def _seal(self, slot: int) -> None:
-        end = slot + _CRC_AT
-        _crc.pack_into(self._image, end, crc32c(self._image[slot:end]))
-        self._touch(slot)
+    def _touch(self, first: int, last: int) -> None:
+        end, changed = last + END_ENTRY_BYTES, self._changed
+        self._changed = (first, end) if changed is None else (min(changed[0], first), max(changed[1], end))
 
-    def _touch(self, slot: int) -> None:
-        changed = self._changed
-        if changed is None:
-            self._changed = slot, slot + END_ENTRY_BYTES
-        elif not changed[0] <= slot < changed[1]:
-            self._changed = min(changed[0], slot), max(changed[1], slot + END_ENTRY_BYTES)
-
-    def _grow(self) -> int:
-        slot = len(self._image)
-        self._image += _FREE_END
+    def _add(self, name: bytes) -> int:
+        slot = self._slots[name] = self._free.pop() if self._free else len(self._image)
+        self._image[slot : slot + END_ENTRY_BYTES] = name.ljust(END_ENTRY_BYTES, b"\0")
         return slot
 
 
@@ -524,5 +511,6 @@ def _checked(path: str, content: bytes) -> bytearray:
     return bytearray(content[: _head.size + whole])
 
 
-def _name_of(key: PartitionKey) -> bytes:
+def name_of(key: PartitionKey) -> bytes:
+    """The bytes with which a partition's entry in `durable-ends` begins."""
     return key[0].bytes + key[1].to_bytes(4)

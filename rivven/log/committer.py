@@ -1,8 +1,8 @@
 """Group commit: one thread per log directory syncs all pending writes, in rounds.
 
 Objects on the event loop (`Syncable`: partition logs, the metadata journal, the checkpoint) mark themselves
-dirty. A round asks each for its files, syncs those on the thread, and notifies all in one callback on the
-loop. A failed sync fails the whole directory permanently: the kernel may have dropped the pages, so a retry
+dirty. Each adds its files to the round's plan. The thread syncs those, and one callback on the loop notifies
+all. A failed sync fails the whole directory permanently: the kernel may have dropped the pages, so a retry
 would report a durability that does not exist. The committer never retries and never truncates; it only waits
 when no file descriptor is free (`descriptors`), as no sync has begun then.
 """
@@ -13,7 +13,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
@@ -34,27 +34,26 @@ class Syncing(Protocol):
     def sync(self) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SyncPlan:
-    """The files, directories and jobs that a group commit must complete to make one `Syncable` durable.
+    """The files, directories and jobs that one round must complete to make its members durable.
 
     `jobs` run first, in order, on the commit thread, and make their own effects durable (they may raise
     OSError). A job that fails for lack of a file descriptor is retried.
     """
 
-    files: Sequence[Syncing] = ()
-    directories: Sequence[str] = ()
-    jobs: Sequence[Job] = ()
-
-
-NOTHING = SyncPlan()
+    files: list[Syncing] = field(default_factory=list)
+    directories: list[str] = field(default_factory=list)
+    jobs: list[Job] = field(default_factory=list)
+    ends: dict[bytes, int] = field(default_factory=dict)
+    """The offsets up to which the round makes logs durable, by `checkpoint.name_of`."""
 
 
 class Syncable(Protocol):
     """An object that takes part in group commits. Its three methods are called on the event loop."""
 
-    def begin_sync(self) -> SyncPlan:
-        """Return what the starting group commit must sync, and remember the position that it covers."""
+    def begin_sync(self, plan: SyncPlan) -> None:
+        """Add what the starting group commit must sync, and remember the position that it covers."""
         ...
 
     def synced(self) -> None:
@@ -68,6 +67,10 @@ class Syncable(Protocol):
 
 class RoundNotes(Protocol):
     """Records the end offsets that a group commit made durable (`checkpoint.DurableEnds`)."""
+
+    def move(self, ends: dict[bytes, int]) -> None:
+        """Note the round's `SyncPlan.ends`, which is not empty."""
+        ...
 
     def take(self) -> Job | None:
         """Return the job to run once the round is durable. Called after every member's `begin_sync`."""
@@ -143,46 +146,35 @@ class Committer:
         self._scheduled = False
         if self.running:
             return
-        dirty, self._dirty = self._dirty, {}
-        members: list[Syncable] = []
-        files: list[Syncing] = []
-        directories: list[str] = []
-        jobs: list[Job] = []
-        for member in dirty:
-            plan = member.begin_sync()
-            members.append(member)
-            files.extend(plan.files)
-            directories.extend(plan.directories)
-            jobs.extend(plan.jobs)
-        if not members:
+        if not self._dirty:
             self._release_held()
             return
+        members, self._dirty, plan = list(self._dirty), {}, SyncPlan()
+        for member in members:
+            member.begin_sync(plan)
         self.running = True
-        self.covers_all = len(files) + len(directories) >= SYNCFS_FROM
+        self.covers_all = len(plan.files) + len(plan.directories) >= SYNCFS_FROM
+        if plan.ends and self._notes is not None:
+            self._notes.move(plan.ends)
         note = None if self._notes is None else self._notes.take()
-        self.worker.submit(partial(self._sync, members, files, directories, jobs, note))
+        self.worker.submit(partial(self._sync, members, plan, note))
 
-    def _sync(
-        self,
-        members: list[Syncable],
-        files: list[Syncing],
-        directories: list[str],
-        jobs: list[Job],
-        note: Job | None,
-    ) -> None:
-        """Do the work of one round on the commit thread."""
-        started = time.perf_counter()
+    def _sync(self, members: list[Syncable], plan: SyncPlan, note: Job | None) -> None:
+        """Do the work of one round on the commit thread.
+
+        After each system call the thread may wait a switch interval for the GIL, so it makes few.
+        """
+        started, files = time.perf_counter(), plan.files
         error: OSError | None = None
         try:
-            for job in jobs:
+            for job in plan.jobs:
                 with_retries(job)
-            count = len(files) + len(directories)
-            if count < SYNCFS_FROM or not self._files.sync_all(self._root):
+            if len(files) + len(plan.directories) < SYNCFS_FROM or not self._files.sync_all(self._root):
                 if len(files) > 1:
                     start_write_back(files)
                 for file in files:
                     file.sync()
-                for directory in directories:
+                for directory in plan.directories:
                     with_retries(partial(self._files.sync_directory, directory))
             if note is not None:
                 note()

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol, TypeVar
 from uuid import UUID
 
@@ -23,12 +24,13 @@ from rivven.log.epoch_saver import EpochSaver
 from rivven.log.files import NO_SPACE, FileCache, Files, PatientFiles
 from rivven.log.hot_tail import HotMemory
 from rivven.log.reserve import DiskReserve
-from rivven.log.segment import PinBudget
 from rivven.log.segment_index import IndexMemory
-from rivven.log.threads import Job, Threads, Worker
+from rivven.log.threads import Job, Threads, Worker, times_blocked
 
 SLOW_WRITE_SECONDS = 0.002
-"""A small write that takes longer was throttled by the kernel because of too many dirty pages."""
+"""A small write that sleeps and takes longer was throttled by the kernel because of too many dirty pages."""
+WATCH_SECONDS = 0.001
+"""How long one reading of `times_blocked` serves as the starting point for writes on the event loop."""
 SLOW_DISK_SECONDS = 1.0
 """How long all writes go to the writer thread after a slow write on the event loop."""
 ERROR_LOG_SECONDS = 5.0
@@ -107,8 +109,10 @@ class LogContext:
     """
 
     __slots__ = (
+        "_blocked",
         "_closed",
         "_error_logged_at",
+        "_gathered",
         "_unstoppable",
         "accepting",
         "cache",
@@ -128,12 +132,13 @@ class LogContext:
         "loads",
         "opener",
         "partitions_path",
-        "pins",
+        "pins_left",
         "readers",
         "reserve",
         "sealed_ahead_bytes",
         "slow",
         "threads",
+        "watched_until",
         "writer",
     )
 
@@ -165,7 +170,8 @@ class LogContext:
         self.cache = cache
         self.reserve = reserve
         """None if no disk space is reserved."""
-        self.pins = PinBudget(limits.open_files)
+        self.pins_left = limits.open_files
+        """How many more dirty files may be kept open (`LoadedLog.dirty`)."""
         self.threads = threads
         self.clock = clock
         self.committer = committer
@@ -193,6 +199,10 @@ class LogContext:
 
         The writer thread then does all writing.
         """
+        self.watched_until = float("-inf")
+        """A write on the event loop that begins after this monotonic time must call `watch_writes` first."""
+        self._blocked: int | None = None
+        self._gathered: list[Callable[[], Job]] = []
         self._error_logged_at = -ERROR_LOG_SECONDS
 
     @property
@@ -200,14 +210,43 @@ class LogContext:
         """Whether the directory belongs to a member of a cluster."""
         return self.checkpoints.table.replicated
 
+    def watch_writes(self, now: float) -> None:
+        self._blocked, self.watched_until = times_blocked(), now + WATCH_SECONDS
+
     def note_slow_write(self) -> None:
-        """Leave all writing to the writer thread for a while."""
+        """Leave all writing to the writer thread for a while, unless the event loop was only preempted.
+
+        On a busy host preemptions are frequent, and the thread would wait for the GIL after every write.
+        """
+        if self._blocked is not None and self._blocked == times_blocked():
+            return
         if not self.slow:
             self.slow = True
             self.threads.later(SLOW_DISK_SECONDS, self._try_again)
 
     def _try_again(self) -> None:
         self.slow = False
+
+    def write_on_thread(self, write: Callable[[], Job], *, large: bool) -> None:
+        """Run `write` on the writer thread, and then its result on the event loop.
+
+        A large write starts at once. The small writes of one loop iteration share one job.
+        """
+        if large:
+            self.writer.submit(partial(self._write, [write]))
+            return
+        if not self._gathered:
+            self.threads.soon(self._submit_gathered)
+        self._gathered.append(write)
+
+    def _submit_gathered(self) -> None:
+        writes, self._gathered = self._gathered, []
+        if not self._closed:
+            self.writer.submit(partial(self._write, writes))
+
+    def _write(self, writes: list[Callable[[], Job]]) -> None:
+        for ended in [write() for write in writes]:  # An earlier post would make the loop take the GIL.
+            self.threads.post(ended)
 
     def check_room(self, path: str, *, internal: bool) -> None:
         """Check an append while disk space is low: internal ones pass, but on a full disk only audit lines.

@@ -481,11 +481,11 @@ class FileCache:
         pinned = ref.pinned
         if pinned is not None:
             return pinned
-        with self._lock:
-            file = self._open.get(ref)
-            if file is not None:
-                self._open.move_to_end(ref)
-                return file
+        try:  # Each step is atomic, so a hit needs no lock.
+            self._open.move_to_end(ref)
+            return self._open[ref]
+        except KeyError:
+            pass
         return self._keep(ref, self.retrying(lambda: self._files.open(ref.path, mode)))
 
     def lend(self, file: OsFile) -> Loan | None:

@@ -107,11 +107,12 @@ class Producers:
         if entry is None:
             return None
         first = header.base_sequence
-        if header.producer_epoch == entry.epoch and entry.batches:
-            for sent in entry.batches:
-                if sent.first_sequence == first and sent.last_sequence == header.last_sequence:
-                    return sent
-            expected = (entry.batches[-1].last_sequence + 1) & _SEQUENCE_MASK
+        if header.producer_epoch == entry.epoch and (batches := entry.batches):
+            expected = (batches[-1].last_sequence + 1) & _SEQUENCE_MASK
+            if first != expected or batches[0].first_sequence >= first:  # Sequences wrap around.
+                for sent in batches:
+                    if sent.first_sequence == first and sent.last_sequence == header.last_sequence:
+                        return sent
         elif header.producer_epoch < entry.epoch:
             raise _fenced(header.producer_id, header.producer_epoch, entry)
         else:

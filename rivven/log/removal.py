@@ -35,9 +35,9 @@ class DirectoryNames:
         self.new: set[str] = set()
         """New directories with content that no round has begun to sync."""
 
-    def begin_sync(self) -> SyncPlan:
+    def begin_sync(self, plan: SyncPlan) -> None:
         new, self.new = self.new, set()
-        return SyncPlan(directories=(self._path, *sorted(new)))
+        plan.directories += (self._path, *sorted(new))
 
     def synced(self) -> None:
         self._rounds += 1

@@ -1,19 +1,17 @@
-"""One segment of a partition, and the set of segments that are written but not yet synced.
+"""One segment of a partition.
 
-Both belong to the event loop and write nothing themselves. The names in a partition's directory are Kafka's:
+It belongs to the event loop and writes nothing itself. The names in a partition's directory are Kafka's:
 the base offset in 20 digits, then `.log`, `.index`, `.timeindex` or `.snapshot`.
 """
 
 from __future__ import annotations
 
 from enum import Enum
-from functools import partial
 from typing import Final
 
 from rivven.log.byte_source import ByteSource, FileSource
-from rivven.log.descriptors import with_retries
 from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, Seal, SegmentHeader
-from rivven.log.files import File, FileCache, FileRef
+from rivven.log.files import FileCache, FileRef
 from rivven.log.index import SegmentIndex
 from rivven.log.scanning import Hole
 
@@ -136,15 +134,10 @@ class Segment:
         if self.end_position == 0:
             self.sealed = None
 
-    def takes(self, size: int, last_offset: int, segment_bytes: int, interval: int) -> bool:
-        """Whether a batch fits by size, offset span and index entries. An empty segment takes any size."""
-        if last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
-            return False
-        if self.end_position + size > segment_bytes and self.end_position > 0:
-            return False
-        if self.unindexed_bytes <= interval:  # The batch gets no entry.
-            return True
-        return self.index is None or self.index.bytes_used < INDEX_ENTRIES_MAX * 8
+    @property
+    def index_room(self) -> int:
+        """The bytes by which the index may still grow. A batch is larger than its index entries."""
+        return INDEX_ENTRIES_MAX * 8 - (0 if self.index is None else self.index.bytes_used)
 
     def note(self, last_offset: int, size: int, max_timestamp: int, interval: int) -> None:
         """Record a batch at the end.
@@ -158,7 +151,8 @@ class Segment:
             index = self.index
             assert index is not None
             index.add(last_offset - self.base_offset, self.end_position)
-            self._note_time(index)
+            if self.max_timestamp >= 0:
+                index.add_time(self.max_timestamp, self.max_timestamp_offset - self.base_offset)
             self.unindexed_bytes = 0
         elif self.end_position == 0:
             self.first_timestamp = max_timestamp
@@ -167,84 +161,5 @@ class Segment:
 
     def finish_index(self) -> None:
         """Add the last time entry, so that the index has the segment's largest timestamp."""
-        if self.index is not None:
-            self._note_time(self.index)
-
-    def _note_time(self, index: SegmentIndex) -> None:
-        if self.max_timestamp >= 0:
-            index.add_time(self.max_timestamp, self.max_timestamp_offset - self.base_offset)
-
-
-class PinBudget:
-    """How many more dirty files may be kept open. Each directory has one, owned by the event loop."""
-
-    __slots__ = ("left",)
-
-    def __init__(self, left: int) -> None:
-        self.left = left
-
-
-class _Reopened:
-    """Opens the file again to sync it."""
-
-    __slots__ = ("_cache", "_segment")
-
-    def __init__(self, cache: FileCache, segment: Segment) -> None:
-        self._cache = cache
-        self._segment = segment
-
-    def sync(self) -> None:
-        with_retries(partial(self._cache.get, self._segment.data)).sync()
-
-
-class DirtyFiles:
-    """The dirty segments of one log, in the order in which they became dirty.
-
-    The kernel reports a failed write-back to descriptors that were open when it happened, so a file stays
-    open from its first unsynced byte. Beyond the budget a file is opened again for its sync; Linux then
-    still reports an error that nobody has seen yet.
-    """
-
-    __slots__ = ("_budget", "_cache", "_files", "_pinned")
-
-    def __init__(self, budget: PinBudget, cache: FileCache) -> None:
-        self._budget = budget
-        self._cache = cache
-        self._files: dict[Segment, File | _Reopened] = {}
-        self._pinned = 0
-
-    def __contains__(self, segment: Segment) -> bool:
-        return segment in self._files
-
-    def open_file(self, segment: Segment) -> File | None:
-        """The file that is kept open for a dirty segment. Writing to it needs neither the cache nor `add`."""
-        file = self._files.get(segment)
-        return None if isinstance(file, _Reopened) else file
-
-    def add(self, segment: Segment, file: File) -> None:
-        """Note that the segment's file has unsynced bytes."""
-        if segment in self._files:
-            return
-        if self._budget.left > 0:
-            self._budget.left -= 1
-            self._pinned += 1
-            self._files[segment] = file
-        else:
-            self._files[segment] = _Reopened(self._cache, segment)
-
-    def discard(self, segment: Segment) -> None:
-        """Forget a removed segment, whose bytes need no sync."""
-        gone = self._files.pop(segment, None)
-        if gone is not None and not isinstance(gone, _Reopened):
-            self._release(1)
-
-    def take(self) -> list[File | _Reopened]:
-        """Return the files that a commit round must sync, and empty the set."""
-        files = list(self._files.values())
-        self._files.clear()
-        self._release(self._pinned)
-        return files
-
-    def _release(self, count: int) -> None:
-        self._pinned -= count
-        self._budget.left += count
+        if self.index is not None and self.max_timestamp >= 0:
+            self.index.add_time(self.max_timestamp, self.max_timestamp_offset - self.base_offset)

@@ -34,7 +34,7 @@ from rivven.log.partition_notes import PartitionNotes, save_if_possible
 from rivven.log.producers import ProducerEntry, Producers
 from rivven.log.recovery import open_clean
 from rivven.log.scanning import BatchDamaged
-from rivven.log.segment import UNKNOWN_TIMESTAMP, DirtyFiles, Segment
+from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import companions
 from rivven.log.segment_kind import PlainRefused, learn
 from rivven.log.threads import on_worker
@@ -87,12 +87,7 @@ class LoadedLog:
     )
 
     def __init__(
-        self,
-        segments: list[Segment],
-        producers: Producers,
-        epochs: LeaderEpochs,
-        dirty: DirtyFiles,
-        notes: PartitionNotes,
+        self, segments: list[Segment], producers: Producers, epochs: LeaderEpochs, notes: PartitionNotes
     ) -> None:
         self.segments = segments
         self.producers = producers
@@ -100,8 +95,13 @@ class LoadedLog:
         self.unsaved_epochs: tuple[int, int] | None = None
         """The offset from which the epoch file may differ from `epochs`, and the newest epoch in that
         file."""
-        self.dirty = dirty
-        """Files with bytes that no round has begun to sync."""
+        self.dirty: dict[Segment, File | None] = {}
+        """The segments with bytes that no round has begun to sync, each with its open file.
+
+        The kernel reports a failed write-back to descriptors that were open when it happened, so a file stays
+        open from its first unsynced byte. Beyond `LogLimits.open_files` the value is None, and the file is
+        opened again for its sync; Linux then still reports an error that nobody has seen yet.
+        """
         self.notes = notes
         """The log start, gaps and given-up ranges, as in the file `partition-notes`."""
         self.notes_saved = True
@@ -437,8 +437,7 @@ class LogStore:
 
     def adopt(self, opened: OpenedPartition) -> None:
         """Take over the state that was read from the partition's directory."""
-        dirty = DirtyFiles(self.context.pins, self.context.cache)
-        loaded = LoadedLog(opened.segments, opened.producers, opened.epochs, dirty, opened.notes)
+        loaded = LoadedLog(opened.segments, opened.producers, opened.epochs, opened.notes)
         loaded.touched = opened.touched
         loaded.never_plain = opened.never_plain
         self.loaded = loaded
@@ -643,7 +642,8 @@ class LogStore:
         """Retire these segments: drop their indexes from memory and close their files."""
         for segment in segments:
             segment.retired = True
-            loaded.dirty.discard(segment)
+            if loaded.dirty.pop(segment, None) is not None:
+                self.context.pins_left += 1
             self.context.cache.drop(segment.data)
             self.context.index_memory.drop(segment)
         loaded.finishing = [full for full in loaded.finishing if not full.segment.retired]

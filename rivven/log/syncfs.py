@@ -27,6 +27,7 @@ def load_syncfs() -> Callable[[int], bool] | None:
     """Return a function that syncs a descriptor's file system, or None where syncfs is never reliable.
 
     The function does nothing and returns False on a file system that cannot be trusted. It raises OSError.
+    It examines each descriptor once, so the descriptors must stay open.
     """
     if sys.platform != "linux":
         return None
@@ -37,13 +38,16 @@ def load_syncfs() -> Callable[[int], bool] | None:
     if not hasattr(library, "syncfs") or not hasattr(library, "fstatfs"):
         return None
 
+    reliable: dict[int, bool] = {}
+
     def syncfs(fd: int) -> bool:
-        found = ctypes.create_string_buffer(_STATFS_BYTES)
-        _check(library.fstatfs(fd, found))
-        if ctypes.c_ulong.from_buffer(found).value & 0xFFFFFFFF not in _RELIABLE:
-            return False
-        _check(library.syncfs(fd))
-        return True
+        if fd not in reliable:
+            found = ctypes.create_string_buffer(_STATFS_BYTES)
+            _check(library.fstatfs(fd, found))
+            reliable[fd] = ctypes.c_ulong.from_buffer(found).value & 0xFFFFFFFF in _RELIABLE
+        if reliable[fd]:
+            _check(library.syncfs(fd))
+        return reliable[fd]
 
     return syncfs
 

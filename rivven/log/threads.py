@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import queue
+import resource
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -163,6 +164,12 @@ class SharedThreads:
             self._changed.acquire()
             self._jobs.done(who)
         return True
+
+
+def times_blocked() -> int | None:
+    """How often the calling thread has slept so far, without preemptions. None if the system cannot tell."""
+    who = getattr(resource, "RUSAGE_THREAD", None)
+    return None if who is None else resource.getrusage(who).ru_nvcsw
 
 
 def _started(name: str, run: Job) -> threading.Thread:

@@ -5,21 +5,22 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Sequence
+from functools import partial
 from typing import Protocol
 
 from rivven.log.context import SLOW_WRITE_SECONDS, LogContext
 from rivven.log.encryption.frame_buffers import FrameBuffers
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, new_nonces, seal_into
-from rivven.log.files import VECTORS_MAX, Buffer, File, FileCache
+from rivven.log.files import VECTORS_MAX, Buffer, File
 from rivven.log.producers import ProducerEntry
 from rivven.log.segment import Segment
+from rivven.log.threads import Job
 
 
 class Queued:
     """A batch in the write queue, with the state that is needed to roll its append back."""
 
     __slots__ = (
-        "_stored",
         "buffer",
         "file",
         "next_offset",
@@ -32,18 +33,22 @@ class Queued:
         "segment",
         "segment_before",
         "size",
+        "stored",
     )
 
-    def __init__(self, buffer: memoryview, segment: Segment, size: int, next_offset: int) -> None:
+    def __init__(
+        self, buffer: memoryview, segment: Segment, size: int, next_offset: int, record_count: int
+    ) -> None:
         self.buffer = buffer
         self.segment = segment
         self.seal = segment.seal
         """The segment's header and cipher. The batch has its own reference, because the segment may be
         removed and created again before the batch is written.
         """
-        self.plain: list[Buffer] = []
+        self.plain: list[Buffer] | None = None
         """The batch's plaintext in separate buffers. `seal_with` sets it."""
-        self._stored: memoryview | None = None
+        self.stored = buffer
+        """The bytes to write. For an encrypted segment, call `seal_with` first."""
         self.file: File | None = None
         """The file that the batch was written to. A waiting batch keeps no file open."""
         self.position = segment.end_position
@@ -52,23 +57,13 @@ class Queued:
         segment's first batch.
         """
         self.next_offset = next_offset
-        self.record_count = 0
+        self.record_count = record_count
         self.producer_id = -1
         self.old_entry: ProducerEntry | None = None
-        self.segment_before = (-1, -1, 0)
+        self.segment_before = segment.max_timestamp, segment.max_timestamp_offset, segment.unindexed_bytes
         """The segment's largest timestamp, that timestamp's offset, and its unindexed bytes before this
         batch.
         """
-
-    @property
-    def stored(self) -> Buffer:
-        """The bytes to write. For an encrypted segment, call `seal_with` first."""
-        return self.buffer if self._stored is None else self._stored
-
-    @property
-    def unsealed(self) -> bool:
-        """Whether the batch still has to be encrypted before it is written."""
-        return self.seal is not None and self._stored is None
 
     def seal_with(self, frames: FrameBuffers, nonce: bytes) -> None:
         """Encrypt the batch, right before it is written."""
@@ -80,13 +75,12 @@ class Queued:
         frame = stored if self.position else stored[SEGMENT_HEADER_BYTES:]
         position = self.position or SEGMENT_HEADER_BYTES
         self.plain = seal_into(sealer, header, position, self.buffer, frame, nonce)
-        self._stored = stored
+        self.stored = stored
 
     def written(self, frames: FrameBuffers) -> None:
         """Return the ciphertext's buffer to the pool, because the batch is in the file."""
-        if self._stored is not None:
-            frames.give_back(self._stored)
-            self._stored = None
+        frames.give_back(self.stored)
+        self.stored = self.buffer
 
 
 SEALED_BYTES_MAX = 1 << 20
@@ -116,21 +110,37 @@ _PASSING = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, err
 """Errors for a lack of space or descriptors. The disk itself is healthy."""
 
 
-def write_all(cache: FileCache, frames: FrameBuffers, batches: Sequence[Queued]) -> None:
-    """Write batches in order. Raises WriteFailed; then no batch from index `whole` on is in any file."""
-    done = 0
-    while done < len(batches):
-        group = _contiguous_group(batches, done)
-        try:
-            file = cache.get(group[0].segment.data)
-        except OSError as error:
-            raise WriteFailed(error, done, error.errno not in _PASSING) from error
-        for batch in group:
-            batch.file = file
-        _write_group(file, frames, group, done)
-        for batch in group:
-            batch.written(frames)
-        done += len(group)
+def write_all(context: LogContext, batches: list[Queued]) -> WriteFailed | None:
+    """Write batches in order, on any thread. After a failure, no batch from `whole` on is in any file."""
+    done, count = 0, len(batches)
+    try:
+        while done < count:
+            first = batches[done]
+            group = batches if count == 1 else _contiguous_group(batches, done)
+            try:
+                file = context.cache.get(first.segment.data)
+            except OSError as error:
+                return WriteFailed(error, done, error.errno not in _PASSING)
+            if first.seal is not None:
+                _seal(group, context.frames)
+            buffers, size = [], 0
+            for batch in group:
+                batch.file = file
+                buffers.append(batch.stored)
+                size += batch.size
+            try:
+                written = file.write(buffers, first.position)
+            except OSError as error:
+                return cut_back(file, first.position, error, done)
+            if written != size:
+                finish_write(file, group, written, done)
+            if first.seal is not None:
+                for batch in group:
+                    batch.written(context.frames)
+            done += len(group)
+    except WriteFailed as failure:
+        return failure
+    return None
 
 
 def _contiguous_group(batches: Sequence[Queued], start: int) -> list[Queued]:
@@ -145,19 +155,8 @@ def _contiguous_group(batches: Sequence[Queued], start: int) -> list[Queued]:
     return group
 
 
-def _write_group(file: File, frames: FrameBuffers, group: list[Queued], done: int) -> None:
-    size = sum(batch.size for batch in group)
-    _seal(group, frames)
-    try:
-        written = file.write([batch.stored for batch in group], group[0].position)
-    except OSError as error:
-        raise cut_back(file, group[0].position, error, done) from error
-    if written != size:
-        finish_write(file, group, written, done)
-
-
 def _seal(group: Sequence[Queued], frames: FrameBuffers) -> None:
-    unsealed = [batch for batch in group if batch.unsealed]
+    unsealed = [batch for batch in group if batch.plain is None]
     if unsealed:
         for batch, nonce in zip(unsealed, new_nonces(len(unsealed)), strict=True):
             batch.seal_with(frames, nonce)
@@ -200,10 +199,9 @@ def cut_back(file: File, position: int, error: OSError, whole: int) -> WriteFail
 
 
 class QueueOwner(Protocol):
-    """The methods of `LogWriter` that its queue calls."""
+    """What a queue needs of its `LogWriter`."""
 
-    @property
-    def disturbed(self) -> bool: ...
+    syncing: bool
 
     def batches_written(self, batches: Sequence[Queued]) -> None: ...
 
@@ -222,6 +220,7 @@ class WriteQueue:
         "_waiting",
         "_waiting_bytes",
         "_waits_for_round",
+        "busy",
         "gathering",
     )
 
@@ -232,63 +231,58 @@ class WriteQueue:
         self._waiting_bytes = 0
         self._in_flight = False
         self._waits_for_round = False
+        self.busy = False
+        """Whether a batch is queued or being written, so that the next batch may not bypass the queue."""
         self.gathering = False
         """True while a follower queues the batches of one fetch. `release` then writes them with one call."""
-
-    @property
-    def idle(self) -> bool:
-        """Whether no batch is queued or being written, so that the next batch may bypass the queue."""
-        return not (self._in_flight or self._waiting or self.gathering)
 
     def release(self) -> None:
         if self.gathering:
             self.gathering = False
-            self._dispatch()
+            self.advance()
 
-    def put(self, batch: Queued) -> None:
-        """Queue a batch after all earlier ones."""
-        self._waiting.append(batch)
-        self._waiting_bytes += batch.size
-        self._dispatch()
-
-    def _dispatch(self) -> None:
+    def advance(self, batch: Queued | None = None) -> None:
+        """Queue a batch after all earlier ones, and write what waits unless that could stall the loop."""
+        if batch is not None:
+            self._waiting.append(batch)
+            self._waiting_bytes += batch.size
+            self.busy = True
         if self._in_flight or self.gathering or not self._waiting:
             return
-        if self._context.slow or self._waiting_bytes >= self._context.limits.thread_write_bytes:
-            self._submit()
-        elif not self._owner.disturbed:
-            self._write_here()
-        elif not self._waits_for_round:
-            self._waits_for_round = True
-            self._context.committer.after_round(self._round_ended)
+        context = self._context
+        if (large := self._waiting_bytes >= context.limits.thread_write_bytes) or context.slow:
+            ahead = self._seal_ahead()
+            batches = self.take()
+            self._in_flight = self.busy = True
+            context.write_on_thread(partial(self._write_there, batches, ahead), large=large)
+        elif self._owner.syncing or context.committer.covers_all:
+            if not self._waits_for_round:
+                self._waits_for_round = True
+                context.committer.after_round(self._round_ended)
+        else:
+            batches, self._waiting, self._waiting_bytes, self.busy = self._waiting, [], 0, False
+            if (started := context.clock.monotonic()) > context.watched_until:
+                context.watch_writes(started)
+            failure = write_all(context, batches)
+            if context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
+                context.note_slow_write()
+            if failure is None:
+                self._owner.batches_written(batches)
+            else:
+                self._failed(batches, failure)
 
     def _round_ended(self) -> None:
         self._waits_for_round = False
-        self._dispatch()
+        self.advance()
 
     def take(self) -> list[Queued]:
         batches, self._waiting = self._waiting, []
-        self._waiting_bytes = 0
+        self._waiting_bytes, self.busy = 0, self._in_flight
         return batches
 
-    def _write_here(self) -> None:
-        batches = self.take()
-        started = self._context.clock.monotonic()
-        failure = _attempt(self._context, batches)
-        if self._context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
-            self._context.note_slow_write()
-        self._ended(batches, failure)
-
-    def _submit(self) -> None:
-        ahead = self._seal_ahead()
-        batches = self.take()
-        self._in_flight = True
-
-        def job() -> None:
-            failure = _attempt(self._context, batches)
-            self._context.threads.post(lambda: self._job_ended(batches, failure, ahead))
-
-        self._context.writer.submit(job)
+    def _write_there(self, batches: list[Queued], ahead: int) -> Job:
+        """Write on the writer thread, and return the callback for the event loop."""
+        return partial(self._job_ended, batches, write_all(self._context, batches), ahead)
 
     def _seal_ahead(self) -> int:
         """Encrypt as many queued batches as `SEALED_AHEAD_BYTES_MAX` allows, and return their size."""
@@ -306,22 +300,15 @@ class WriteQueue:
         return ahead
 
     def _job_ended(self, batches: list[Queued], failure: WriteFailed | None, ahead: int) -> None:
-        self._in_flight = False
+        self._in_flight, self.busy = False, bool(self._waiting)
         self._context.sealed_ahead_bytes -= ahead
-        self._ended(batches, failure)
-        self._dispatch()
+        if failure is None:
+            self._owner.batches_written(batches)
+        else:
+            self._failed(batches, failure)
+        self.advance()
 
-    def _ended(self, batches: list[Queued], failure: WriteFailed | None) -> None:
-        whole = len(batches) if failure is None else failure.whole
-        if whole:
-            self._owner.batches_written(batches[:whole])
-        if failure is not None:
-            self._owner.batches_failed(batches[whole:] + self.take(), failure)
-
-
-def _attempt(context: LogContext, batches: Sequence[Queued]) -> WriteFailed | None:
-    try:
-        write_all(context.cache, context.frames, batches)
-    except WriteFailed as failure:
-        return failure
-    return None
+    def _failed(self, batches: list[Queued], failure: WriteFailed) -> None:
+        if failure.whole:
+            self._owner.batches_written(batches[: failure.whole])
+        self._owner.batches_failed(batches[failure.whole :] + self.take(), failure)

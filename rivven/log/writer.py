@@ -16,14 +16,18 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from struct import Struct
 from typing import NamedTuple
 
 from rivven.config.settings import LONG_MAX
+from rivven.config.topic_settings import TopicConfig
 from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log import aborted_files
 from rivven.log.aborted import AbortedIndex
-from rivven.log.committer import NOTHING, SyncPlan
+from rivven.log.checkpoint import name_of
+from rivven.log.committer import SyncPlan
 from rivven.log.context import SLOW_WRITE_SECONDS
+from rivven.log.descriptors import with_retries
 from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import (
     FRAME_CLEAR_BYTES,
@@ -35,7 +39,7 @@ from rivven.log.encryption.sealing import (
     SegmentHeader,
     new_nonces,
 )
-from rivven.log.files import PatientFiles
+from rivven.log.files import File, FileCache, PatientFiles
 from rivven.log.framed_file import write_whole
 from rivven.log.index import SegmentIndex
 from rivven.log.producer_snapshots import encode_snapshot, save_snapshot
@@ -48,11 +52,12 @@ from rivven.log.truncation import Cut, check_room_for_copy, cut_and_reopen, find
 from rivven.log.write_queue import Queued, WriteFailed, WriteQueue, cut_back, finish_write
 from rivven.records.batch import (
     CONTROL,
+    LOG_APPEND_TIME,
     TRANSACTIONAL,
     BatchHeader,
     CorruptBatch,
     crc_matches,
-    iterate_batches,
+    parse_header,
     patch_log_append_time,
     patch_offset_and_epoch,
 )
@@ -60,6 +65,9 @@ from rivven.records.control import read_marker
 
 REPLICA_BATCHES_PER_TURN = 256
 """A follower appends this many batches, which takes about 2 ms, before it yields to the event loop."""
+
+_stamp = Struct(">qii").pack_into
+"""Writes the first fields of a batch: base offset, length and leader epoch."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -77,6 +85,19 @@ class Appended(NamedTuple):
     duplicate: bool
 
 
+class _Reopened(NamedTuple):
+    """A dirty file that is opened again to sync it."""
+
+    cache: FileCache
+    segment: Segment
+
+    def sync(self) -> None:
+        with_retries(partial(self.cache.get, self.segment.data)).sync()
+
+
+_NO_ROOM = (None, None, 0, 0, 0)
+
+
 class LogWriter:
     """Appends to and truncates one log, and takes part in the group commits that sync it. Not thread-safe:
     only the event loop calls it.
@@ -85,7 +106,9 @@ class LogWriter:
     __slots__ = (
         "_context",
         "_flush_timer",
+        "_name",
         "_queue",
+        "_room",
         "_store",
         "_sync_target",
         "_unsynced_records",
@@ -96,10 +119,16 @@ class LogWriter:
         self._store = store
         self._context = store.context
         self._queue = WriteQueue(store.context, self)
+        self._name = b""
+        self._room: tuple[Segment | None, TopicConfig | None, int, int, int] = _NO_ROOM
+        """What `_continues` has found: this plain segment, under this configuration, needs no roll up to this
+        position, up to this offset, and before this time.
+        """
         self._flush_timer: Cancellable | None = None
         self._sync_target = 0
         self._unsynced_records = 0
         self.syncing = False
+        """Whether the running round syncs this log, which could block a write on the event loop."""
 
     # -- appending -------------------------------------------------------------------------------------------
 
@@ -114,66 +143,82 @@ class LogWriter:
         then nothing was appended.
         """
         store = self._store
-        loaded = store.usable()
+        loaded = store.loaded
+        if loaded is None or store.offline_reason is not None or store.deleted or store.truncating:
+            loaded = store.usable()
         if not self._context.accepting:
             self._context.check_room(store.path, internal=internal)
-        if header.producer_id >= 0:
-            sent = loaded.producers.check(header)
-            if sent is not None:
-                return Appended(sent.base_offset, sent.last_offset, sent.timestamp, True)
+        if header.producer_id >= 0 and (sent := loaded.producers.check(header)) is not None:
+            return Appended(sent.base_offset, sent.last_offset, sent.timestamp, True)
         base, stamped = store.log_end_offset, -1
         if store.config.message_timestamp_type == "LogAppendTime":
             patch_log_append_time(batch, now_ms)
             stamped = now_ms
-        patch_offset_and_epoch(batch, base, store.leader_epoch)
+        _stamp(batch, 0, base, header[1], store.leader_epoch)
         self._place(loaded, batch, header, base, stamped, now_ms)
-        return tuple.__new__(Appended, (base, base + header.last_offset_delta, stamped, False))
+        return tuple.__new__(Appended, (base, base + header[6], stamped, False))
 
     def _place(
         self, loaded: LoadedLog, batch: memoryview, header: BatchHeader, base: int, stamped: int, now_ms: int
     ) -> None:
         """Write or queue a batch whose bytes are final. `stamped` is its log append time, or -1."""
-        store = self._store
-        config, producer_id = store.config, header.producer_id
-        marker = read_marker(batch, 0, header) if header[5] & CONTROL else None
-        last = base + header.last_offset_delta
-        end = last + 1
-        size = header[1] + 12 + (FRAME_OVERHEAD_BYTES if config.encryption_enabled else 0)
-        segment = loaded.segments[-1]
-        if not self._continues(segment, size, last, now_ms):
-            segment = self._segment_for(loaded, last, now_ms)
-            if segment.seal is not None:
-                size += SEGMENT_HEADER_BYTES
-        timestamp = header.max_timestamp if stamped < 0 else stamped
-        queued = self._write(loaded, batch, segment, size, end)
-        if queued is not None:
-            queued.segment_before = (
-                segment.max_timestamp,
-                segment.max_timestamp_offset,
-                segment.unindexed_bytes,
-            )
-        segment.note(last, size, timestamp, config.index_interval_bytes)
+        store, context, queue = self._store, self._context, self._queue
+        _, length, _, _, _, attributes, delta, _, timestamp, producer_id, _, _, count = header
+        marker = read_marker(batch, 0, header) if attributes & CONTROL else None
+        config, segment, last, size = store.config, loaded.segments[-1], base + delta, length + 12
+        known, known_config, position_max, offset_max, roll_ms = self._room
+        if not (
+            segment is known
+            and config is known_config
+            and segment.end_position + size <= position_max
+            and last <= offset_max
+            and now_ms < roll_ms
+        ):
+            segment, size = self._make_room(loaded, size, last, now_ms)
+        queued = None
+        if (
+            queue.busy
+            or self.syncing
+            or context.committer.covers_all
+            or queue.gathering
+            or context.slow
+            or size >= context.limits.thread_write_bytes
+        ):
+            queued = Queued(batch, segment, size, last + 1, count)
+        else:
+            self._write(loaded, batch, segment, size, last + 1)
+        segment.note(last, size, timestamp if stamped < 0 else stamped, config.index_interval_bytes)
         old = None
         if producer_id >= 0:
             if marker is None:
                 old = loaded.producers.record(header, base, stamped, now_ms)
             else:
                 old = loaded.producers.record_marker(header, marker, base, segment.base_offset, now_ms)
-            if header[5] & TRANSACTIONAL:
-                self._hold_until_durable(loaded, end)
-        store.log_end_offset = end
+            if attributes & TRANSACTIONAL:
+                self._hold_until_durable(loaded, last + 1)
+        store.log_end_offset = last + 1
         store.size_bytes += size
         loaded.touched = True
         if queued is None:
             segment.written_position = segment.end_position
-            self._wrote(end, header[12])
+            self._wrote(loaded, last + 1, count)
         else:
-            queued.record_count = header[12]
-            queued.producer_id = producer_id
-            queued.old_entry = old
-            self._queue.put(queued)
+            queued.producer_id, queued.old_entry = producer_id, old
+            queue.advance(queued)
         if marker is not None:
             self._bound_transactions(loaded, now_ms)
+
+    def _make_room(self, loaded: LoadedLog, size: int, last_offset: int, now_ms: int) -> tuple[Segment, int]:
+        """Return the segment for a batch, after a roll if one is due, and the batch's size in it."""
+        segment = loaded.segments[-1]
+        if self._store.config.encryption_enabled:
+            size += FRAME_OVERHEAD_BYTES
+        if not self._continues(segment, size, last_offset, now_ms):
+            segment = self._segment_for(loaded, last_offset, now_ms)
+            if segment.seal is not None:
+                size += SEGMENT_HEADER_BYTES
+        segment.seals += 1
+        return segment, size
 
     def _hold_until_durable(self, loaded: LoadedLog, end: int) -> None:
         transactions = loaded.producers.with_transactions()
@@ -188,29 +233,16 @@ class LogWriter:
             with suppress(StorageFailed):  # The next marker tries again.
                 self.roll(now_ms)
 
-    def _write(
-        self, loaded: LoadedLog, batch: memoryview, segment: Segment, size: int, end: int
-    ) -> Queued | None:
-        """Write the batch now and return None, or return the entry for the write queue.
-
-        Raises KAFKA_STORAGE_ERROR, and leaves the file unchanged then.
-        """
-        context = self._context
-        segment.seals += 1
-        if (
-            size >= context.limits.thread_write_bytes
-            or context.slow
-            or not self._queue.idle
-            or self.disturbed
-        ):
-            return Queued(batch, segment, size, end)
+    def _write(self, loaded: LoadedLog, batch: memoryview, segment: Segment, size: int, end: int) -> None:
+        """Write the batch now. Raises KAFKA_STORAGE_ERROR, and leaves the file unchanged then."""
+        store, context, kept = self._store, self._context, loaded.dirty.get(segment)
         try:
-            kept = loaded.dirty.open_file(segment)
             file = context.cache.get(segment.data) if kept is None else kept
         except OSError as error:
-            raise self._store.refused(error, "open a segment") from error
-        started = context.clock.monotonic()
-        sealed = None if segment.seal is None else Queued(batch, segment, size, end)
+            raise store.refused(error, "open a segment") from error
+        if (started := context.clock.monotonic()) > context.watched_until:
+            context.watch_writes(started)
+        sealed = None if segment.seal is None else Queued(batch, segment, size, end, 0)
         try:
             if sealed is not None:
                 sealed.seal_with(context.frames, new_nonces(1)[0])
@@ -219,41 +251,51 @@ class LogWriter:
             except OSError as error:
                 raise cut_back(file, segment.end_position, error, 0) from error
             if written != size:
-                finish_write(file, [sealed or Queued(batch, segment, size, end)], written, 0)
+                finish_write(file, [sealed or Queued(batch, segment, size, end, 0)], written, 0)
         except WriteFailed as failure:
             if failure.fatal:
                 context.committer.fail(failure.error)
-            raise self._store.refused(failure.error, "write") from failure
+            raise store.refused(failure.error, "write") from failure
         if context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
             context.note_slow_write()
         if kept is None:
-            loaded.dirty.add(segment, file)
-        if sealed is not None:
+            self._note_dirty(loaded, segment, file)
+        if sealed is not None and sealed.plain is not None:
             sealed.written(context.frames)
-            self._store.cache_decrypted(sealed.plain, end)
-        elif (tail := self._store.hot_tail) is not None:
+            store.cache_decrypted(sealed.plain, end)
+        elif (tail := store.hot_tail) is not None:
             tail.add(batch, end)
-        return None
 
-    def _wrote(self, written_end: int, record_count: int) -> None:
+    def _note_dirty(self, loaded: LoadedLog, segment: Segment, file: File | None) -> None:
+        """Note that the segment's file has unsynced bytes, and keep it open if the budget allows."""
+        if segment in loaded.dirty:
+            return
+        if file is not None and self._context.pins_left > 0:
+            self._context.pins_left -= 1
+            loaded.dirty[segment] = file
+        else:
+            loaded.dirty[segment] = None
+
+    def _wrote(self, loaded: LoadedLog, written_end: int, record_count: int) -> None:
         """Note that the file now holds everything below `written_end`."""
         store = self._store
         store.written_end = written_end
         if store.written_listener is not None:
             store.written_listener()
-        committer = self._context.committer
-        if store.config.flush_messages == 1:
-            committer.mark_dirty(self)
+        config = store.config
+        if config.flush_messages == 1:
+            self._context.committer.mark_dirty(self)
             return
         self._unsynced_records += record_count
-        transactions = store.loaded.producers.transactions if store.loaded else None
-        if self._unsynced_records >= store.config.flush_messages or (
+        transactions = loaded.producers.transactions
+        if self._unsynced_records >= config.flush_messages or (
             transactions is not None and transactions.strict_end > self._sync_target
         ):
-            committer.mark_dirty(self)
-        elif self._flush_timer is None and store.config.flush_ms < LONG_MAX:
-            self._flush_timer = self._context.threads.later(store.config.flush_ms / 1000, self._flush_due)
-        store.tell_progress()
+            self._context.committer.mark_dirty(self)
+        elif config.flush_ms < LONG_MAX and self._flush_timer is None:
+            self._flush_timer = self._context.threads.later(config.flush_ms / 1000, self._flush_due)
+        if store.progress_listener is not None:
+            store.progress_listener(store)
 
     def _flush_due(self) -> None:
         self._flush_timer = None
@@ -290,30 +332,37 @@ class LogWriter:
         store, queue, end = self._store, self._queue, fetch_offset
         if not self._context.accepting:
             self._context.check_room(store.path, internal=internal)
+        count, position, total, new_epochs = 0, 0, len(batches), False
         try:
-            for count, (position, header) in enumerate(iterate_batches(batches), 1):
-                base, last, following = header.base_offset, header.last_offset, position + header.size_bytes
+            while position < total:
+                header = parse_header(batches, position)
+                base, following = header[0], position + header[1] + 12
+                if following > total:
+                    raise CorruptBatch("a batch is cut short")
                 if not crc_matches(batches, position, header):
                     raise CorruptBatch("the CRC-32C of a replicated batch does not match")
-                if not end <= base <= last <= end + RELATIVE_OFFSET_MAX:
+                if not end <= base <= base + header[6] <= end + RELATIVE_OFFSET_MAX:
                     raise OffsetOutOfRange(f"a batch at offset {base} cannot follow offset {end}")
-                if count % REPLICA_BATCHES_PER_TURN == 0:
+                if (count := count + 1) % REPLICA_BATCHES_PER_TURN == 0:
                     queue.release()
                     await asyncio.sleep(0)
                 if base > end:
                     queue.release()
                     await self._allow_gap(header, end, now_ms)
-                loaded = self._ending_at(end)
-                if epochs or header.leader_epoch != store.leader_epoch:
-                    self._follow_epochs(batches[position:following], header, end, epochs)
-                if following < len(batches):
+                loaded, batch = self._ending_at(end), batches[position:following]
+                if epochs or header[2] != store.leader_epoch:
+                    new_epochs = True
+                    self._follow_epochs(batch, header, end, epochs)
+                if following < total:
                     queue.gathering = True
-                stamped = header.max_timestamp if header.log_append_time else -1
-                self._place(loaded, batches[position:following], header, base, stamped, now_ms)
-                end = last + 1
+                stamped = header.max_timestamp if header[5] & LOG_APPEND_TIME else -1
+                self._place(loaded, batch, header, base, stamped, now_ms)
+                position, end = following, base + header[6] + 1
         finally:
-            queue.release()
-            self._drop_epochs_behind_end()
+            if queue.gathering:
+                queue.release()
+            if new_epochs:
+                self._drop_epochs_behind_end()
         return end
 
     def _ending_at(self, offset: int) -> LoadedLog:
@@ -481,9 +530,10 @@ class LogWriter:
         """
         store = self._store
         config = store.config
-        if not segment.end_position or not segment.takes(
-            size, last_offset, config.segment_bytes, config.index_interval_bytes
-        ):
+        position, offset_max = segment.end_position, segment.base_offset + RELATIVE_OFFSET_MAX
+        if not position or position + size > config.segment_bytes or last_offset > offset_max:
+            return False
+        if segment.unindexed_bytes > config.index_interval_bytes and segment.index_room <= 0:
             return False
         age_max = config.segment_ms
         if config.max_compaction_lag_ms < age_max and "compact" in config.cleanup_policy:
@@ -492,6 +542,9 @@ class LogWriter:
             return False
         header = segment.sealed
         if header is None or not isinstance(header, SegmentHeader):
+            if not config.encryption_enabled:
+                position_max = min(config.segment_bytes, position + segment.index_room)
+                self._room = segment, config, position_max, offset_max, segment.first_append_ms + age_max
             return not config.encryption_enabled
         keys = self._context.keys
         if not config.encryption_enabled or keys is None or segment.seals >= SEALS_MAX:
@@ -561,13 +614,13 @@ class LogWriter:
         if segment in loaded.dirty:
             return
         # An empty file may be left from before a restart, so the mode is not "new".
-        loaded.dirty.add(segment, self._context.cache.get(segment.data, "create"))
+        self._note_dirty(loaded, segment, self._context.cache.get(segment.data, "create"))
         loaded.directory_dirty = True
 
     def _roll(self, loaded: LoadedLog, now_ms: int) -> Segment:
         """End the active segment and begin a new one. Raises OSError, with nothing changed."""
         old = loaded.active
-        old.seal = None
+        old.seal, self._room = None, _NO_ROOM
         new = Segment(self._store.path, self._store.log_end_offset)
         new.index = SegmentIndex()
         self._create_file(loaded, new, now_ms)
@@ -632,30 +685,26 @@ class LogWriter:
 
     # -- results of queued writes ----------------------------------------------------------------------------
 
-    @property
-    def disturbed(self) -> bool:
-        """Whether a sync is running that could block a write on the event loop."""
-        return self.syncing or self._context.committer.covers_all
-
     def batches_written(self, batches: Sequence[Queued]) -> None:
         """Account for batches that the queue has written."""
-        loaded = self._store.loaded
+        store, loaded = self._store, self._store.loaded
         assert loaded is not None
-        if self._store.deleted:
+        if store.deleted:
             return
         records = 0
         for batch in batches:
-            batch.segment.written_position = batch.position + batch.size
-            if batch.segment not in loaded.dirty and batch.file is not None:
-                loaded.dirty.add(batch.segment, batch.file)
-            if batch.plain:
-                self._store.cache_decrypted(batch.plain, batch.next_offset)
-            elif (tail := self._store.hot_tail) is not None:
+            segment = batch.segment
+            segment.written_position = batch.position + batch.size
+            if segment not in loaded.dirty:
+                self._note_dirty(loaded, segment, batch.file)
+            if batch.plain is not None:
+                store.cache_decrypted(batch.plain, batch.next_offset)
+            elif (tail := store.hot_tail) is not None:
                 tail.add(batch.buffer, batch.next_offset)
             records += batch.record_count
         if loaded.finishing:
             self._finish_written(loaded)
-        self._wrote(batches[-1].next_offset, records)
+        self._wrote(loaded, batches[-1].next_offset, records)
 
     def batches_failed(self, batches: Sequence[Queued], failure: WriteFailed) -> None:
         """Roll back the batches that the queue could not write, with their producer state and epochs."""
@@ -685,6 +734,7 @@ class LogWriter:
 
     def _take_back(self, loaded: LoadedLog, batches: Sequence[Queued]) -> None:
         """Restore segments and index to their state before these newest, unwritten batches."""
+        self._room = _NO_ROOM
         for batch in reversed(batches):
             segment = batch.segment
             segment.end_position = batch.position
@@ -699,9 +749,7 @@ class LogWriter:
             active.index.cut(active.end_position, self._store.log_end_offset - active.base_offset)
 
     def _remove_new(self, loaded: LoadedLog, segment: Segment) -> None:
-        loaded.dirty.discard(segment)
-        segment.retired = True
-        self._context.cache.drop(segment.data)
+        self._store.forget(loaded, [segment])
         loaded.directory_dirty = True
         try:
             self._context.files.remove(segment.data.path)
@@ -720,21 +768,26 @@ class LogWriter:
             await self._context.committer.round_end()
         store.check_usable()
 
-    def begin_sync(self) -> SyncPlan:
-        """Return the files and directories to sync so that everything written so far is durable."""
-        store = self._store
-        loaded = store.loaded
+    def begin_sync(self, plan: SyncPlan) -> None:
+        """Add the files and directories to sync so that everything written so far is durable."""
+        store, context, loaded = self._store, self._context, self._store.loaded
         if loaded is None or store.deleted:
-            return NOTHING
-        self._sync_target = store.written_end
-        if self._sync_target > store.durable_end:
-            self._context.durable_ends.rise(store.key, self._sync_target)
-        self.syncing = True
-        self._unsynced_records = 0
-        files = loaded.dirty.take()
-        directories = (store.path,) if loaded.directory_dirty else ()
-        loaded.directory_dirty = False
-        return SyncPlan(files, directories)
+            return
+        end = self._sync_target = store.written_end
+        if end > store.durable_end:
+            name = self._name = self._name or name_of(store.key)
+            plan.ends[name] = end
+        self.syncing, self._unsynced_records = True, 0
+        for segment, file in loaded.dirty.items():
+            if file is None:
+                plan.files.append(_Reopened(context.cache, segment))
+            else:
+                plan.files.append(file)
+                context.pins_left += 1
+        loaded.dirty.clear()
+        if loaded.directory_dirty:
+            loaded.directory_dirty = False
+            plan.directories.append(store.path)
 
     def synced(self) -> None:
         """Advance the durable end offset after a successful group commit."""
@@ -742,9 +795,11 @@ class LogWriter:
         self.syncing = False
         if self._sync_target > store.durable_end:
             store.durable_end = self._sync_target
-            self._context.checkpoints.note(store)
-            if store.config.flush_messages == 1 or store.transactions is not None:
-                store.tell_progress()
+            if store not in self._context.checkpoints.moved:
+                self._context.checkpoints.note(store)
+            listener = store.progress_listener
+            if listener is not None and (store.config.flush_messages == 1 or store.transactions is not None):
+                listener(store)
 
     def sync_failed(self, error: OSError) -> None:
         """Do nothing: after a failed sync, the log directory itself takes all its logs offline."""

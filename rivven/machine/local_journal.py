@@ -21,7 +21,7 @@ import struct
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from functools import partial
 
-from rivven.log.committer import NOTHING, Committer, SyncPlan
+from rivven.log.committer import Committer, SyncPlan
 from rivven.log.descriptors import with_retries
 from rivven.log.encryption.sealing import FrameRefused
 from rivven.log.files import NO_SPACE, File, Files
@@ -236,15 +236,15 @@ class LocalJournal(Journal):
         """Whether every append fails until the journal is opened again. A full disk does not cause this."""
         return self._failure is not None
 
-    def begin_sync(self) -> SyncPlan:
-        """Returns the plan for a commit round that writes all pending appends."""
+    def begin_sync(self, plan: SyncPlan) -> None:
+        """Has the commit round write all pending appends."""
         if self._switching or not self._pending:
-            return NOTHING
+            return
         payloads = [payload for payload, _ in self._pending]
         self._round = [append for _, append in self._pending]
         self._pending = []
         self._pending_bytes = 0
-        return SyncPlan(jobs=(partial(self._write_round, payloads),))
+        plan.jobs.append(partial(self._write_round, payloads))
 
     def synced(self) -> None:
         """Complete the round's appends: commit them, or fail them if the disk was full."""

@@ -191,6 +191,6 @@ def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyP
     elif rule == "batches give their epochs":
         monkeypatch.setattr("rivven.log.recovery._Recovery._note_epoch", lambda *_: None)
     else:
-        monkeypatch.setattr(DurableEnds, "lower", lambda ends, *entry: ends.rise(*entry) or (lambda: None))
+        monkeypatch.setattr(DurableEnds, "_saving", lambda *_: lambda: None)
     with pytest.raises(AssertionError):
         simulate(range(100))

@@ -100,7 +100,7 @@ async def test_a_large_batch_that_the_disk_refused_reaches_no_follower(world):
     large, copy = await large_batches_wait_for_a_thread(world), world.copy(1)
     with world.monkeypatch.context() as patch:
         full = WriteFailed(OSError(errno.ENOSPC, "full"), 0, False)
-        patch.setattr("rivven.log.write_queue._attempt", lambda *_: full)
+        patch.setattr("rivven.log.write_queue.write_all", lambda *_: full)
         world.append(copy, large)
         await world.until(lambda: copy.log.log_end_offset == 1)
     await world.produce(B)

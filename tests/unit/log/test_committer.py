@@ -21,9 +21,9 @@ class _Member:
     def write(self) -> None:
         self.file.write((b"x",), self.file.size())
 
-    def begin_sync(self) -> SyncPlan:
+    def begin_sync(self, plan: SyncPlan) -> None:
         self.begun += 1
-        return SyncPlan(files=(self.file,))
+        plan.files.append(self.file)
 
     def synced(self) -> None:
         self.ended.append("synced")
@@ -117,8 +117,9 @@ def test_jobs_run_before_files_are_synced() -> None:
     order: list[str] = []
 
     class WithJob(_Member):
-        def begin_sync(self) -> SyncPlan:
-            return SyncPlan(files=(self.file,), jobs=(lambda: order.append("job"),))
+        def begin_sync(self, plan: SyncPlan) -> None:
+            super().begin_sync(plan)
+            plan.jobs.append(lambda: order.append("job"))
 
     s.committer.mark_dirty(WithJob(s.files, "job"))
     s.threads.run_until_idle()
@@ -154,8 +155,13 @@ def test_without_a_descriptor_a_round_waits_and_its_jobs_run_again() -> None:
     """Nothing was synced when opening failed, so nothing is lost by trying again."""
     s = _Setup(1)
     member = s.members[0]
-    plan = SyncPlan(files=(member.file,), directories=("/",), jobs=(lambda: s.files.list("/"),))  # type: ignore[arg-type, return-value]
-    member.begin_sync = lambda: plan  # type: ignore[method-assign]
+
+    def begin_sync(plan):
+        plan.files.append(member.file)
+        plan.directories.append("/")
+        plan.jobs.append(lambda: s.files.list("/"))
+
+    member.begin_sync = begin_sync
     s.files.faults += [Fault("list", errno.EMFILE), Fault("sync_directory", errno.ENFILE)]
     s.write(0)
     s.threads.run_until_idle()

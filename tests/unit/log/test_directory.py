@@ -204,7 +204,7 @@ def test_nothing_of_a_deleted_partition_stays_open(flushing: dict[str, int], at_
     limits = replace(LIMITS, thread_write_bytes=300)  # three batches go to the writer thread
     with broker(config=config, limits=limits) as b:
         b.settle()
-        before, pins = b.files.open_files, b.log.context.pins.left
+        before, pins = b.files.open_files, b.log.context.pins_left
         for _ in range(4):
             b.append(batch_of(b"x" * 100))
             if not at_once:
@@ -216,7 +216,7 @@ def test_nothing_of_a_deleted_partition_stays_open(flushing: dict[str, int], at_
         b.run(b.directory.delete_partition(TOPIC, 0))
         b.settle()
         assert b.files.open_files == before
-        assert b.log.context.pins.left == pins
+        assert b.log.context.pins_left == pins
         assert b.directory.online
         b.threads.advance(120)
         assert b.files.open_files == before

@@ -1,13 +1,17 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+import time
 
 import pytest
 from crc32c import crc32c
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, StorageFailed
+from rivven.log.committer import SyncPlan
 from rivven.log.retention import delete_expired, delete_records_before
+from rivven.log.threads import times_blocked
 from rivven.records.batch import crc_matches, parse_header
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
 
@@ -48,7 +52,7 @@ def test_small_appends_during_a_round_wait_for_its_end_and_share_the_next() -> N
     with broker() as b:
         b.append(batch_of(b"a"))
         b.threads.step()  # the round begins: the sync is now running on its thread
-        assert b.log.writer.disturbed
+        assert b.log.writer.syncing
         b.append(batch_of(b"b"))
         b.append(batch_of(b"c"))
         assert (b.log.log_end_offset, b.log.written_end) == (3, 1)
@@ -167,8 +171,8 @@ def test_a_roll_is_durable_only_with_the_directory() -> None:
         directory_syncs = b.log.usable()
         b.append(batch_of(b"b" * 50))
         assert directory_syncs.directory_dirty
-        plan = b.log.writer.begin_sync()
-        assert plan.directories == (DIRECTORY,)
+        b.log.writer.begin_sync(plan := SyncPlan())
+        assert plan.directories == [DIRECTORY]
         assert len(plan.files) == 1, "the old segment was already synced"
 
 
@@ -382,17 +386,53 @@ def test_flush_returns_when_everything_is_durable() -> None:
         assert b.log.durable_end == 2
 
 
-def test_after_a_slow_write_the_writer_thread_writes_for_a_while() -> None:
+def append_slowly(b, monkeypatch, *, asleep):
+    """The write takes 3 ms, during which the event loop sleeps in the kernel or is preempted."""
+    file, sleeps = b.log.context.cache.get(b.log.usable().active.data), []
+    write = type(file).write
+
+    def slow(*arguments):
+        b.clock.ms += 3
+        sleeps.extend([1] * asleep)
+        return write(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(file), "write", slow)
+        patch.setattr("rivven.log.context.times_blocked", lambda: len(sleeps))
+        b.clock.ms += 10
+        b.commit(batch_of(b"slow"))
+
+
+def test_after_a_slow_write_the_writer_thread_writes_for_a_while(monkeypatch) -> None:
     with broker() as b:
+        logs = [b.log, b.open(1), b.open(2)]
         b.commit(batch_of(b"quick"))
-        b.log.context.note_slow_write()
-        b.append(batch_of(b"off the loop"))
-        assert (b.log.log_end_offset, b.log.written_end) == (2, 1)
+        append_slowly(b, monkeypatch, asleep=True)
+        for log in logs:
+            b.append(batch_of(b"off the loop"), log)
+        b.threads.step()
+        assert [log.log_end_offset - log.written_end for log in logs] == [1, 1, 1]
+        assert len(b.log.context.writer.jobs) == 1, "one job writes for all partitions"
         b.settle()
-        assert b.log.durable_end == 2
+        assert [log.durable_end for log in logs] == [3, 1, 1]
         b.threads.advance(1)
         b.append(batch_of(b"quick again"))
+        assert b.log.written_end == 4
+
+
+def test_a_preempted_write_is_not_taken_for_a_slow_disk(monkeypatch) -> None:
+    with broker() as b:
+        b.commit(batch_of(b"quick"))
+        append_slowly(b, monkeypatch, asleep=False)
+        b.append(batch_of(b"on the loop"))
         assert b.log.written_end == 3
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts for each thread")
+def test_a_sleep_in_the_kernel_is_counted() -> None:
+    before = times_blocked()
+    time.sleep(0.005)
+    assert times_blocked() > before
 
 
 def test_what_was_read_while_the_partition_went_is_not_given_away() -> None:
