@@ -28,11 +28,16 @@ from rivven.log.segment_index import IndexMemory
 from rivven.log.threads import Job, Threads, Worker, times_blocked
 
 SLOW_WRITE_SECONDS = 0.002
-"""A small write that sleeps and takes longer was throttled by the kernel because of too many dirty pages."""
+"""A small write that sleeps and takes longer has stalled the event loop."""
+STALLS_SECONDS_MAX = 0.02
+"""Stalls that add up to this within a second mean that the kernel throttles writers for their dirty pages.
+
+A single short one is usually a wait for the GIL or a lock.
+"""
 WATCH_SECONDS = 0.001
 """How long one reading of `times_blocked` serves as the starting point for writes on the event loop."""
 SLOW_DISK_SECONDS = 1.0
-"""How long all writes go to the writer thread after a slow write on the event loop."""
+"""How long all writes go to the writer thread after they have stalled the event loop."""
 ERROR_LOG_SECONDS = 5.0
 """Least interval between messages about refused writes. A full disk refuses thousands a second."""
 
@@ -113,6 +118,8 @@ class LogContext:
         "_closed",
         "_error_logged_at",
         "_gathered",
+        "_stalled",
+        "_stalls_since",
         "_unstoppable",
         "accepting",
         "cache",
@@ -195,13 +202,14 @@ class LogContext:
         self._closed = False
         self._unstoppable = Tasks()
         self.slow = False
-        """True for a while after a write on the event loop was slow.
+        """True for a while after writes have stalled the event loop.
 
         The writer thread then does all writing.
         """
         self.watched_until = float("-inf")
         """A write on the event loop that begins after this monotonic time must call `watch_writes` first."""
         self._blocked: int | None = None
+        self._stalled = self._stalls_since = 0.0
         self._gathered: list[Callable[[], Job]] = []
         self._error_logged_at = -ERROR_LOG_SECONDS
 
@@ -213,14 +221,18 @@ class LogContext:
     def watch_writes(self, now: float) -> None:
         self._blocked, self.watched_until = times_blocked(), now + WATCH_SECONDS
 
-    def note_slow_write(self) -> None:
-        """Leave all writing to the writer thread for a while, unless the event loop was only preempted.
+    def note_slow_write(self, started: float) -> None:
+        """Leave all writing to the writer thread for a while if the disk keeps stalling the event loop.
 
-        On a busy host preemptions are frequent, and the thread would wait for the GIL after every write.
+        A preemption does not count: it is frequent on a busy host, where the thread would be far slower,
+        because it waits for the GIL after every write.
         """
         if self._blocked is not None and self._blocked == times_blocked():
             return
-        if not self.slow:
+        if started - self._stalls_since > SLOW_DISK_SECONDS:
+            self._stalled, self._stalls_since = 0.0, started
+        self._stalled += self.clock.monotonic() - started
+        if self._stalled >= STALLS_SECONDS_MAX and not self.slow:
             self.slow = True
             self.threads.later(SLOW_DISK_SECONDS, self._try_again)
 

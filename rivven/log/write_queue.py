@@ -265,7 +265,7 @@ class WriteQueue:
                 context.watch_writes(started)
             failure = write_all(context, batches)
             if context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
-                context.note_slow_write()
+                context.note_slow_write(started)
             if failure is None:
                 self._owner.batches_written(batches)
             else:

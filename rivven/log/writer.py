@@ -257,7 +257,7 @@ class LogWriter:
                 context.committer.fail(failure.error)
             raise store.refused(failure.error, "write") from failure
         if context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
-            context.note_slow_write()
+            context.note_slow_write(started)
         if kept is None:
             self._note_dirty(loaded, segment, file)
         if sealed is not None and sealed.plain is not None:

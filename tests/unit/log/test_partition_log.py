@@ -386,20 +386,20 @@ def test_flush_returns_when_everything_is_durable() -> None:
         assert b.log.durable_end == 2
 
 
-def append_slowly(b, monkeypatch, *, asleep):
-    """The write takes 3 ms, during which the event loop sleeps in the kernel or is preempted."""
+def append_slowly(b, monkeypatch, ms, *, asleep=True, pause_ms=10):
+    """During the write, the event loop sleeps in the kernel or is preempted."""
     file, sleeps = b.log.context.cache.get(b.log.usable().active.data), []
     write = type(file).write
 
     def slow(*arguments):
-        b.clock.ms += 3
+        b.clock.ms += ms
         sleeps.extend([1] * asleep)
         return write(*arguments)
 
     with monkeypatch.context() as patch:
         patch.setattr(type(file), "write", slow)
         patch.setattr("rivven.log.context.times_blocked", lambda: len(sleeps))
-        b.clock.ms += 10
+        b.clock.ms += pause_ms
         b.commit(batch_of(b"slow"))
 
 
@@ -407,7 +407,7 @@ def test_after_a_slow_write_the_writer_thread_writes_for_a_while(monkeypatch) ->
     with broker() as b:
         logs = [b.log, b.open(1), b.open(2)]
         b.commit(batch_of(b"quick"))
-        append_slowly(b, monkeypatch, asleep=True)
+        append_slowly(b, monkeypatch, 21)
         for log in logs:
             b.append(batch_of(b"off the loop"), log)
         b.threads.step()
@@ -420,12 +420,23 @@ def test_after_a_slow_write_the_writer_thread_writes_for_a_while(monkeypatch) ->
         assert b.log.written_end == 4
 
 
-def test_a_preempted_write_is_not_taken_for_a_slow_disk(monkeypatch) -> None:
+@pytest.mark.parametrize(
+    ("writes", "how", "slow"),
+    [
+        ([3] * 7, {}, True),
+        ([3] * 6, {}, False),
+        ([15] * 3, {"pause_ms": 1000}, False),
+        ([100], {"asleep": False}, False),
+    ],
+    ids=["repeated stalls", "few stalls", "rare stalls", "a preemption"],
+)
+def test_only_stalls_that_add_up_mean_a_slow_disk(monkeypatch, writes, how, slow) -> None:
     with broker() as b:
         b.commit(batch_of(b"quick"))
-        append_slowly(b, monkeypatch, asleep=False)
-        b.append(batch_of(b"on the loop"))
-        assert b.log.written_end == 3
+        for ms in writes:
+            append_slowly(b, monkeypatch, ms, **how)
+        b.append(batch_of(b"next"))
+        assert (b.log.written_end < b.log.log_end_offset) == slow
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts for each thread")
