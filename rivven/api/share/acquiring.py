@@ -106,11 +106,12 @@ class Acquisition:
         ready: list[tuple[Place, Partition, SharePosition]] = []
         adjusted = False
         async for some in this_turn().slices(places, PLACES_PER_LOOK):
-            led = {place: partition for place in some if (partition := self._led(place)) is not None}
-            positions = await self._relay.ask(self._group_id, FindPositions(self._member_id, list(led)))
+            led = [(place, partition) for place in some if (partition := self._led(place)) is not None]
+            question = FindPositions(self._member_id, [place for place, _ in led])
+            positions = await self._relay.ask(self._group_id, question)
             adjustments = {}
-            for (place, partition), position in zip(led.items(), positions, strict=True):
-                if self._tried.get(place) == position:
+            for (place, partition), position in zip(led, positions, strict=True):
+                if self._tried and self._tried.get(place) == position:
                     continue  # This position was already tried without success.
                 try:
                     if offer := await self._reading.adjustment(partition, position):
@@ -133,7 +134,7 @@ class Acquisition:
 
     def _led(self, place: Place) -> Partition | None:
         try:
-            if code := self._answer.refused.get(place[0]):
+            if self._answer.refused and (code := self._answer.refused.get(place[0])):
                 raise RivvenError("the topic cannot be read", code)
             partition = self._relay.led(place)
         except RivvenError as error:

@@ -295,7 +295,7 @@ def _first(group: ShareGroup, items: list[tuple[Place, Any]]) -> Iterator[tuple[
     for place, item in items:
         yield place, item
         work += len(item.batches if isinstance(item, Offer) else item)
-        work += len(group.windows[place].runs) if place in group.windows else 0
+        work += len(window.runs) if (window := group.windows.get(place)) else 0
         if work >= RUNS_AT_ONCE:
             return
 
@@ -309,6 +309,8 @@ def _member(group: ShareGroup, member_id: str) -> ShareMember:
 def _position(window: Window | None, terms: Terms) -> SharePosition:
     if window is None:
         return SharePosition(None, None)
+    if not window.runs:  # Most partitions are idle, and each group asks about them every second.
+        return SharePosition(window.end, window.leader_epoch)
     return SharePosition(delivery.next_offset(delivery.current(window, terms), terms), window.leader_epoch)
 
 
