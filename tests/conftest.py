@@ -9,8 +9,8 @@ import gc
 import importlib.util
 import os
 import shutil
-import sys
 import threading
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+from tests.heap import collect_garbage, freeze_heap
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.command import LAUNCHER
@@ -74,8 +75,7 @@ def pytest_collection() -> Any:
         return (yield)
     finally:
         gc.collect()
-        if sys.version_info < (3, 14):  # There Hypothesis would miss the frozen owner of its random source.
-            gc.freeze()
+        freeze_heap()
         gc.enable()
 
 
@@ -111,6 +111,20 @@ def _clean_environment() -> Iterator[None]:
     LAUNCHER.use_environment()
     yield
     LAUNCHER.close()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _own_garbage(request: pytest.FixtureRequest) -> Iterator[None]:
+    """A worker collects each file's garbage at its end, or an unclosed socket would fail a test of whichever
+    file comes next. It is a warning here, and an error in a run without workers.
+
+    What survives, such as late imports and caches, would slow down every later collection."""
+    yield
+    if hasattr(request.config, "workerinput"):
+        for problem in collect_garbage():
+            with warnings.catch_warnings(action="always"):
+                warnings.warn(f"{request.node.nodeid} has left {problem}", ResourceWarning, stacklevel=1)
+        freeze_heap()
 
 
 @pytest.hookimpl(tryfirst=True)  # Fixtures start brokers too.

@@ -8,6 +8,8 @@ from fnmatch import fnmatchcase
 from functools import cache, cached_property
 from pathlib import Path
 
+from tests.heap import freeze_heap
+
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys")
 REQUEST_PATH = (
@@ -36,7 +38,14 @@ class Module:
     @cached_property
     def tree(self) -> ast.Module:
         """Parsed at the first use, because every worker lists the modules when it collects tests."""
-        return ast.parse(self.text)
+        tree = ast.parse(self.text)
+        freeze_heap()  # Otherwise all trees would add seconds to each full collection in later tests.
+        return tree
+
+    @property
+    def nodes(self) -> tuple[ast.AST, ...]:
+        """All nodes of the tree, in the order of `ast.walk`."""
+        return _nodes(self.tree)
 
     @property
     def is_package(self) -> bool:
@@ -98,9 +107,14 @@ def _own(names: frozenset[str]) -> set[str]:
 
 
 @cache
+def _nodes(tree: ast.Module) -> tuple[ast.AST, ...]:
+    return tuple(ast.walk(tree))
+
+
+@cache
 def _imports(tree: ast.Module) -> frozenset[str]:
     found = set[str]()
-    for node in ast.walk(tree):
+    for node in _nodes(tree):
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module is not None:
@@ -112,7 +126,7 @@ def _imports(tree: ast.Module) -> frozenset[str]:
 def _aliases(tree: ast.Module) -> dict[str, str]:
     """What a bare name stands for because of an import: `from os import open as o` makes o os.open."""
     known: dict[str, str] = {}
-    for node in ast.walk(tree):
+    for node in _nodes(tree):
         if isinstance(node, ast.Import):
             known |= {alias.asname: alias.name for alias in node.names if alias.asname}
         elif isinstance(node, ast.ImportFrom) and node.module is not None:
@@ -124,7 +138,7 @@ def _aliases(tree: ast.Module) -> dict[str, str]:
 def _uses(tree: ast.Module) -> tuple[tuple[int, str], ...]:
     aliases = _aliases(tree)
     found = []
-    for node in ast.walk(tree):
+    for node in _nodes(tree):
         if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
             continue  # A field called `input` is no use of that function.
         if isinstance(node, ast.Attribute | ast.Name):

@@ -97,7 +97,7 @@ def named_in_strings() -> set[str]:
     return {
         node.value.partition(":")[0]
         for module in modules()
-        for node in ast.walk(module.tree)
+        for node in module.nodes
         if isinstance(node, ast.Constant)
         and isinstance(node.value, str)
         and node.value.partition(":")[0] in names
@@ -125,7 +125,7 @@ def test_no_function_is_too_long() -> None:
     assert not [
         f"{module.path}:{node.lineno} {node.name}"
         for module in modules()
-        for node in ast.walk(module.tree)
+        for node in module.nodes
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         and node.end_lineno - node.lineno >= FUNCTION_LINES_MAX
     ]

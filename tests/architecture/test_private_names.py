@@ -61,7 +61,7 @@ def defined_in(module: Module) -> set[str]:
     for origin, _, imported in (name.rpartition(".") for name in module.imports()):
         if imported in bases and origin in by_name():
             names |= defined_in(by_name()[origin])
-    for node in ast.walk(module.tree):
+    for node in module.nodes:
         match node:
             case (
                 ast.FunctionDef(name)
@@ -78,7 +78,7 @@ def foreign_private_names(module: Module) -> set[str]:
     """Private names imported from a library, and private attributes that are defined neither by the module
     nor by one of ours that it imports."""
     attributes = set()
-    for node in ast.walk(module.tree):
+    for node in module.nodes:
         match node:
             case ast.Attribute(attr=name) if is_private(name) and not DOCUMENTED.fullmatch(ast.unparse(node)):
                 attributes.add(name)

@@ -25,7 +25,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 def functions() -> Iterator[tuple[str, Function]]:
     for name, module in select(*REQUEST_PATH).items():
-        yield from ((name, node) for node in ast.walk(module.tree) if isinstance(node, Function))
+        yield from ((name, node) for node in module.nodes if isinstance(node, Function))
 
 
 def annotations(function: Function) -> str:

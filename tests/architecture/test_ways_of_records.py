@@ -32,7 +32,7 @@ CARRIERS |= {"ProduceRequest", "FetchRequest", "ShareFetchRequest"}
 
 def ways_around(module):
     """A reader may only be asked how many bytes there are, which it knows without reading a record."""
-    nodes = list(ast.walk(module.tree))
+    nodes = module.nodes
     attributes = [node for node in nodes if isinstance(node, ast.Attribute)]
     counting = {node.value for node in attributes if node.attr == "bytes_available"}
     found = [node for node in attributes if node.attr in OF_A_LOG | {"reader"} and node not in counting]
@@ -75,7 +75,7 @@ def carries_records(module):
         return "confluent_kafka" in module.imports()
     if not any(word in module.text for word in (*CARRIERS, ".reader", ".writer.append")):
         return False  # Parsing all modules would take seconds.
-    for node in ast.walk(module.tree):
+    for node in module.nodes:
         match node:
             case ast.Name(name) | ast.Attribute(attr=name) if name in CARRIERS:
                 return True
