@@ -28,7 +28,7 @@ PASSWORDS = ("canary-first-password", "canary-second-password")
 
 def cipher_with(port: int, ciphers: str) -> tuple[str, bytes] | None:
     """The suite and certificate of a TLS 1.2 client that knows only these suites; None when it is refused."""
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(ciphers)

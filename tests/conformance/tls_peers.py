@@ -16,7 +16,7 @@ SECONDS_MAX = 5.0
 
 def served_by(port: int, name: str = "localhost", seconds: float = SECONDS_MAX) -> bytes:
     """The certificate (DER) that is shown there, whoever may come in."""
-    context = ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # The default context would load the system's CAs.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.minimum_version = ssl.TLSVersion.TLSv1_3  # a client is done before the server has seen its own

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import ssl
 from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -15,6 +14,7 @@ from urllib.parse import urlsplit
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Account
+from tests.shipped.pki import https_context
 
 SECONDS_MAX = 20.0
 
@@ -77,7 +77,7 @@ class Web:
             content = json.dumps({} if body is None else body).encode()
         place = urlsplit(self.url)
         assert place.hostname is not None
-        context = ssl.create_default_context(cafile=str(self.ca))
+        context = https_context(self.ca)
         if self.certificate is not None:
             context.load_cert_chain(self.certificate.certificate, self.certificate.key)
         connection = http.client.HTTPSConnection(

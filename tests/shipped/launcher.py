@@ -36,6 +36,7 @@ MODULES = (
     "rivven.http.exposition",
     "rivven.features.registry.application",
     "rivven.tls.engines",
+    "rivven_cli.applying.run",
     "watchfiles",
 )
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import os
+import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -41,6 +42,13 @@ def make_pki(directory: Path, name: str = "test") -> Pki:
     pki.certificate.write_bytes(server.public_bytes(serialization.Encoding.PEM))
     _write_private(pki.key, server_key)
     return pki
+
+
+def https_context(ca: Path) -> ssl.SSLContext:
+    """For a client that connects often. It offers only P-256, because P-384 costs several times as much."""
+    context = ssl.create_default_context(cafile=ca)
+    context.set_ecdh_curve("prime256v1")
+    return context
 
 
 def _write_private(path: Path, key: ec.EllipticCurvePrivateKey) -> None:

@@ -1,12 +1,12 @@
 """The schema registry of a shipped broker, over plain HTTP and through Confluent's client."""
 
 import json
-import ssl
 
 import httpx
 
 from tests.conformance.client import fresh
 from tests.shipped.connection import Account
+from tests.shipped.pki import https_context
 from tests.shipped.tenants import admin_of
 
 
@@ -22,7 +22,7 @@ class RegistryHttp(httpx.Client):
     def __init__(self, broker, account=None, url=None, **options):
         account = account or broker.admin
         options.setdefault("auth", (account.user, account.password))
-        options.setdefault("verify", ssl.create_default_context(cafile=broker.pki.ca))
+        options.setdefault("verify", https_context(broker.pki.ca))
         super().__init__(
             base_url=url or f"{broker.admin_url()}/registry", timeout=60, trust_env=False, **options
         )

@@ -2,7 +2,6 @@
 
 import base64
 import json
-import ssl
 
 import httpx
 
@@ -12,6 +11,7 @@ from rivven_client.admin import path
 from tests.conformance.client import Client
 from tests.conformance.wire import Refused
 from tests.shipped.issuer import AUDIENCE
+from tests.shipped.pki import https_context
 
 LISTENER = {
     "name": "sasl_ssl",
@@ -29,7 +29,7 @@ def issuer_body(issuer, /, **keys):
 
 def http(broker, method, route, token=None, **options):
     headers = options.pop("headers", {}) | ({"Authorization": f"Bearer {token}"} if token else {})
-    trusting = ssl.create_default_context(cafile=broker.pki.ca)
+    trusting = https_context(broker.pki.ca)
     with httpx.Client(base_url=broker.admin_url(), verify=trusting, trust_env=False, timeout=60) as client:
         return client.request(method, route, headers=headers, **options)
 

@@ -56,9 +56,9 @@ class Place:
 
     def user(self, permissions, name=None):
         name = name or fresh("u")
-        self.admin.api.post("/v1/users", {"name": name, "password": "Pass-word 42!"})
+        password = self.admin.api.post("/v1/users", {"name": name})["password"]  # Typed ones hash slowly.
         self.give(name, permissions)
-        return Account(name + self.suffix, "Pass-word 42!")
+        return Account(name + self.suffix, password)
 
     def give(self, user, permissions):
         self.admin.create_role(role := fresh("r"), permissions)

@@ -19,6 +19,7 @@ from tests.console.visitor import Visitor
 from tests.features.tenants.isolation import kafka, routes
 from tests.features.tenants.isolation.aims import Aim, Ids
 from tests.features.tenants.isolation.modules import VENDOR_PEM, module
+from tests.shipped.pki import https_context
 from tests.shipped.waiting import until
 
 _LIVE_GROUPS = (K.CONSUMER_GROUP_HEARTBEAT, K.SHARE_GROUP_HEARTBEAT, K.STREAMS_GROUP_HEARTBEAT)
@@ -47,7 +48,7 @@ class Party:
         self.client = Client(self._connection)
         self._web = Web(broker.admin_url(), broker.pki.ca).as_user(account)
         self._console = Visitor(self._web).web.headers
-        context = ssl.create_default_context(cafile=str(broker.pki.ca))
+        context = https_context(broker.pki.ca)
         port = urlsplit(self._web.url).port
         self._http = http.client.HTTPSConnection("localhost", port, context=context, timeout=SECONDS_MAX)
 
