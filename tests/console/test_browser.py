@@ -116,6 +116,10 @@ class Console(Browser):
             )
             Path(SCREENSHOTS, f"{name}.png").write_bytes(small)
 
+    def raw_values(self):
+        """What JavaScript writes for a value that a page has not formatted. A random id may hold "NaN"."""
+        return re.findall(r"undefined|\[object|(?<![\w-])NaN|NaN(?![\w-])", self.text())
+
     def fits(self):
         """Whether nothing has to be scrolled sideways."""
         return self.run(
@@ -174,7 +178,7 @@ def test_each_page(console, name):
         console.click("Verify")
         console.sees("The trail of node 1 is intact.")
     assert not console.texts(".notice.bad, .notice.warn") and console.fits()
-    assert not [word for word in ("undefined", "NaN", "[object") if word in console.text()]
+    assert not console.raw_values()
     console.picture(name)
     console.screen(360)
     assert console.fits()

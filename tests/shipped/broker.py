@@ -29,7 +29,7 @@ from urllib.request import urlopen
 
 import yaml
 
-from tests.shipped.command import RIVVEN, Process, execute, spawn
+from tests.shipped.command import RIVVEN, Process, execute, is_stopped, spawn
 from tests.shipped.connection import Account, Connection
 from tests.shipped.pki import Pki, make_pki
 from tests.shipped.ports import free_port
@@ -171,9 +171,11 @@ class ShippedBroker:
         self.start()
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal and do not wait."""
+        """Send a signal. Only SIGSTOP waits, because the threads run on until one of them has taken it."""
         assert self._process is not None, "the broker was never started"
         self._process.send_signal(number)
+        if number == signal.SIGSTOP:
+            self.until(lambda: not self.running or is_stopped(self.pid))
 
     def wait(self, seconds: float = STOP_SECONDS_MAX) -> int:
         """Wait for the end; the exit code."""

@@ -172,6 +172,14 @@ def execute(
     return done
 
 
+def is_stopped(pid: int) -> bool:
+    """Whether SIGSTOP has stopped every thread of the process. It is true where there is no /proc."""
+    with suppress(FileNotFoundError, ProcessLookupError):  # A thread has just ended.
+        threads = Path(f"/proc/{pid}/task").glob("*/stat")
+        return all(thread.read_text().rpartition(") ")[2][0] in "TtZ" for thread in threads)
+    return False
+
+
 def _feed(pipe: IO[Any], data: str | bytes | None) -> None:
     with suppress(BrokenPipeError), pipe:
         if data:

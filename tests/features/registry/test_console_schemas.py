@@ -234,7 +234,7 @@ def test_the_pages_in_a_browser(broker, kafka, tmp_path):
             console.go(address)
             console.sees(*expected)
             assert not console.texts(".notice.bad, .notice.warn") and console.fits()
-            assert not [word for word in ("undefined", "NaN", "[object", "false") if word in console.text()]
+            assert not console.raw_values() and "false" not in console.text()
             console.picture(name)
             console.screen(360)
             assert console.fits()

@@ -89,7 +89,7 @@ def test_a_plain_path_means_the_own_realm_and_the_longer_ones_name_it(broker, al
     assert len(listed(alice, f"{ACME}/revocations", "kind")) == 1
     for other in web_of(broker), alice.as_user(zeta.account()):
         seen = [ok(other.get(f"/v1/{noun}")) for noun in ("users", "roles", "quotas", "revocations")]
-        assert "only-" not in str(seen) and "abab" not in str(seen)
+        assert "only-" not in str(seen) and "ab" * 8 not in str(seen)
     assert alice.get(f"{ACME}/namespaces/none/roles").status == 404
     assert alice.ask("PUT", f"{PROD}/roles").headers["allow"] == "GET, POST"
 

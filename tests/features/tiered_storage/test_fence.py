@@ -81,7 +81,9 @@ def test_an_old_disk_leaves_the_newer_backup_whole(seaweed, remote, tmp_path):
         node.signal(signal.SIGCONT)
         add_topic(node, "payments")
         node.kill()
-        before = contents(seaweed, remote["prefix"])
+        before = None
+        while before != (now := contents(seaweed, remote["prefix"])):  # An upload may outlive the broker.
+            before = now
 
         put_back(snapshot, node.data, key_store(node))
         node.start()

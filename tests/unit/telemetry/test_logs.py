@@ -124,9 +124,9 @@ def test_redaction_leaves_ordinary_text_alone_and_bounds_it() -> None:
     ],
 )
 def test_no_text_is_slow_to_redact(piece: str) -> None:
-    started = time.process_time()
+    started = time.thread_time()
     redact_text(piece * TEXT_CHARACTERS_MAX)
-    assert time.process_time() - started < 0.25  # a quadratic pattern takes seconds
+    assert time.thread_time() - started < 0.25  # a quadratic pattern takes seconds
 
 
 class StalledStream(io.StringIO):

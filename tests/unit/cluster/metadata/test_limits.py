@@ -95,8 +95,8 @@ def test_one_more_is_refused(most: int, command: Callable[[int], Any], code: Err
 
     for number in range(most):
         send(number)
-    started = time.process_time()
+    started = time.thread_time()
     with pytest.raises(RivvenError, match=f"at most {most} ") as caught:
         send(most)
-    assert time.process_time() - started < REFUSAL_SECONDS_MAX
+    assert time.thread_time() - started < REFUSAL_SECONDS_MAX
     assert caught.value.code is code
