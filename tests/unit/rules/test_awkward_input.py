@@ -115,7 +115,7 @@ def run_job(monkeypatch):
 
     def finding(matcher, text):
         while text.startswith(b"endless"):
-            time.thread_time()
+            time.process_time()
         return find(matcher, text)
 
     monkeypatch.setattr(Matcher, "find", finding)
