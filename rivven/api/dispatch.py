@@ -255,7 +255,7 @@ class Dispatch:
         try:
             call = self.accept(session, frame)
         except LongRequest:
-            return partial(self._answer, session, frame, mute)
+            return partial(self._answer, session, frame, mute, long=True)
         assert isinstance(call, KafkaRequest)
         if call.refused is not None:
             return partial(self._finish, call, mute)
@@ -277,12 +277,12 @@ class Dispatch:
         return None
 
     async def _answer(
-        self, session: Session, frame: memoryview, mute: Callable[[int], None]
+        self, session: Session, frame: memoryview, mute: Callable[[int], None], *, long: bool = False
     ) -> tuple[Buffers | None, Lease | None]:
         if session.expects_raw_token:  # After SaslHandshake v0, tokens come without a header.
             return await self._raw_token(session, bytes(frame)), None
         try:
-            call = self.accept(session, frame)
+            call = await self._accept_long(session, frame) if long else self.accept(session, frame)
         except LongRequest:
             call = await self._accept_long(session, frame)
         if not isinstance(call, KafkaRequest):

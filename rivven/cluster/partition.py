@@ -345,11 +345,13 @@ class Partition:
             self._commit_waiters.fail(PartitionDeleted())
         self._wake_fetches()
 
-    def _progressed(self, log: LogStore) -> None:
-        self._advance(log, log.acknowledgeable_end)
+    def _advance(self, log: LogStore, end: int | None = None) -> None:
+        """Raises the high watermark and wakes the waiters, or fails them if the log is offline.
 
-    def _advance(self, log: LogStore, end: int) -> None:
-        """Raises the high watermark to `end` and wakes the waiters, or fails them if the log is offline."""
+        Without an `end`, everything that the log may acknowledge is committed, as on a single node.
+        """
+        if end is None:
+            end = log.acknowledgeable_end
         moved = end > self.high_watermark
         if moved:
             self.high_watermark = end
@@ -365,6 +367,9 @@ class Partition:
             self._woken_start = log.log_start_offset
             if self._fetch_waiters:
                 self._wake_fetches()
+
+    _progressed: Callable[[Partition, LogStore], None] = _advance
+    """The listener of the log's progress. It runs for each batch, so a single node spares it a call."""
 
     def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:
         """Fails the waiters from `from_offset` on: their write failed, and the offsets will be reused."""

@@ -149,7 +149,13 @@ class _ParseCompiler:
             self._run.append(("B", length))
             self._flush()
             with source.block(f"if {length} > 127:"):
-                source.line(f"{length}, pos = uvarint(buf, pos - 1)")
+                longer = f"{length}, pos = uvarint(buf, pos - 1)"
+                if (
+                    kind == "records"
+                ):  # Most batches have a length of two bytes, which is read without a call.
+                    source.line(f"if buf[pos] < 128: {length} += (buf[pos] << 7) - 128; pos += 1")
+                    longer = f"else: {longer}"
+                source.line(longer)
             source.line(f"{length} -= 1")
         else:
             self._run.append(("h" if kind == "string" else "i", length))

@@ -27,11 +27,12 @@ def pieces(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
     taken: dict[str, list[Any]] = {}
     count = 0
     for name in _lists(type(whole)):
-        for element in getattr(whole, name) or ():
-            parts = pieces(element, size) if isinstance(element, Struct) else (element,)
-            for part in parts:
+        values = getattr(whole, name) or ()
+        nested = bool(values) and isinstance(values[0], Struct) and _lists(type(values[0]))
+        for element in values:
+            for part in pieces(element, size) if nested and isinstance(element, Struct) else (element,):
                 taken.setdefault(name, []).append(part)
-                count += 1 + (_elements(part, size) if isinstance(part, Struct) else 0)
+                count += 1 + (_elements(part, size) if nested and isinstance(part, Struct) else 0)
                 if count >= size:
                     yield _copy(whole, taken)
                     taken, count = {}, 0

@@ -15,7 +15,7 @@ range) raises one of `WRONG_VALUE_ERRORS`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from struct import error
 from typing import Any, Final
 
@@ -246,8 +246,16 @@ class _WriteCompiler:
             # One zero byte: no tagged fields.
             self._run.append(("x", ""))
             return
-        source, outer = self._source, self._out
+        source = self._source
         self._flush()
+        differs = [f"({self._differs(field, f'{value}.{field.name}')})" for field in tagged]
+        with source.block(f"if {' or '.join(differs)}:"):
+            self._tagged(tagged, value)
+        with source.block("else:"):
+            source.line(f"{self._out}.append(0)")
+
+    def _tagged(self, tagged: Iterable[Field], value: str) -> None:
+        source, outer = self._source, self._out
         count, body = source.fresh("t"), source.fresh("x")
         source.line(f"{count} = 0; {body} = bytearray()")
         for field in tagged:

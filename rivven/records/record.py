@@ -13,6 +13,7 @@ A record, all integers zigzag varints unless said otherwise (Kafka message forma
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from rivven.records.unreadable import RecordsUnreadable
@@ -56,7 +57,7 @@ class RecordSpan(NamedTuple):
 
 INT64_MAX = 2**63 - 1
 
-_new_span = RecordSpan._make
+_new_span = partial(tuple.__new__, RecordSpan)  # `_make` is Python code.
 _one_byte = [(byte >> 1) ^ -(byte & 1) if byte < 0x80 else None for byte in range(256)]
 """By first byte: the value of a one-byte varint, or None if more bytes follow."""
 
@@ -120,7 +121,10 @@ def spans(
             start = end
             length, at = _one_byte[body[start]], start + 1
             if length is None:
-                length, at = read_varint(body, start)
+                if body[at] < 0x80 and not body[start] & 1:  # Two bytes hold the lengths up to 8 KiB.
+                    length, at = (body[start] & 0x7F) >> 1 | body[at] << 6, at + 1
+                else:
+                    length, at = read_varint(body, start)
             end = at + length
             if length < RECORD_BYTES_MIN - 1 or end > size:
                 raise RecordsUnreadable("a record's length does not fit its batch")
@@ -153,7 +157,10 @@ def _nullable(body: bytes, position: int, end: int) -> tuple[int, int]:
     """(start, end) of a length-prefixed field; a null one has start -1 and ends after its length."""
     length, at = _one_byte[body[position]], position + 1
     if length is None:
-        length, at = read_varint(body, position)
+        if body[at] < 0x80 and not body[position] & 1:
+            length, at = (body[position] & 0x7F) >> 1 | body[at] << 6, at + 1
+        else:
+            length, at = read_varint(body, position)
     if length == -1:
         return -1, at
     if length < 0 or at + length > end:
