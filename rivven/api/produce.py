@@ -283,6 +283,8 @@ class ProduceHandler:
         self.handles.get(context, partition.topic_name).append(
             [(position, batch)], wait, acks, context.now_ms
         )
+        if not wait.outstanding:
+            wait.end()
 
 
 def _refusal(index: int, error: RivvenError) -> _Entry:

@@ -16,7 +16,6 @@ from rivven.api.context import RequestContext
 from rivven.api.dispatch import guarded
 from rivven.api.prepared import HEAD_BYTES_MAX, Buffers
 from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler, close_on_error
-from rivven.api.topic_handle import Checked
 from rivven.audit.requests import CURRENT
 from rivven.cluster.partition import Partition
 from rivven.cluster.waiting import RequestWait
@@ -147,20 +146,18 @@ class RepeatedProduce:
             CURRENT.set(context)
         topic = self._handler.handles.get(context, self._name)
         found = topic.check(indexes, batches, self._asked_id, acks, context.api_version, now_ms)
-        ready: list[tuple[int, Checked]] = []
         partitions: list[Partition] = []
-        for position, batch in enumerate(found):
+        for batch in found:
             if not isinstance(batch, tuple) or batch[3] is not None or batch[0].slots:
                 cheap = not isinstance(batch, tuple) and batch.code in _BEFORE_THE_BATCH and len(found) == 1
                 self._pause = 0 if cheap else PAUSE_REQUESTS
                 return False
-            ready.append((position, batch))
             partitions.append(batch[0])
         if not context.access.grants_one(self._action):
             self._pause = PAUSE_REQUESTS
             return False
-        wait = RequestWait(len(ready))
-        topic.append(ready, wait, acks, now_ms)
+        wait = RequestWait(len(found))
+        topic.append(enumerate(found), wait, acks, now_ms)  # type: ignore[arg-type]  # None was refused.
         quotas, settle = topic.quotas, None
         if quotas is not None:
             settle = quotas.charge(sum(map(len, batches)), perf_counter() - started, mute)

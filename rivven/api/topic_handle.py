@@ -10,7 +10,7 @@ here, at each read.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
 from uuid import UUID
@@ -161,6 +161,8 @@ class TopicHandle:
         self.rules = shared.rules_of(name) if names is not None and hosted else None
         """The rules on data that cover the topic, or None."""
         self._ruled = self.rules is not None and bool(self.rules.on_write)
+        self._checks, self._checks_ms = RecordRules(), -1
+        """What the topic asks of each record that arrives in that millisecond."""
 
     @cached_property
     def quotas(self) -> ProduceQuotas | MeteredProduce | None:
@@ -194,36 +196,44 @@ class TopicHandle:
         shared, config = self._shared, self.config
         if acks not in (-1, 0, 1):
             return [RivvenError("acks must be -1, 0 or 1", ErrorCode.INVALID_REQUIRED_ACKS)] * len(indexes)
-        closed = self._read_only or (topic_id is not None and topic_id.int != self.topic_id.int)
-        rules = None if config is None or closed else rules_for(config, shared.limits, now_ms)
-        if config is None or rules is None or self._ruled or config.compression_type not in _KEEP_PLAIN:
+        if config is None or self._read_only or (topic_id is not None and topic_id.int != self.topic_id.int):
+            return [self._closed(index, topic_id) for index in indexes]
+        if now_ms != self._checks_ms:
+            self._checks, self._checks_ms = rules_for(config, shared.limits, now_ms), now_ms
+        if self._ruled or config.compression_type not in _KEEP_PLAIN:
             headers: Sequence[BatchHeader | None] = [None] * len(batches)
         else:
-            headers = ordinary_headers(batches, rules, config.max_message_bytes, transactional)
-        hosted, replicated = shared.replicas.by_index(self.name), shared.clustered and acks == -1
+            headers = ordinary_headers(batches, self._checks, config.max_message_bytes, transactional)
+        hosted, replicated = self._hosted, shared.clustered and acks == -1
         checked: list[Checked | RivvenError] = []
-        for position, header in enumerate(headers):
+        for header in headers:
+            position = len(checked)
             partition, records = hosted.get(indexes[position]), batches[position]
             try:
-                if partition is None or partition.kept or not partition.leads:
-                    partition = shared.replicas.leader(self.name, indexes[position])  # It names the error.
-                if rules is None:
-                    raise self._closed(topic_id)
-                if header is None or records is None or partition.deleted:
-                    batch = self._examine(partition, records, rules, api_version, replicated, transactional)
-                else:
-                    if transactional:  # Otherwise `append` is the first to use the log, and checks it.
-                        partition.check_online()
-                    if replicated:
-                        partition.check_replicas()
-                    batch = partition, records, header, None
-                checked.append(batch)
+                if partition is None or partition.kept or partition.deleted or not partition.leads:
+                    partition, header = shared.replicas.leader(self.name, indexes[position]), None
+                if header is None or records is None:
+                    checked.append(self._examine(partition, records, api_version, replicated, transactional))
+                    continue
+                if transactional:  # Otherwise `append` is the first to use the log, and checks it.
+                    partition.check_online()
+                if replicated:
+                    partition.check_replicas()
+                checked.append((partition, records, header, None))
             except RivvenError as error:
                 checked.append(detached(error))
         return checked
 
-    def _closed(self, topic_id: UUID | None) -> RivvenError:
-        """Why the topic takes no batch of a request at all."""
+    @cached_property
+    def _hosted(self) -> Mapping[int, Partition]:
+        return self._shared.replicas.by_index(self.name)
+
+    def _closed(self, index: int, topic_id: UUID | None) -> RivvenError:
+        """The error of a batch for a topic that takes none."""
+        try:
+            self._shared.replicas.leader(self.name, index)
+        except RivvenError as error:
+            return detached(error)
         if topic_id is not None and topic_id != self.topic_id:
             return RivvenError("the topic was deleted", ErrorCode.UNKNOWN_TOPIC_ID)
         if self._mirror:
@@ -234,13 +244,12 @@ class TopicHandle:
         self,
         partition: Partition,
         records: memoryview | None,
-        rules: RecordRules,
         api_version: int,
         replicated: bool,
         transactional: bool,
     ) -> Checked:
         """Check a batch that the compiled checks have not accepted. Raises the error for its producer."""
-        shared, config = self._shared, self.config
+        shared, config, rules = self._shared, self.config, self._checks
         assert config is not None
         partition.check_online()
         if records is None:
@@ -301,7 +310,10 @@ class TopicHandle:
         self, batches: Iterable[tuple[int, Checked]], wait: RequestWait, acks: int, now_ms: int
     ) -> None:
         """Append checked batches now, in their order. Each settles its position in `wait`: with the error for
-        its producer, or with its offsets as soon as `acks` allows an answer."""
+        its producer, or with its offsets as soon as `acks` allows an answer.
+
+        If nothing is outstanding afterwards, the caller must answer or call `wait.end`.
+        """
         shared, meter = self._shared, self._meter
         clustered, count, size = shared.clustered, 0, 0
         for position, (partition, records, header, _) in batches:
@@ -335,8 +347,6 @@ class TopicHandle:
             if meter is not None:
                 meter.produced.total += size
                 meter.records.total += count
-        if not wait.outstanding:
-            wait.end()
 
     def _admit(self, partition: Partition, header: BatchHeader, now_ms: int) -> None:
         """Raises RivvenError if the log does not know the batch's producer, and may not learn of it now."""
