@@ -456,6 +456,7 @@ class Dispatch:
         """Start the chunks of a long Produce in order, then wait for all their responses and merge them."""
         turn, loop = call.turn, asyncio.get_running_loop()
         answers: list[asyncio.Future[ProduceResponse | None]] = []
+        throttle_ms = 0
         for piece in pieces(call.request, PRODUCE_PIECE):
             if len(answers) >= PIECES_WAITING and not answers[-PIECES_WAITING].done():
                 await asyncio.wait([answers[-PIECES_WAITING]])
@@ -464,9 +465,11 @@ class Dispatch:
             answers.append(answer)
             part = KafkaRequest(call.row, call.context, turn, self._metrics, piece)
             part.usage = call.usage
-            self.start(part, partial(_answered, answer))
+            throttle_ms += self.start(part, partial(_answered, answer))
             if turn.over():
                 await turn.next()
+        if len(answers) <= PIECES_WAITING and not throttle_ms and not answers[-1].done():
+            call.context.session.overlap()  # Otherwise each long request would need a commit round of its own.
         response = await answers[0]
         for answer in answers[1:]:
             more = await answer

@@ -77,6 +77,8 @@ class Session:
     """Whether the identity was revoked. Even a connection that is already closing must then hurry."""
     closer: Callable[[str], None] | None = None
     """The callback that tells the connection that its session has ended."""
+    overlap: Callable[[], None] = lambda: None
+    """Tells the connection that its long Produce only waits from now on, so that the next one may start."""
     take_place: Callable[[Session, Principal], str | None] | None = None
     """Counts the connection for its principal, or returns why the principal may have no further one."""
     port: int = 0

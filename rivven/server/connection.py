@@ -136,6 +136,7 @@ class ClientConnection:
         self.transport = transport
         self.session = session
         session.closer = self._session_ended
+        session.overlap = self._overlap
         session.spans_from_bytes = ANSWER_BYTES_MIN
         self.closing_since = 0.0
         self._certificates = certificates
@@ -520,24 +521,33 @@ class ClientConnection:
         _log.exception("unexpected error in PRODUCE, closing the connection")
         self.abort("unexpected error in PRODUCE", level=logging.ERROR)
 
+    def _overlap(self) -> None:
+        """Let the running request, a long Produce whose batches are all appended, wait as a short one does."""
+        self._exclusive = None
+        self._produces += 1
+        self._loop.call_soon(self._resume)  # The next request must not start in this one's context.
+
     async def _answer(self, frame: Frame, pending: PendingAnswer, started: float) -> None:
+        task, key = self._exclusive, self._exclusive_key
         try:
-            buffers, lease = await pending()
+            try:
+                buffers, lease = await pending()
+            finally:
+                if self._exclusive is task:
+                    self._exclusive = None
+                else:
+                    self._produces -= 1
         except ProtocolError as error:
-            self._exclusive = None
             self.close_after_answers(str(error))
             return
         except asyncio.CancelledError:
-            self._exclusive = None
             if self.state is not _CLOSED:
                 self.abort(self.session.closing or "the server is stopping")
             return
         except Exception:  # noqa: BLE001 - an authorizer or the codec failed; else the client waits for ever
-            _log.exception("unexpected error in API %d, closing the connection", self._exclusive_key)
-            self._exclusive = None
+            _log.exception("unexpected error in API %d, closing the connection", key)
             self.abort("unexpected error", level=logging.ERROR)
             return
-        self._exclusive = None
         if lease is not None:
             self._response_leases.append(lease)
         if self.state is _CLOSED:
@@ -545,7 +555,7 @@ class ClientConnection:
             return
         if self.session.authenticated:
             self._core.authenticated()
-        self._metrics.answered(self._exclusive_key, self._clock.monotonic() - started)
+        self._metrics.answered(key, self._clock.monotonic() - started)
         if lease is not None and buffers and FileSpan in map(type, buffers):
             self._begin_spans()
         self._complete(frame.sequence, buffers)

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from rivven.api.context import RequestContext
-from rivven.api.dispatch import Dispatch
+from rivven.api.dispatch import PIECES_WAITING, PRODUCE_PIECE, Dispatch
 from rivven.api.memory import MemoryBudget
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.server import connection
 from rivven.server.connection import ConnectionState
 from rivven.server.transport import PlainTransport, TlsTransport, WouldBlock
-from tests.unit.server.world import Wired, metadata, produce
+from tests.unit.server.world import Wired, framed, metadata, produce
 from tests.unit.waiting import until
 
 MIB = 1 << 20
@@ -27,6 +27,42 @@ async def wired() -> AsyncIterator[Wired]:
     made = Wired()
     yield made
     await made.end()
+
+
+@pytest.mark.parametrize(("batches", "overlaps"), [(250, True), (2_500, False)])
+async def test_a_long_produce_overlaps_its_wait_unless_it_is_very_long(
+    wired: Wired, batches, overlaps
+) -> None:
+    started = []
+
+    def hold(context, _request, respond):
+        started.append(context.correlation_id)
+        wired.produced.append(respond)
+
+    def release(count):
+        for respond in wired.produced[:count]:
+            respond(m.ProduceResponse())
+        del wired.produced[:count]
+
+    wired.produce = hold
+    entries = [m.ProduceRequest.PartitionProduceData(index=index, records=b"r") for index in range(batches)]
+    topic = m.ProduceRequest.TopicProduceData(name="t", partition_data=entries)
+    long = framed(ApiKey.PRODUCE, 9, m.ProduceRequest(acks=-1, topic_data=[topic]), 1)
+    await wired.send(long + produce(2) + metadata(3))
+    if not overlaps:
+        await until(lambda: len(started) == PIECES_WAITING, 10)
+        release(PIECES_WAITING)
+        await until(lambda: len(started) == batches // PRODUCE_PIECE, 10)
+        await wired.turn()
+        assert 2 not in started
+        release(len(wired.produced))
+    await until(lambda: 2 in started, 10)
+    assert started == [1] * -(-batches // PRODUCE_PIECE) + [2]
+    wired.produced.pop()(m.ProduceResponse())
+    assert wired.nothing_to_read() or not overlaps
+    release(len(wired.produced))
+    assert await wired.answers(3) == [1, 2, 3]
+    assert wired.connection.idle
 
 
 async def test_produces_overlap_and_everything_else_waits_its_turn(wired: Wired) -> None:
