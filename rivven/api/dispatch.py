@@ -469,7 +469,7 @@ class Dispatch:
             if turn.over():
                 await turn.next()
         if len(answers) <= PIECES_WAITING and not throttle_ms and not answers[-1].done():
-            call.context.session.overlap()  # Otherwise each long request would need a commit round of its own.
+            call.context.session.overlap()  # Otherwise each long request needs its own commit round.
         response = await answers[0]
         for answer in answers[1:]:
             more = await answer

@@ -44,6 +44,10 @@ READ_AHEAD_BYTES = 128 * 1024
 """Above this many bytes of small requests that cannot start yet the connection is not read. They take no
 lease, so a parked request would otherwise let each connection keep megabytes of them."""
 
+OVERLAPPED_LONG = 4
+"""Behind this many waiting Produce requests, a long one lets no further one start. Idempotent producers send
+five at a time, and one commit round must not have many more long requests to answer."""
+
 BURST_FRAMES = 8
 """The most requests that a tenant's connection starts at once. Larger bursts run in time slices."""
 
@@ -522,10 +526,11 @@ class ClientConnection:
         self.abort("unexpected error in PRODUCE", level=logging.ERROR)
 
     def _overlap(self) -> None:
-        """Let the running request, a long Produce whose batches are all appended, wait as a short one does."""
-        self._exclusive = None
-        self._produces += 1
-        self._loop.call_soon(self._resume)  # The next request must not start in this one's context.
+        """Let the running request, a long Produce that has begun all its appends, wait like a short one."""
+        if self._produces < OVERLAPPED_LONG:
+            self._exclusive = None
+            self._produces += 1
+            self._loop.call_soon(self._resume)  # The next request must not start in this one's context.
 
     async def _answer(self, frame: Frame, pending: PendingAnswer, started: float) -> None:
         task, key = self._exclusive, self._exclusive_key
@@ -537,6 +542,8 @@ class ClientConnection:
                     self._exclusive = None
                 else:
                     self._produces -= 1
+                    if self._pacing.waiting and not self._produces:
+                        self._pacing.answered(self)
         except ProtocolError as error:
             self.close_after_answers(str(error))
             return

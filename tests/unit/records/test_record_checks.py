@@ -1,8 +1,13 @@
 """What is said of records that break a topic's rules."""
 
+import runpy
+import sys
+from types import SimpleNamespace
+
 import pytest
 
 from rivven.errors import ErrorCode, InvalidRecord
+from rivven.records import record_checks
 from rivven.records.batch import Record, batch_body, build_batch, parse_header
 from rivven.records.record_checks import RecordRules, TimestampOutOfRange, check_records, renumbered
 
@@ -39,3 +44,11 @@ def test_records_get_new_offsets_and_keep_the_rest() -> None:
     body = batch_body(batch, 0, header)
     expected = build_batch([Record(0, 5, None, b"a", [("h", None)]), Record(1, 4, b"k", b"b")])
     assert renumbered(header, body) == batch_body(expected, 0, parse_header(expected))
+
+
+def test_a_helper_that_was_compiled_from_an_older_source_is_not_used(monkeypatch) -> None:
+    monkeypatch.setitem(sys.modules, "rivven.records.native", SimpleNamespace(largest_timestamp=max))
+    loaded = runpy.run_path(record_checks.__file__)
+    batch = memoryview(build_batch([Record(0, 5, None, b"a")]))
+    assert not loaded["compiled"]()
+    assert loaded["ordinary_headers"]([batch], RecordRules(), 1000, False) == [None]

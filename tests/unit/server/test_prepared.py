@@ -39,6 +39,7 @@ from rivven.protocol.namespaces import Translation
 from rivven.records.batch import Record, build_batch, patch_max_timestamp
 from rivven.records.compression import CODECS
 from rivven.records.limits import NO_LIMITS, RecordLimits
+from rivven.records.record_checks import compiled
 from rivven.records.validation import open_and_validate
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.meters import Meters
@@ -517,6 +518,23 @@ async def test_a_repeated_produce_under_quotas_of_tenants_makes_few_calls_more(n
     of_the_wall = {name for name in more if name.startswith(("TenantIsolation.", "Unobserved."))}
     assert more.keys() - of_the_wall == {"MeteredProduce.charge"} and more.total() <= 5, more
     assert (meter.requests, meter.records.total) == (4, 4)
+
+
+@pytest.mark.skipif(not compiled(), reason="the checks in Python take calls for each record")
+@pytest.mark.parametrize("prepares", [True, False])
+async def test_a_further_batch_costs_few_calls_above_the_log(nodes, prepares):
+    node, calls = await nodes({}, prepares), []
+    for size in (1, 1, 10, 30):
+        frame = frame_of_many(9, [batch_of(bytes(1024))] * size, [0, 1][:size] * (size // 2 or 1))
+        calls.append(files := [])
+        sys.setprofile(lambda at, event, _, to=files: event == "call" and to.append(at.f_code.co_filename))
+        try:
+            node.outcome(frame)
+        finally:
+            sys.setprofile(None)
+    above = tuple(f"/rivven/{layer}/" for layer in ("api", "cluster", "protocol", "records"))
+    few, many = (sum(layer in name for name in files for layer in above) for files in calls[2:])
+    assert many - few <= 20 * 4
 
 
 async def parked_again(nodes):
