@@ -368,7 +368,7 @@ class Partition:
             if self._fetch_waiters:
                 self._wake_fetches()
 
-    _progressed: Callable[[Partition, LogStore], None] = _advance
+    _progressed = _advance
     """The listener of the log's progress. It runs for each batch, so a single node spares it a call."""
 
     def _taken_back(self, _log: LogStore, from_offset: int, error: RivvenError) -> None:

@@ -27,7 +27,7 @@ def pieces(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
     taken: dict[str, list[Any]] = {}
     count = 0
     for name in _lists(type(whole)):
-        values = getattr(whole, name) or ()
+        values = getattr(whole, name) or []
         nested = bool(values) and isinstance(values[0], Struct) and _lists(type(values[0]))
         for element in values:
             for part in pieces(element, size) if nested and isinstance(element, Struct) else (element,):

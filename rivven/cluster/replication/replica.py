@@ -263,7 +263,7 @@ class Replica(Partition):
             self.log.context.checkpoints.note(self.log)
             self._advance(self.log, end)
 
-    def _progressed(self, log: LogStore) -> None:
+    def _progressed(self, log: LogStore) -> None:  # type: ignore[override]  # A log passes no end.
         self._advance(log, -1)
         if self._store_waiters and log.online:
             self._store_waiters.committed(log.acknowledgeable_end)
