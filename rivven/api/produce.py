@@ -96,7 +96,6 @@ class ProduceHandler:
         self._admitting: dict[tuple[Partition, ProducerEpoch], asyncio.Task[RivvenError | None]] = {}
         """The newest batch of each transactional producer that is not appended yet."""
         self._gaps = handles.gaps
-        self._default_timeout_ms = None if topology is None else DEFAULT_TIMEOUT_MS
         self.timers = TimerWheel()
 
     def start(self, context: RequestContext, request: m.ProduceRequest, respond: _Respond) -> None:
@@ -136,9 +135,10 @@ class ProduceHandler:
             handle.append(ready, wait, acks, context.now_ms)
             topics.append((topic, indexes, [each[0] if isinstance(each, tuple) else None for each in found]))
             first += len(found)
-        timeout_ms = request.timeout_ms if request.timeout_ms > 0 else self._default_timeout_ms
+        timeout_ms = request.timeout_ms if request.timeout_ms > 0 else DEFAULT_TIMEOUT_MS
+        timed = acks and (request.timeout_ms > 0 or self._topology is not None)
         answer = partial(self._answer, context, acks, topics, wait, respond)
-        wait.then(answer, self.timers, timeout_ms if acks else None)
+        wait.then(answer, self.timers, timeout_ms if timed else None)
 
     def _answer(
         self, context: RequestContext, acks: int, topics: list[_Topic], wait: RequestWait, respond: _Respond
