@@ -1,71 +1,72 @@
-"""`python -m benches`: run scenarios. Only the default run writes results, so that they are of one run."""
+"""`python -m benches`: run scenarios. The default run writes results, and others do only with `--update`."""
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import math
 import multiprocessing
 import os
 import pickle
-import shutil
 import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from benches.harness import loads, measures, results
-from benches.harness.checkouts import BASELINE, OURS, ROOT, Candidate, candidate_of
-from benches.harness.comparisons import EARLIER, RIVVEN
-from benches.harness.report import Report
-from benches.scenarios import kafka, starts
+from benches.harness.checkouts import ROOT, candidate_of, on_python
+from benches.harness.report import Report, machine
+from benches.scenarios import kafka
 from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
-PLANNED_S = {"kafka": 420, "cluster": 400}
+PLANNED_S = {"kafka": 570, "cluster": 270}
 DEFAULT_RUN = {
-    "kafka": 540,
-    "cluster": 520,
-    "starts": 90,
+    "kafka": 690,
+    "calls": 90,
+    "suites": 90,
     "start_and_idle": 40,
     "fail_over": 70,
     "fixture": 60,
+    "cluster": 420,
 }
 """Its scenarios, the headline first, each with the seconds after which it is ended."""
-RUN_SECONDS_MAX = 1040
+RUN_SECONDS_MAX = 1070
 NAMES = list(dict.fromkeys([*DEFAULT_RUN, *(name for name in vars(Scenarios) if not name.startswith("_"))]))
+OTHER_PYTHON = "BENCH_PYTHON"
+"""This variable may name the interpreter of another environment, which becomes one more side."""
 
 
 def main() -> None:
     """Make the default run, or print the scenarios that are named."""
     given = _arguments()
-    writes = not (given.scenario or given.print_only or given.rows or given.alone)
+    if given.rewrite:
+        results.write(results.read(ROOT), ROOT)
+        return
+    writes = given.update or not (
+        given.scenario or given.print_only or given.rows or given.alone or given.beside
+    )
     names, end = given.scenario or list(DEFAULT_RUN), time.monotonic() + RUN_SECONDS_MAX
-    report = Report("make bench")
-    report.incomplete = list(names)
+    report = results.read(ROOT) if given.update else Report("make bench")
+    if given.update:
+        again = " ".join(given.rows or names)
+        report.note("`{}` is from a later run: {date}, commit {commit}".format(again, **machine()))
+    for name in names:
+        report.lacks(name)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(prefix="rivven-bench-") as temporary:
-        directory, candidates = Path(temporary), {RIVVEN: OURS}
-        if given.beside:
-            candidates[EARLIER] = candidate_of(given.beside, directory / "beside")
-        elif not given.alone and not given.rows and {"kafka", "cluster", "starts"} & set(names):
+    for name in names:
+        began = time.monotonic()
+        seconds = None if given.scenario else min(DEFAULT_RUN[name], end - began)
+        with tempfile.TemporaryDirectory(prefix="rivven-bench-", ignore_cleanup_errors=True) as directory:
             try:
-                candidates[EARLIER] = candidate_of(BASELINE, directory / BASELINE)
-            except ValueError as error:
-                report.note(f"nothing is compared with an earlier commit: {error}")
-        for name in names:
-            began, home = time.monotonic(), directory / "scenario"
-            seconds = None if given.scenario else min(DEFAULT_RUN[name], end - began)
-            home.mkdir()
-            try:
-                run_apart(name, partial(_run, name, report, home, candidates, given), report, seconds)
+                run_apart(name, partial(_run, name, report, Path(directory), given, seconds), report, seconds)
             finally:
                 if writes:
                     results.write(report, ROOT)
-            shutil.rmtree(home, ignore_errors=True)
-            print(f"{name} took {time.monotonic() - began:.0f} s", flush=True)
+        print(f"{name} took {time.monotonic() - began:.0f} s", flush=True)
     if given.print_only:
         print(results.document(report))
     sys.exit(f"incomplete: {', '.join(report.incomplete)}" if report.incomplete else 0)
@@ -103,17 +104,17 @@ def run_apart(name: str, scenario: Callable[[], None], report: Report, seconds: 
 
 
 def _run(
-    name: str, report: Report, directory: Path, candidates: Mapping[str, Candidate], given: argparse.Namespace
+    name: str, report: Report, directory: Path, given: argparse.Namespace, seconds: float | None
 ) -> None:
     if name in PLANNED_S:
-        seconds = given.seconds or kafka.SECONDS
+        beside = given.beside and candidate_of(given.beside, directory / "beside")
+        python = on_python(os.environ[OTHER_PYTHON]) if os.environ.get(OTHER_PYTHON) else None
+        length = given.seconds or kafka.SECONDS
         turns = kafka.Turns(
-            report, directory, candidates, not given.alone, seconds, given.rounds, given.profile
+            report, directory, not given.alone, beside, python, length, given.rounds, given.profile
         )
-        if rows := [load for load in given.loads if (load.shape.size > 1) == (name == "cluster")]:
-            turns.measure(rows, PLANNED_S[name])
-    elif name == "starts":
-        starts.measure(report, directory, candidates, min(given.rounds, 7))
+        if rows := [load for load in given.loads if (load.nodes > 1) == (name == "cluster")]:
+            turns.measure(rows, min(PLANNED_S[name], 0.8 * (seconds or math.inf)))
     else:
         getattr(Scenarios(report, directory, given.seconds or SECONDS), name)()
 
@@ -126,17 +127,21 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--print", action="store_true", dest="print_only", help="print the results, and write no file"
     )
+    parser.add_argument("--update", action="store_true", help="put what is measured into the saved results")
+    parser.add_argument("--rewrite", action="store_true", help="only write the pages from the saved results")
     options = parser.add_argument_group("for the scenarios kafka (one node) and cluster (three)")
-    options.add_argument("--rows", nargs="+", help="only print these, such as default-produce or parked")
+    options.add_argument("--rows", nargs="+", help="only print these, such as live-100x5000 or parked")
     options.add_argument("--alone", action="store_true", help="only print Rivven's figures")
     options.add_argument("--beside", metavar="COMMIT", help="also measure this commit or checkout")
-    options.add_argument("--rounds", type=int, default=kafka.ROUNDS, help="the most turns of each side")
+    options.add_argument("--rounds", type=int, help="the turns of each side")
     options.add_argument("--profile", action="store_true", help="also profile rows that meet their target")
     given = parser.parse_args()
     try:
         given.loads = loads.select(given.rows) if given.rows else loads.LOADS
     except ValueError as error:
         parser.error(str(error))
+    if given.update and (given.alone or given.beside or not given.scenario):
+        parser.error("--update needs the names of scenarios, and takes neither --alone nor --beside")
     if unknown := set(given.scenario) - set(NAMES):
         parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
     return given

@@ -1,6 +1,7 @@
 """Compares two commits or checkouts, and names what got slower. `make bench-quick` calls it.
 
 It measures the broker's processor time, which other work on the machine disturbs far less than the clock.
+Under a live load it also measures delay or speed, which need a quiet machine, and Java.
 Both brokers use the Python and the packages of this environment, so that only the code differs. Linux only.
 """
 
@@ -11,27 +12,32 @@ import statistics
 import sys
 import tempfile
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import product
+from operator import attrgetter
 from pathlib import Path
 
 from benches.harness import measures
 from benches.harness.brokers import Rivven
 from benches.harness.checkouts import ROOT, Candidate, candidate_of
-from benches.harness.comparisons import verdict
-from benches.harness.loads import by_shape, select
+from benches.harness.comparisons import RIVVEN, SYNCED, Sample, verdict
+from benches.harness.loads import Load, select
 from benches.harness.report import Report, number, table
-from benches.harness.sides import rivven_side
+from benches.harness.sides import Side, rivven_side
 from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tools.native import COMPILED
 
 PAIRS = 10
-PAIRS_OF_A_PROCESS = 3
+PAIRS_OF_A_PROCESS = 5
 """Then new brokers start, because one process can be a little slower than another for all its life."""
 SECONDS = 0.1
 ROWS = (
     "live-100x5000",
+    "live-1000x5000",
+    "live-1000x200",
+    "live-fan",
+    "live-100xmax",
     "connections-50",
     "connections-synced-50",
     "latency",
@@ -43,7 +49,7 @@ ROWS = (
     "default-fetch",
     "recompress",
 )
-"""One of each kind, on one node."""
+"""The live loads that have targets, and one of each other kind, on one node."""
 
 
 def compare(
@@ -56,35 +62,50 @@ def compare(
 ) -> list[str]:
     """Report the medians of both, and the ratio within a pair. Returns what got slower."""
     found: dict[str, measures.Pair] = defaultdict(lambda: measures.Pair([], []))
-    starts = max(1, pairs // PAIRS_OF_A_PROCESS)
+    starts, loads = max(1, pairs // PAIRS_OF_A_PROCESS), select(rows)
     with tempfile.TemporaryDirectory(prefix="rivven-bench-") as directory:
-        for start, (shape, loads) in product(range(starts), by_shape(select(rows)).items()):
+        for start, nodes in product(range(starts), sorted({load.nodes for load in loads})):
             with (
-                rivven_side(base, Path(directory), *shape) as first,
-                rivven_side(new, Path(directory), *shape) as second,
+                rivven_side(base, Path(directory), nodes) as first,
+                rivven_side(new, Path(directory), nodes) as second,
             ):
-                for load in loads:
-                    costs = found[f"{load.title}, µs/{load.unit}"]
-                    with load.prepared(first, SECONDS) as before, load.prepared(second, SECONDS) as after:
-                        turns = [(before, costs.first), (after, costs.second)]
-                        for turn, _ in turns:  # This warms them up.
-                            turn()
-                        for _ in range(start, pairs, starts):
-                            for turn, values in turns if len(costs.first) % 2 else reversed(turns):
-                                values.append(turn().cost)
-            print(f"{len(costs.first)} of {pairs} pairs", flush=True)
+                for load in (load for load in loads if load.nodes == nodes):
+                    for side in dict.fromkeys(each.side for each in load.targets) or (RIVVEN, SYNCED):
+                        _take_turns(load, side, (first, second), range(start, pairs, starts), found)
+            print(f"start {start + 1} of {starts}", flush=True)
     lines = []
-    for case, costs in found.items():
-        ratios = [after / before for before, after in zip(*costs, strict=True)]
+    for case, times in found.items():
+        ratios = [after / before for before, after in zip(*times, strict=True)]
         low, middle, high = statistics.quantiles(ratios, method="inclusive")
-        medians = [number(statistics.median(values)) for values in costs]
+        medians = [number(statistics.median(values)) for values in times]
         lines.append([case, *medians, *(f"{each:.2f}" for each in (middle, low, high)), verdict(ratios)])
-    slower = [line[0].rpartition(",")[0] for line in lines if line[-1] == "slower"]
-    head = ["processor time", base.name, new.name, "ratio", "lower quartile", "upper quartile", "verdict"]
+    slower = [line[0] for line in lines if line[-1] == "slower"]
+    head = ["time", base.name, new.name, "ratio", "lower quartile", "upper quartile", "verdict"]
     report.section(
         group, f"{table(head, lines)}\n\nSlower in {pairs} pairs: {'; '.join(slower) or 'nothing'}."
     )
     return slower
+
+
+def _take_turns(
+    load: Load, side: str, brokers: Sequence[Side], pairs: range, found: Mapping[str, measures.Pair]
+) -> None:
+    """Every figure is a time, so that less is better."""
+    figures: dict[str, Callable[[Sample], float]] = {f"processor µs/{load.unit}": attrgetter("cost")}
+    if load.traffic and load.traffic.rate:
+        figures["ms p50"] = lambda sample: sample.p50 / 1000
+    elif load.traffic:
+        figures["wall µs/record"] = lambda sample: 1e6 / sample.rate
+    title = load.title + side.removeprefix(RIVVEN)
+    with ExitStack() as stack:
+        turns = [stack.enter_context(load.on(broker, side, SECONDS)) for broker in brokers]
+        for turn in turns:  # This warms them up.
+            turn()
+        for count, _ in enumerate(pairs, pairs.start):
+            for place in (0, 1) if count % 2 else (1, 0):
+                sample = turns[place]()
+                for unit, figure in figures.items():
+                    found[f"{title}: {unit}"][place].append(figure(sample))
 
 
 @contextmanager

@@ -18,8 +18,6 @@ from tests.shipped.earlier import export, write_program
 from tools.native import COMPILED, SOURCE, compile_native
 
 ROOT = Path(__file__).parents[2]
-BASELINE = "9ccbc39d"
-"""The commit that `make bench` compares with."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +59,12 @@ class Candidate:
 
 
 OURS = Candidate("Rivven", ROOT)
+
+
+def on_python(python: str) -> Candidate:
+    """This checkout on another interpreter, whose environment has the broker's packages."""
+    version = subprocess.check_output([python, "--version"], text=True).strip()
+    return Candidate(version, ROOT, python=python)
 
 
 def candidate_of(name: str, directory: Path) -> Candidate:

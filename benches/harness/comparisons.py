@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from statistics import median
+from typing import NamedTuple
 
-from benches.harness.plot import Ratio
-
-RIVVEN, KAFKA, DEFAULTS, EARLIER = "rivven", "kafka", "kafka's defaults", "baseline"
-"""The sides of a comparison."""
+SYNCS = ", synced"
+"""A side is named by its broker, and ends in this if its topic syncs before each acknowledgement."""
+RIVVEN, KAFKA, ENCRYPTING = "Rivven", "Kafka", "Rivven, encrypted"
+SYNCED, KAFKA_SYNCED, ENCRYPTED = RIVVEN + SYNCS, KAFKA + SYNCS, ENCRYPTING + SYNCS
 NOTICEABLE = 1.03
 
 
 @dataclass
 class Sample:
-    """One turn of one side. Times are in seconds, and `work` is in megabytes or requests."""
+    """One turn of one side. Delays are in microseconds, other times in seconds, `work` in the load's unit."""
 
     began: float = 0
     wall: float = 0
@@ -26,7 +27,6 @@ class Sample:
     rate: float = 0
     p50: float = 0
     p99: float = 0
-    memory: float = 0
 
     @property
     def cost(self) -> float:
@@ -34,24 +34,26 @@ class Sample:
         return 1e6 * self.broker / self.work
 
 
+class Target(NamedTuple):
+    """The figure of `side` divided by that of `peer`: at least `bound` for a rate, otherwise at most."""
+
+    figure: str
+    bound: float
+    side: str = RIVVEN
+    peer: str = KAFKA
+
+    def met(self, ratio: float) -> bool:
+        return not is_worse(self.figure, ratio / self.bound)
+
+
 @dataclass
 class Comparison:
-    """`names`, `samples` and `targets` are by side. Samples at the same place are of the same round."""
+    """`samples` and `profiles` are by side. Samples at the same place are of the same round."""
 
     name: str
-    title: str
-    unit: str
-    figures: Sequence[str]
-    names: Mapping[str, str]
     samples: dict[str, list[Sample]]
-    targets: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
-    headline: bool = False
-    tls_engines: Sequence[str] = ()
-    profile: list[str] = field(default_factory=list)
-
-    def unit_of(self, figure: str) -> str:
-        rate = "MB/s" if self.unit == "MB" else "requests/s"
-        return {"rate": rate, "cost": f"processor µs/{self.unit}", "memory": "MB"}.get(figure, f"µs {figure}")
+    profiles: dict[str, dict[str, dict[str, float]]] = field(default_factory=dict)
+    """Per cent of the samples, by the kind of profile and the library or function."""
 
     def median(self, side: str, figure: str) -> float:
         return median(getattr(sample, figure) for sample in self.samples[side])
@@ -59,30 +61,25 @@ class Comparison:
     def cores(self, side: str, who: str) -> float:
         return median(getattr(sample, who) / sample.wall for sample in self.samples[side])
 
-    def ratio(self, side: str, figure: str) -> Ratio:
-        """Rivven's figure to that of this side."""
-        pairs = zip(self.samples[RIVVEN], self.samples[side], strict=True)
-        values = [getattr(ours, figure) / getattr(theirs, figure) for ours, theirs in pairs]
-        title = f"{self.title}: { ({'rate': 'speed', 'cost': 'processor time'}.get(figure, figure)) }"
-        return Ratio(title, values, self.targets.get(side, {}).get(figure), more_is_better=figure == "rate")
+    def ratios(self, side: str, peer: str, figure: str) -> list[float]:
+        pairs = zip(self.samples[side], self.samples[peer], strict=True)
+        return [getattr(ours, figure) / getattr(theirs, figure) for ours, theirs in pairs]
 
-    def change(self, figure: str) -> str:
-        """Whether this figure is better or worse than the baseline's, or within the spread."""
-        ratio = self.ratio(EARLIER, figure)
-        return verdict([1 / ratio.advantage(value) for value in ratio.values], ("worse", "better"))
+    def ratio(self, side: str, peer: str, figure: str) -> float:
+        return median(self.ratios(side, peer, figure))
 
-    @property
-    def worse(self) -> bool:
-        return EARLIER in self.samples and "worse" in map(self.change, self.figures)
-
-    @property
-    def missed(self) -> bool:
-        return not all(self.ratio(side, each).met for side in self.samples for each in self.figures)
+    def missed(self, targets: Sequence[Target]) -> list[Target]:
+        measured = (each for each in targets if {each.side, each.peer} <= set(self.samples))
+        return [each for each in measured if not each.met(self.ratio(each.side, each.peer, each.figure))]
 
 
-def verdict(ratios: Sequence[float], words: tuple[str, str] = ("slower", "faster")) -> str:
-    """A difference counts if nine of ten pairs show it, which chance does once in a hundred times."""
-    for word, values in zip(words, (ratios, [1 / ratio for ratio in ratios]), strict=True):
+def is_worse(figure: str, ratio: float) -> bool:
+    return ratio < 1 if figure == "rate" else ratio > 1
+
+
+def verdict(ratios: Sequence[float]) -> str:
+    """A difference in time counts if nine of ten pairs show it, which chance does once in a hundred times."""
+    for word, values in (("slower", ratios), ("faster", [1 / ratio for ratio in ratios])):
         if 10 * sum(value > 1 for value in values) >= 9 * len(values) and median(values) > NOTICEABLE:
             return word
     return "within the spread"

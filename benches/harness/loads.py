@@ -1,4 +1,4 @@
-"""The loads that brokers are compared under. The clients are those of `rivven bench`."""
+"""The loads that brokers are compared under, and their targets."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cache, partial
 from itertools import product
-from typing import NamedTuple
+from typing import Any
 
 from benches.harness import live, measures
 from benches.harness.brokers import RELAXED, Rivven
-from benches.harness.comparisons import Sample
+from benches.harness.comparisons import ENCRYPTED, KAFKA, KAFKA_SYNCED, RIVVEN, SYNCED, SYNCS, Sample, Target
 from benches.harness.java import JAVA_BATCHES, JAVA_LIVE
 from benches.harness.librdkafka import yielding
-from benches.harness.live import Traffic
+from benches.harness.live import RECORD_BYTES, Traffic
 from benches.harness.sides import Side
 from rivven_cli.bench_batches import BatchProducer, read
 from rivven_cli.bench_clients import back_to_back
@@ -26,40 +26,50 @@ from rivven_cli.bench_sockets import FETCH_WAIT_S, Crowd
 from rivven_client.connection import Connection
 from rivven_client.profile import Profile
 
-RECORD_BYTES, SMALL_BYTES, PARTITIONS = 1024, 100, 12
+SMALL_BYTES, PARTITIONS = 100, 12
 SECURE, PLAIN = "sasl_ssl", "plaintext"
-SYNCED = {"flush.messages": "1"}
+SYNCING = {"flush.messages": "1"}
+USUAL = (KAFKA, RIVVEN, SYNCED)
 FETCHED_RECORDS_PER_S = 700_000
 TOPIC_MEGABYTES_MAX = 1500
 """Of all replicas. Then a producer gets a new topic, so that the page cache never fills the memory."""
 
 Turn = Callable[[], Sample]
-Prepared = Callable[[Side, float], AbstractContextManager[Turn]]
+Prepared = Callable[[Mapping[str, str], Side, float], AbstractContextManager[Turn]]
 Writer = Callable[[Side, str, str, int], AbstractContextManager[Callable[[float], int]]]
-
-
-class Shape(NamedTuple):
-    """The Rivven that a load needs."""
-
-    size: int = 1
-    encrypted: bool = False
 
 
 @dataclass(frozen=True)
 class Load:
-    """`prepared` takes a side and the seconds of a turn. Targets are ratios, by the figures of a sample."""
+    """`prepared` takes the settings of a topic, a broker and the seconds of a turn."""
 
     name: str
     title: str
     unit: str
     prepared: Prepared
-    to_kafka: Mapping[str, float] = field(default_factory=dict)
-    to_baseline: Mapping[str, float] = field(default_factory=dict)
+    sides: tuple[str, ...]
+    targets: Sequence[Target] = ()
     figures: tuple[str, ...] = ("rate", "cost")
-    shape: Shape = field(default_factory=Shape)
-    headline: bool = False
-    kafkas_defaults: Prepared | None = None
-    """The same work without TLS, login, quota and syncs."""
+    nodes: int = 1
+    rounds: int = 5
+    headline: tuple[str, ...] = ()
+    """The figures that the README shows."""
+    traffic: Traffic | None = None
+    """That of a live load."""
+    on_other_python: bool = False
+
+    def on(self, broker: Side, side: str, seconds: float) -> AbstractContextManager[Turn]:
+        return self.prepared(SYNCING if side.endswith(SYNCS) else RELAXED, broker, seconds)
+
+    def unit_of(self, figure: str) -> str:
+        rate = "MB/s" if self.unit == "MB" else f"{self.unit}s/s"
+        return {"rate": rate, "cost": f"µs/{self.unit}"}.get(
+            figure, f"{'ms' if self.traffic else 'µs'} {figure}"
+        )
+
+    def shown(self, value: float, figure: str) -> float:
+        """A sample's figure in the unit of `unit_of`."""
+        return value / 1000 if self.traffic and figure in ("p50", "p99") else value
 
 
 @contextmanager
@@ -129,7 +139,7 @@ def _live(
 ) -> Iterator[Turn]:
     def turn() -> Sample:
         with _sampled(side) as sample:
-            sample.work, sample.p50, sample.p99 = run(3 * seconds)
+            sample.work, sample.p50, sample.p99 = run(2 * seconds)
         os.sync()  # What is not synced would be written back during the turn of another side.
         return sample
 
@@ -158,7 +168,7 @@ def _produce(
         megabytes = sample.work * len(side.pids)
         stored, most = stored + megabytes, max(most, megabytes)
         # What is not synced would be written back during the turn of another side.
-        if config != SYNCED or stored > TOPIC_MEGABYTES_MAX:
+        if config != SYNCING or stored > TOPIC_MEGABYTES_MAX:
             write = None
             stack.close()
         return sample
@@ -167,19 +177,25 @@ def _produce(
         yield turn
 
 
+def _recompress(config: Mapping[str, str], side: Side, seconds: float) -> AbstractContextManager[Turn]:
+    writer = partial(_librdkafka, codec="lz4")
+    return _produce(writer, PLAIN, 1, {**config, "compression.type": "zstd"}, side, seconds)
+
+
 @contextmanager
-def _filled(side: Side, protocol: str, count: int) -> Iterator[str]:
+def _filled(side: Side, protocol: str, config: Mapping[str, str], count: int) -> Iterator[str]:
     """Every side gets full batches, and has nothing left to write back while it is read."""
-    with side.topic(protocol, PARTITIONS, SYNCED) as topic:
+    with side.topic(protocol, PARTITIONS, config) as topic:
         settings = {**settings_of(side, protocol), "linger.ms": 200}
         with BatchProducer(settings, topic, PARTITIONS, _values()) as producer:
             producer.write(count)
             producer.flush()
+        os.sync()
         yield topic
 
 
 @contextmanager
-def _fetch(protocol: str, side: Side, seconds: float) -> Iterator[Turn]:
+def _fetch(protocol: str, config: Mapping[str, str], side: Side, seconds: float) -> Iterator[Turn]:
     count = int(seconds * FETCHED_RECORDS_PER_S)
 
     def turn() -> Sample:
@@ -188,12 +204,12 @@ def _fetch(protocol: str, side: Side, seconds: float) -> Iterator[Turn]:
             sample.work, sample.rate = count * RECORD_BYTES / 1e6, rate * RECORD_BYTES / 1e6
         return sample
 
-    with _filled(side, protocol, count) as topic:
+    with _filled(side, protocol, config, count) as topic:
         yield yielding(turn)
 
 
 @contextmanager
-def _java_fetch(protocol: str, side: Side, seconds: float) -> Iterator[Turn]:
+def _java_fetch(protocol: str, config: Mapping[str, str], side: Side, seconds: float) -> Iterator[Turn]:
     count = int(seconds * FETCHED_RECORDS_PER_S / 3)
 
     def turn() -> Sample:
@@ -202,7 +218,7 @@ def _java_fetch(protocol: str, side: Side, seconds: float) -> Iterator[Turn]:
         return sample
 
     with (
-        _filled(side, protocol, count) as topic,
+        _filled(side, protocol, config, count) as topic,
         JAVA_BATCHES.client("consumer", side.connection(protocol), topic, PARTITIONS, RECORD_BYTES) as fetch,
     ):
         yield turn
@@ -241,89 +257,96 @@ def _connections(protocol: str, config: Mapping[str, str], side: Side, seconds: 
 
 
 @contextmanager
-def _parked(count: int, side: Side, seconds: float) -> Iterator[Turn]:
+def _parked(count: int, config: Mapping[str, str], side: Side, seconds: float) -> Iterator[Turn]:
     def turn() -> Sample:
         sample = _timed(side, partial(crowd.run, seconds))
         if sample.p50 < 0.95e6 * FETCH_WAIT_S:
             raise RuntimeError(f"{side.name} did not let the fetches wait")
         return sample
 
-    with _crowd(side, PLAIN, RELAXED) as crowd:
+    with _crowd(side, PLAIN, config) as crowd:
         crowd.add_idle_consumers(count, [0] * PARTITIONS)
         yield turn
 
 
-def _headline() -> Iterator[Load]:
-    """What users run. Kafka cannot encrypt its disk, so it promises less there and sets no target."""
-    clients = (("librdkafka", _librdkafka, _fetch), ("Java", _java, _java_fetch))
-    for size, encrypted, (client, writer, fetch) in product((1, 3), (True, False), clients):
-        shape = Shape(size, encrypted)
-        first = "-".join(["default" if size == 1 else "replicas"] + ["encrypted"] * encrypted)
-        first = "java-" * (client == "Java") + first
-        how = f"{client}, {'one node' if size == 1 else 'three replicas'}{', encrypted' * encrypted}"
-        load = partial(Load, unit="MB", shape=shape, headline=True)
-        yield load(
-            f"{first}-produce",
-            f"produce, {how}",
-            prepared=partial(_produce, writer, SECURE, PARTITIONS, SYNCED),
-            to_kafka={} if encrypted else {"rate": 1.7, "cost": 0.6} if size == 1 else {"rate": 1.5},
-            to_baseline={"cost": 0.7} if shape == Shape(3) else {},
-            kafkas_defaults=None if encrypted else partial(_produce, writer, PLAIN, PARTITIONS, RELAXED),
-        )
-        target = {"cost": 0.5} if shape == Shape() else {}
-        yield load(f"{first}-fetch", f"fetch, {how}", prepared=partial(fetch, SECURE), to_kafka=target)
-
-
-def _others() -> Iterator[Load]:
-    for name, how, protocol, config in (
-        ("connections-50", "no sync, plaintext", PLAIN, RELAXED),
-        ("connections-synced-50", "synced, SASL_SSL", SECURE, SYNCED),
-    ):
-        load = partial(_connections, protocol, config)
-        yield Load(name, f"small requests, {how}", "request", load, {"rate": 1}, {"cost": 0.7})
-    for name, how, config, target, size in (
-        ("latency-tls", "no sync, SASL_SSL", RELAXED, 0.9, 1),
-        ("replicas-latency", "synced, SASL_SSL, three replicas", SYNCED, 1, 3),
-    ):
-        load, figures = partial(_latency, SECURE, config), ("p50", "p99", "cost")
-        yield Load(name, f"one record, {how}", "request", load, {"p50": target}, {}, figures, Shape(size))
-    load = partial(_produce, _librdkafka, SECURE, 1, RELAXED)
-    yield Load("produce-tls-1", "produce, 1 partition, no sync, SASL_SSL", "MB", load, {"cost": 0.5})
-    load = partial(_produce, _librdkafka, PLAIN, PARTITIONS, RELAXED)
-    yield Load("produce-12", "produce, no sync, plaintext", "MB", load, {"rate": 2.5})
-    yield Load("fetch-12", "fetch, plaintext", "MB", partial(_fetch, PLAIN), {"cost": 1.1})
-    load = partial(_parked, 1000)
-    yield Load("parked-1000", "1,000 idle consumers", "request", load, {"cost": 1}, figures=("cost",))
-    load = partial(
-        _produce, partial(_librdkafka, codec="lz4"), PLAIN, 1, RELAXED | {"compression.type": "zstd"}
-    )
-    yield Load("recompress-lz4-zstd", "recompress lz4 to zstd", "MB", load, {"cost": 1}, figures=("cost",))
+def _live_load(client: Callable, traffic: Traffic, nodes: int = 1, **facts: Any) -> Load:
+    name, title = f"{traffic.partitions}x{traffic.rate or 'max'}", f"{traffic.partitions:,} partitions, "
+    title += f"{traffic.rate:,} records/s" if traffic.rate else "as fast as it goes"
+    if traffic.consumers > 1:
+        name, title = "fan", f"{title}, {traffic.producers} producers and {traffic.consumers} consumers"
+    name = f"live-{name}"
+    if client is live.librdkafka:
+        name, title = f"librdkafka-{name}", f"{title}, librdkafka"
+    if nodes > 1:
+        name, title = f"replicas-{name}", f"{title}, three replicas"
+    figures = ("p50", "p99", "cost") if traffic.rate else ("rate", "cost")
+    facts = {"sides": USUAL, "figures": figures, "nodes": nodes, "traffic": traffic} | facts
+    return Load(name, title, "record", partial(_live, client, traffic), **facts)
 
 
 def _lives() -> Iterator[Load]:
-    traffics = {
-        f"{p}x{r or 'max'}": Traffic(p, r)
-        for p, r in ((100, 5000), (1000, 5000), (1000, 200), (10, 200), (100, 0))
-    }
-    for name, traffic in (traffics | {"fan": Traffic(16, 2000, 4, 4)}).items():
-        for last, config in (("", RELAXED), ("-synced", SYNCED)):
-            load = partial(_live, live.java, traffic, config)
-            yield Load(
-                f"live-{name}{last}",
-                f"live, {name}{last}",
-                "request",
-                load,
-                figures=("p50", "p99", "rate", "cost"),
-            )
+    """What applications do. Each target has two bounds: without syncs, and with them."""
+
+    def judged(traffic: Traffic, bounds: Mapping[str, tuple[float, float]], **facts: Any) -> Load:
+        targets = [
+            Target(figure, bound, side)
+            for figure, both in bounds.items()
+            for side, bound in zip((RIVVEN, SYNCED), both, strict=True)
+        ]
+        return _live_load(live.java, traffic, targets=targets, headline=tuple(bounds), **facts)
+
+    usual, quiet = Traffic(100, 5000), Traffic(1000, 200)
+    bounds = {"p50": (0.9, 1.5), "cost": (0.7, 0.9)}
+    yield judged(usual, bounds, sides=(*USUAL, KAFKA_SYNCED), on_other_python=True)
+    yield judged(Traffic(1000, 5000), {"p50": (1, 2)})
+    yield judged(quiet, {"cost": (0.4, 0.5)})
+    yield _live_load(live.java, Traffic(10, 200))
+    yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.9, 1.5)})
+    yield judged(Traffic(100, 0), {"rate": (1.2, 1)}, on_other_python=True)
+    for rate in (20_000, 1000, 200):
+        yield _live_load(live.java, Traffic(100, rate), rounds=3)
+    yield _live_load(live.librdkafka, usual, rounds=3, headline=("p50",))
+    yield _live_load(live.librdkafka, quiet, rounds=3)
+    yield _live_load(live.java, usual, 3, rounds=3, headline=("p50",))
+    yield _live_load(live.java, Traffic(100, 200), 3, rounds=3)
 
 
-LOADS = (*_lives(), *_headline(), *_others())
-WARMING: tuple[Prepared, ...] = (
-    partial(_connections, SECURE, RELAXED),
-    partial(_produce, _java, SECURE, PARTITIONS, RELAXED),
-    partial(_produce, _librdkafka, SECURE, PARTITIONS, RELAXED),
-)
-"""Kafka gets these before any row. Without syncs it runs its code often enough to compile it soon."""
+def _batches() -> Iterator[Load]:
+    """Full batches, read later. Kafka cannot encrypt its disk, so encryption has no target."""
+    clients = (("librdkafka", _librdkafka, _fetch), ("Java", _java, _java_fetch))
+    for nodes, (client, writer, fetch) in product((1, 3), clients):
+        first = "java-" * (client == "Java") + ("default" if nodes == 1 else "replicas")
+        how, more = client + ", three replicas" * (nodes > 1), (ENCRYPTED,) * (nodes == 1)
+        facts = {"nodes": nodes, "rounds": 4 if nodes == 1 else 3, "headline": ("rate",)}
+        bounds = {"rate": 1.7, "cost": 0.6} if nodes == 1 else {"rate": 1.5}
+        targets = [Target(*bound, SYNCED, KAFKA_SYNCED) for bound in bounds.items()]
+        load, sides = partial(_produce, writer, SECURE, PARTITIONS), (*USUAL, KAFKA_SYNCED, *more)
+        yield Load(f"{first}-produce", f"produce, {how}", "MB", load, sides, targets, **facts)
+        load, targets = partial(fetch, SECURE), [Target("cost", 0.5, SYNCED)] * (nodes == 1)
+        yield Load(f"{first}-fetch", f"fetch, {how}", "MB", load, (KAFKA, SYNCED, *more), targets, **facts)
+
+
+def _others() -> Iterator[Load]:
+    def judged(name: str, title: str, unit: str, prepared: Prepared, target: Target, **facts: Any) -> Load:
+        return Load(name, title, unit, prepared, (target.peer, target.side), [target], **facts)
+
+    load, target = partial(_connections, PLAIN), Target("rate", 1)
+    yield judged("connections-50", "small requests, plaintext", "request", load, target)
+    load, target = partial(_connections, SECURE), Target("rate", 1, SYNCED, KAFKA_SYNCED)
+    yield judged("connections-synced-50", "small requests", "request", load, target)
+    load, figures = partial(_latency, SECURE), ("p50", "p99", "cost")
+    yield judged("latency-tls", "one record", "request", load, Target("p50", 0.9), figures=figures)
+    title, target = "one record, three replicas", Target("p50", 1, SYNCED, KAFKA_SYNCED)
+    yield judged("replicas-latency", title, "request", load, target, figures=figures, nodes=3)
+    load = partial(_produce, _librdkafka, SECURE, 1)
+    yield judged("produce-tls-1", "produce, 1 partition", "MB", load, Target("cost", 0.5))
+    load = partial(_produce, _librdkafka, PLAIN, PARTITIONS)
+    yield judged("produce-12", "produce, plaintext", "MB", load, Target("rate", 2.5))
+    yield judged("fetch-12", "fetch, plaintext", "MB", partial(_fetch, PLAIN), Target("cost", 1.1))
+    load, target = partial(_parked, 1000), Target("cost", 1)
+    yield judged("parked-1000", "1,000 idle consumers, plaintext", "request", load, target, figures=("cost",))
+    title = "recompress lz4 to zstd, plaintext"
+    yield judged("recompress-lz4-zstd", title, "MB", _recompress, target, figures=("cost",))
 
 
 def select(names: Sequence[str]) -> list[Load]:
@@ -334,6 +357,8 @@ def select(names: Sequence[str]) -> list[Load]:
     return [load for load in LOADS if any(load in loads for loads in found.values())]
 
 
-def by_shape(loads: Sequence[Load]) -> dict[Shape, list[Load]]:
-    """The loads that can share their brokers."""
-    return {each.shape: [load for load in loads if load.shape == each.shape] for each in loads}
+LOADS = (*_lives(), *_batches(), *_others())
+WARMING = select(["live-100x5000", "live-100x20000", "connections-synced", "java-default-produce"])
+"""Kafka gets these before any row. Without syncs it runs its code often enough to compile it soon."""
+WIDE, NARROW, WIDE_TO_NARROW = "live-1000x200", "live-10x200", Target("cost", 1.3)
+"""Partitions without news should cost next to nothing."""

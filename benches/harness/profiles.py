@@ -11,6 +11,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,9 +26,10 @@ PARTS = {
     "native.": "compiled parts of Rivven",
     "crc32c": "checksums",
 }
-SHOWN = ("interpreter", "kernel", "TLS", "libc")
-"""The parts that get a column of their own in the results."""
+LIBRARIES, WITH_CALLEES, ALONE = "by library", "of the loop, with callees", "of the loop, alone"
+"""The kinds of profile."""
 LOOP = "the event loop itself"
+_RUNS_THE_LOOP = ("(runners.py)", "(base_events.py)")
 _SYSTEM_CALL = "raw_syscalls:sys_enter"
 _LINE = re.compile(r"\s*([\d.]+):\s+[0-9a-f]+ (.*) \((.*)\)")
 
@@ -118,21 +120,15 @@ def python_stacks(pid: int, path: Path) -> Iterator[Counter[tuple[str, ...]]]:
 
 
 def busiest(stacks: Counter[tuple[str, ...]]) -> tuple[Counter[str], Counter[str]]:
-    """Per cent of the samples for each function: with what it calls, and alone.
-
-    The frames that run the loop are under every stack, so their own time is that of the loop's C code.
-    """
-    within: Counter[str] = Counter()
-    alone: Counter[str] = Counter()
+    """Per cent of the samples for each function: with what it calls, and alone."""
+    within, alone, calls, total = Counter(), Counter(), Counter(), stacks.total()
     for stack, count in stacks.items():
-        within.update(dict.fromkeys(stack, count))
-        alone[stack[-1]] += count
-    total = stacks.total()
-    running = {frame for frame, count in within.items() if count > 0.97 * total}
-    shares: tuple[Counter[str], Counter[str]] = Counter(), Counter()
-    for frame, count in within.items():
-        if frame in running:
-            shares[1][LOOP] += 100 * alone[frame] / total
-        else:
-            shares[0][frame], shares[1][frame] = 100 * count / total, 100 * alone[frame] / total
-    return shares
+        frames = list(takewhile(lambda frame: not frame.endswith(_RUNS_THE_LOOP), reversed(stack)))
+        share = 100 * count / total
+        within.update(dict.fromkeys(frames, share))
+        alone[frames[0] if frames else LOOP] += share
+        calls.update(dict.fromkeys(pairwise(frames), share))
+    # A function whose samples are nearly all those of one callee says nothing of its own.
+    for caller in {caller for (_, caller), share in calls.items() if share > 0.9 * within[caller]}:
+        del within[caller]
+    return within, alone

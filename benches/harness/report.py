@@ -15,7 +15,6 @@ from pathlib import Path
 import confluent_kafka
 
 from benches.harness.comparisons import Comparison
-from benches.harness.librdkafka import CLIENT_NICENESS
 
 WORST_ROWS = 3
 _COMPARISONS = {"<": operator.lt, "<=": operator.le, ">=": operator.ge}
@@ -43,12 +42,12 @@ class Row:
 
 
 class Report:
-    """What a run has found, in the order it was measured. `changed` hears of each addition."""
+    """What a run has found, in order. `changed` hears of each figure, which replaces one of its name."""
 
     def __init__(self, command: str, changed: Callable[[], object] = lambda: None) -> None:
         self.command, self.changed, self.machine = command, changed, machine()
         self.rows: list[Row] = []
-        self.comparisons: list[Comparison] = []
+        self.comparisons: dict[str, Comparison] = {}
         self.notes: list[str] = []
         self.sections: dict[str, str] = {}
         self.incomplete: list[str] = []
@@ -62,21 +61,19 @@ class Report:
 
     def add(self, group: str, broker: str, case: str, value: float, unit: str, target: str = "") -> None:
         row = Row(group, broker, case, value, unit, target)
+        self.rows = [old for old in self.rows if (old.group, old.broker, old.case) != (group, broker, case)]
         self.rows.append(row)
         print(f"{group:22} {broker:16} {case:58} {number(value):>10} {unit:9} {row.verdict}", flush=True)
         self.changed()
 
     def compared(self, comparison: Comparison) -> None:
-        self.comparisons.append(comparison)
-        for side, samples in comparison.samples.items():
-            figures = (
-                f"{number(comparison.median(side, each))} {comparison.unit_of(each)}"
-                for each in comparison.figures
-            )
-            cores = (f"{who} {comparison.cores(side, who):.2f}" for who in ("broker", "client", "compiler"))
-            said = f"{', '.join(figures)}; {len(samples)} turns; cores: {', '.join(cores)}"
-            print(f"{comparison.name:32}{comparison.names[side]:18}{said}", flush=True)
+        self.comparisons[comparison.name] = comparison
         self.changed()
+
+    def lacks(self, name: str) -> None:
+        if name not in self.incomplete:
+            self.incomplete.append(name)
+            self.changed()
 
     def note(self, text: str) -> None:
         """Something a reader of the numbers has to know; said once."""
@@ -125,8 +122,7 @@ def machine() -> dict[str, str]:
         "memory": f"{os.sysconf('SC_PAGE_SIZE') * os.sysconf('SC_PHYS_PAGES') / 2**30:.0f} GiB",
         "system": f"{platform.system()} {platform.release()}",
         "python": platform.python_version(),
-        "client": f"librdkafka {confluent_kafka.libversion()[0]} in confluent-kafka, at niceness "
-        f"{CLIENT_NICENESS} beside the broker",
+        "client": f"librdkafka {confluent_kafka.libversion()[0]} in confluent-kafka",
         "commit": commit_of(Path(__file__).parent),
         "load average at the start": f"{_LOAD_AT_START:.1f}",
     }

@@ -9,11 +9,23 @@ from dataclasses import asdict
 from pathlib import Path
 from statistics import median
 
-from benches.harness.comparisons import DEFAULTS, EARLIER, KAFKA, RIVVEN, Comparison
-from benches.harness.plot import Ratio, plot
-from benches.harness.profiles import SHOWN
-from benches.harness.report import Report, number, table
+from benches.harness.comparisons import (
+    KAFKA,
+    KAFKA_SYNCED,
+    RIVVEN,
+    SYNCED,
+    SYNCS,
+    Comparison,
+    Sample,
+    Target,
+    is_worse,
+)
+from benches.harness.loads import LOADS, NARROW, USUAL, WIDE, WIDE_TO_NARROW, Load
+from benches.harness.plot import Point, plot
+from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES
+from benches.harness.report import Report, Row, number, table
 
+SAVED, PLOT = "benches/results.json", "benches/delay.svg"
 README, RESULTS = "README.md", "benches/RESULTS.md"
 KEPT = "\n## Method\n"
 """From this heading on, `RESULTS.md` is written by hand."""
@@ -21,10 +33,15 @@ FIGURES = re.compile(
     r"(?<=<!-- `make bench` writes from here\. -->\n).*?(?=<!-- Up to here\. -->)", re.DOTALL
 )
 MACHINE = (
-    "All figures are from one run: {date}, commit {commit}. The machine has {processor} and {memory}, with "
+    "The run is from {date}, commit {commit}. The machine has {processor} and {memory}, with "
     "{system} and Python {python}. Its load average was {load average at the start} at the start."
 )
+FIGURE_NAMES = {"rate": "speed", "cost": "processor time", "p50": "delay", "p99": "delay"}
+SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
 LIMITS = {
+    "live": "One thread runs the Python calls of every request and batch, while Kafka spreads its work over"
+    " threads. The clients need the same cores, and their 5 ms of lingering are in every delay. A synced"
+    " record also waits for the disk.",
     "small requests": "One thread runs the Python calls of every request, and Kafka uses more than one core."
     " It would take the whole request in compiled code, or `--processes` with free cores.",
     "one record": "The client and the kernel take most of a round trip, for both brokers. Only compiled code"
@@ -36,37 +53,42 @@ LIMITS = {
     " kernel. Without TLS, the interpreter's time for each request and partition remains.",
     "recompress": "Both brokers spend their time in the same C codecs. Only a lower level would cost less.",
 }
-"""What limits the work with these first words, and what it would take. Shown where a target is missed."""
+"""What limits the live loads, and the work with these first words. Shown where a target is missed."""
+
+Found = Sequence[tuple[Load, Comparison]]
 
 
 def write(report: Report, root: Path) -> None:
-    """Replace all that an earlier run has written."""
-    compared = _beside(report.comparisons, KAFKA)
-    drawn = [
-        each.ratio(KAFKA, figure)
-        for each in compared
-        for figure in each.figures
-        if each.headline or figure in each.targets[KAFKA]
-    ]
+    """Replace all that an earlier run has written. The figures are saved first, whatever fails later."""
     everything = {
         "command": report.command,
         "machine": report.machine,
         "incomplete": report.incomplete,
-        "comparisons": [asdict(each) for each in report.comparisons],
+        "comparisons": [asdict(each) for each in report.comparisons.values()],
         "rows": [asdict(row) for row in report.rows],
         "sections": report.sections,
         "notes": report.notes,
     }
+    (root / SAVED).write_text(_json(everything) + "\n")
+    report = read(root)  # The pages show the rounded figures, so that writing them again changes nothing.
     _, kept = (root / RESULTS).read_text().split(KEPT)
     before, after = FIGURES.split((root / README).read_text())
-    files = {
-        README: "\n\n".join([before.rstrip("\n"), *_summary(report), after]),
-        RESULTS: f"{document(report)}\n{KEPT}{kept}",
-        "benches/results.json": _json(everything),
-        "benches/kafka.svg": plot(compared[0].names[KAFKA] if compared else "Kafka", drawn),
-    }
-    for name, text in files.items():
-        (root / name).write_text(text.rstrip("\n") + "\n")
+    (root / README).write_text("\n\n".join([before.rstrip("\n"), *_summary(report), after]))
+    (root / RESULTS).write_text(f"{document(report)}\n{KEPT}{kept}")
+    (root / PLOT).unlink(missing_ok=True)
+    if curves := _curves(_found(report)):
+        (root / PLOT).write_text(plot("From producer to consumer: keyed records on 100 partitions", curves))
+
+
+def read(root: Path) -> Report:
+    """What `write` has saved."""
+    saved = json.loads((root / SAVED).read_text())
+    report = Report(saved["command"])
+    vars(report).update(saved, rows=[Row(**row) for row in saved["rows"]], comparisons={})
+    for each in saved["comparisons"]:
+        samples = {side: [Sample(**turn) for turn in turns] for side, turns in each["samples"].items()}
+        report.compared(Comparison(each["name"], samples, each["profiles"]))
+    return report
 
 
 def _json(everything: dict[str, object]) -> str:
@@ -85,23 +107,24 @@ def _json(everything: dict[str, object]) -> str:
 
 def document(report: Report) -> str:
     """The generated part of `RESULTS.md`."""
-    found = report.comparisons
+    found = _found(report)
     parts = [
         "# Measurements",
         f"Written by `{report.command}` down to [Method](#method); edit only from there on."
         " [results.json](results.json) has every turn.",
-        MACHINE.format_map(report.machine),
-        f"The clients are {report.machine['client']}, and that Kafka's own Java client.",
-        "## What users run",
-        *_summary(report),
-        "![The ratios to Kafka](kafka.svg)",
     ]
+    if found or report.groups():
+        parts.append(MACHINE.format_map(report.machine))
+    if "kafka" in report.machine:
+        said = "The clients are {client}, and the Java client of {kafka}. Rivven's TLS ran on `{tls engine}`."
+        parts.append(said.format_map(report.machine))
     groups = {
-        "targets": _targets(report),
-        "beside Apache Kafka": _ratios(found, KAFKA),
-        "beside Kafka's defaults": _ratios(found, DEFAULTS),
-        "beside an earlier commit": _ratios(found, EARLIER),
-        "where Rivven's time goes": _profiles(found),
+        "what users run": _summary(report) + ["![Delay against rate](delay.svg)"] * bool(_curves(found)),
+        "targets": _targets(found) + _partitions(report),
+        "beside Kafka without syncs": _ratios(found, KAFKA),
+        "beside a Kafka that syncs": _ratios(found, KAFKA_SYNCED),
+        "on another Python": _pythons(found),
+        "where Rivven's time goes": _profiles(report),
         "processor time beside wall time": _cores(found),
         **{group: [text] for group, text in report.groups().items()},
         "notes": ["\n".join(f"- {note}" for note in report.notes)] if report.notes else [],
@@ -111,16 +134,30 @@ def document(report: Report) -> str:
     return "\n\n".join(parts)
 
 
-def _beside(found: Sequence[Comparison], side: str) -> list[Comparison]:
-    return sorted((each for each in found if side in each.samples), key=_place)
+def _found(report: Report) -> Found:
+    return [(load, report.comparisons[load.name]) for load in LOADS if load.name in report.comparisons]
 
 
-def _place(each: Comparison) -> tuple[bool, ...]:
-    return (False, "replicas" in each.name, "encrypted" in each.name) if each.headline else (True,)
+def _curves(found: Found) -> dict[str, list[Point]]:
+    curves: dict[str, list[Point]] = {}
+    for load, each in found:
+        if re.fullmatch(r"live-100x\d+", load.name) and KAFKA in each.samples:
+            for side in USUAL:
+                delays = (each.median(side, figure) / 1000 for figure in ("p50", "p99"))
+                curves.setdefault(_label(side), []).append(Point(load.traffic.rate, *delays))
+    return curves
 
 
-def _middle(each: Comparison, side: str, figure: str) -> str:
-    return number(median(each.ratio(side, figure).values))
+def _label(side: str) -> str:
+    return side if side.endswith(SYNCS) else f"{side}, no sync"
+
+
+def _figure(load: Load, each: Comparison, side: str, figure: str) -> str:
+    return number(load.shown(each.median(side, figure), figure))
+
+
+def _title(load: Load, figure: str) -> str:
+    return f"{load.title}: {FIGURE_NAMES[figure]}, {load.unit_of(figure)}"
 
 
 def _summary(report: Report) -> list[str]:
@@ -130,41 +167,31 @@ def _summary(report: Report) -> list[str]:
         parts.append(
             f"**This run is incomplete.** It lacks all or a part of `{' '.join(report.incomplete)}`."
         )
-    compared = _beside(report.comparisons, KAFKA)
-    if headline := [each for each in compared if each.headline]:
-        engines = " and ".join(sorted({f"`{name}`" for each in headline for name in each.tls_engines}))
-        parts += [
-            f"Each cell is Rivven's figure divided by that of {headline[0].names[KAFKA]}. Both have SASL_SSL,"
-            f" a quota and syncs to disk. Only Rivven encrypts its disk. Its TLS engine was {engines}.",
-            _headline_table(headline, "rate", "speed (more is better)"),
-            _headline_table(headline, "cost", "processor time (less is better)"),
+    found = [(load, each) for load, each in _found(report) if load.headline and KAFKA in each.samples]
+    for title, live in (("live load", True), ("large batches", False)):
+        rows = [
+            [_title(load, figure), *(_cell(load, each, side, figure) for side in USUAL)]
+            for load, each in found
+            if bool(load.traffic) == live
+            for figure in load.headline
         ]
-    if sentences := list(_sentences(report, compared)):
-        parts.append("\n".join(sentences))
-    return parts
+        parts += [table([title, *map(_label, USUAL)], rows)] if rows else []
+    sentences = list(_sentences(report))
+    if found:
+        legend = f"In brackets is the ratio to {report.machine['kafka']}. It is bold where Rivven is worse."
+        sentences.insert(0, f"{legend} Syncs do not concern a fetch, so each is measured once.")
+    return parts + ["\n".join(sentences)] * bool(sentences)
 
 
-def _headline_table(headline: Sequence[Comparison], figure: str, title: str) -> str:
-    cells: dict[str, dict[str, str]] = {}
-    for each in headline:
-        work, client, setup = each.title.split(", ", 2)
-        cells.setdefault(setup, {})[f"{work}, {client}"] = _middle(each, KAFKA, figure)
-    head = list(dict.fromkeys(column for row in cells.values() for column in row))
-    rows = [[setup, *(row.get(each, "") for each in head)] for setup, row in cells.items()]
-    return table([title, *head], rows)
+def _cell(load: Load, each: Comparison, side: str, figure: str) -> str:
+    if side not in each.samples:
+        return ""
+    ratio = round(each.ratio(side, KAFKA, figure), 2)
+    bold = "**" * is_worse(figure, ratio)
+    return _figure(load, each, side, figure) + f" ({bold}{ratio:.2f}{bold})" * (side != KAFKA)
 
 
-def _sentences(report: Report, compared: Sequence[Comparison]) -> Iterator[str]:
-    if speeds := [median(each.ratio(DEFAULTS, "rate").values) for each in _beside(compared, DEFAULTS)]:
-        yield (
-            "Kafka's own defaults have no TLS, login or sync. Beside them Rivven, with all three, produces at"
-            f" {number(min(speeds))} to {number(max(speeds))} times the speed."
-        )
-    named = {each.name: each for each in compared}
-    small = "connections-synced-50", "connections-50"
-    if all(name in named for name in small):
-        secure, plain = (_middle(named[name], KAFKA, "rate") for name in small)
-        yield f"Small requests reach {secure} times Kafka's speed with TLS and syncs, and {plain} without."
+def _sentences(report: Report) -> Iterator[str]:
     rows = {row.case: row.value for row in report.rows if row.group == "start"}
     if "idle memory" in rows:
         start, memory = rows["to the first accepted produce"], rows["idle memory"]
@@ -173,94 +200,115 @@ def _sentences(report: Report, compared: Sequence[Comparison]) -> Iterator[str]:
         yield f"A killed leader is replaced within {max(waits):.1f} s."
 
 
-def _target(ratio: Ratio) -> str:
-    if ratio.target is None:
-        return ""
-    return f"{'>=' if ratio.more_is_better else '<='} {ratio.target:g}{'' if ratio.met else ', **missed**'}"
+def _verdict(target: Target, ratio: float) -> list[str]:
+    bound = f"{'>=' if target.figure == 'rate' else '<='} {target.bound:g}"
+    return [number(ratio), bound + ", **missed**" * (not target.met(ratio))]
 
 
-def _targets(report: Report) -> list[str]:
-    found = report.comparisons
+def _targets(found: Found) -> list[str]:
     rows = [
-        [ratio.title, each.names[side], _middle(each, side, figure), _target(ratio)]
-        for side in (KAFKA, EARLIER)
-        for each in _beside(found, side)
-        for figure in each.targets.get(side, ())
-        for ratio in [each.ratio(side, figure)]
+        [_title(load, target.figure), _label(target.side), _label(target.peer), *_verdict(target, ratio)]
+        for load, each in found
+        for target in load.targets
+        if target.peer in each.samples
+        for ratio in [each.ratio(target.side, target.peer, target.figure)]
     ]
-    rows += [
-        [f"{row.group}: {row.case}", f"1 {row.unit}", number(row.value), row.verdict]
-        for row in report.rows
-        if row.target and "memory" in row.case
-    ]
-    parts = [table(["work", "as a multiple of", "Rivven", "target"], rows)] if rows else []
-    if earlier := _beside(found, EARLIER):
-        worse = [
-            each.ratio(EARLIER, figure).title
-            for each in earlier
-            for figure in each.figures
-            if each.change(figure) == "worse"
-        ]
-        said = f"Figures that are worse than at {earlier[0].names[EARLIER]}, outside the spread: "
-        count = sum(len(each.figures) for each in earlier)
-        parts.append(f"{said}{len(worse)} of {count}.")
-        parts += ["\n".join(f"- {title}" for title in worse)] if worse else []
-    return parts
+    return [table(["work", "of", "as a multiple of", "ratio", "target"], rows)] if rows else []
 
 
-def _ratios(found: Sequence[Comparison], side: str) -> list[str]:
-    if not (compared := _beside(found, side)):
-        return []
+def _widening(report: Report) -> dict[str, tuple[float, float]]:
+    """By side, the processor time with few partitions and with many."""
+    both = [report.comparisons[name] for name in (NARROW, WIDE) if name in report.comparisons]
+    sides = [side for side in USUAL if len(both) == 2 and all(side in each.samples for each in both)]
+    return {side: (both[0].median(side, "cost"), both[1].median(side, "cost")) for side in sides}
+
+
+def _partitions(report: Report) -> list[str]:
     rows = []
-    for each in compared:
-        for figure in each.figures:
-            ratio = each.ratio(side, figure)
-            numbers = [each.median(RIVVEN, figure), each.median(side, figure)]
-            numbers += [of(ratio.values) for of in (median, min, max)]
-            row = [
-                each.title,
-                each.unit_of(figure),
-                *map(number, numbers),
-                str(len(ratio.values)),
-                _target(ratio),
-            ]
-            rows.append(row + ([each.change(figure)] if side == EARLIER else []))
+    for side, (few, many) in _widening(report).items():
+        ratio, target = _verdict(WIDE_TO_NARROW, many / few)
+        rows.append([_label(side), number(few), number(many), ratio, target * (side != KAFKA)])
     head = [
-        "work",
-        "unit",
-        "Rivven",
-        compared[0].names[side],
+        "processor time at 200 records/s, µs/record",
+        "10 partitions",
+        "1,000 partitions",
         "ratio",
-        "least",
-        "greatest",
-        "rounds",
         "target",
     ]
-    return [table(head + ["verdict"] * (side == EARLIER), rows)]
+    return [table(head, rows)] if rows else []
 
 
-def _profiles(found: Sequence[Comparison]) -> list[str]:
-    if not (rows := [[each.title, *each.profile] for each in found if each.profile]):
-        return []
-    missed = [each.title for each in found if each.missed]
-    limits = [
-        f"- **{kind}:** {text}"
-        for kind, text in LIMITS.items()
-        if any(each.startswith(kind) for each in missed)
-    ]
-    return [
-        "Shares of its processor time in per cent, for the work that missed a target or got worse.",
-        table(["work", *SHOWN, "other", "busiest function", "its share"], rows),
-        *(["\n".join(limits)] if limits else []),
-    ]
+def _spread(ratios: Sequence[float]) -> str:
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
-def _cores(found: Sequence[Comparison]) -> list[str]:
+def _ratios(found: Found, peer: str) -> list[str]:
+    """A Kafka that syncs stands only beside the sides that sync."""
+    rows = []
+    for load, each in (pair for pair in found if peer in pair[1].samples):
+        ours = [side for side in each.samples if side.startswith(RIVVEN)]
+        for side in (side for side in ours if side.endswith(SYNCS) or peer == KAFKA):
+            for figure in load.figures:
+                values = (_figure(load, each, who, figure) for who in (side, peer))
+                spread = _spread(each.ratios(side, peer, figure))
+                rows.append(
+                    [_title(load, figure), _label(side), *values, spread, str(len(each.samples[side]))]
+                )
+    head = ["work", "of", "Rivven", "Kafka", "ratio (least to greatest)", "rounds"]
+    return [table(head, rows)] if rows else []
+
+
+def _cores(found: Found) -> list[str]:
     rows = [
-        [each.title * (side == RIVVEN), each.names[side]]
-        + [f"{each.cores(side, who):.2f}" for who in ("broker", "client", "compiler")]
-        for each in _beside(found, KAFKA)
-        for side in (RIVVEN, KAFKA)
+        [
+            load.title,
+            _label(side),
+            *(f"{each.cores(side, who):.2f}" for who in ("broker", "client", "compiler")),
+        ]
+        for load, each in found
+        for side in each.samples
+        if side in USUAL and load.headline
     ]
-    head = ["work", "of", "cores of the brokers", "of the client", "of Kafka's compiler"]
-    return ["Where the client keeps a core busy, it may be the limit.", table(head, rows)] if rows else []
+    head = ["work", "of", "cores of the brokers", "of the clients", "of Kafka's compiler"]
+    return ["Where the clients keep a core busy, they may be the limit.", table(head, rows)] if rows else []
+
+
+def _pythons(found: Found) -> list[str]:
+    rows = [
+        [_title(load, figure), _label(side), _figure(load, each, side, figure)]
+        + [
+            _spread(each.ratios(side, peer, figure))
+            for peer in (SYNCED if side.endswith(SYNCS) else RIVVEN, KAFKA)
+        ]
+        for load, each in found
+        for figure in load.figures
+        for side in each.samples
+        if side.startswith("Python") and KAFKA in each.samples
+    ]
+    head = ["work", "Rivven on", "figure", "ratio to the run's Python", "ratio to Kafka without syncs"]
+    return [table(head, rows)] if rows else []
+
+
+def _profiles(report: Report) -> list[str]:
+    rows, kinds = [], set()
+    wide = {side for side, (few, many) in _widening(report).items() if not WIDE_TO_NARROW.met(many / few)}
+    for load, each in _found(report):
+        missed = {target.side for target in each.missed(load.targets)} | (
+            wide if load.name == WIDE else set()
+        )
+        for side in (side for side in each.profiles if side in missed):
+            cells = (_shares(each.profiles[side][kind], count) for kind, count in SHARES_SHOWN.items())
+            rows.append([load.title, _label(side), *cells])
+            kinds.add("live" if load.traffic else load.title)
+    limits = [
+        f"- **{kind}:** {text}" for kind, text in LIMITS.items() if any(k.startswith(kind) for k in kinds)
+    ]
+    said = "Shares of the processor time in per cent, for the work that missed a target."
+    parts = [said, table(["work", "of", *SHARES_SHOWN], rows), "\n".join(limits)]
+    return [part for part in parts if part] if rows else []
+
+
+def _shares(shares: dict[str, float], count: int) -> str:
+    return ", ".join(
+        f"`{name.partition(' (')[0]}` {share:.0f}" for name, share in list(shares.items())[:count]
+    )

@@ -14,10 +14,11 @@ from pathlib import Path
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import ResourcePatternType
 
+from benches import calls
 from benches.compare import compare
 from benches.harness import measures
 from benches.harness.brokers import RELAXED, Rivven
-from benches.harness.checkouts import ROOT, Candidate
+from benches.harness.checkouts import OURS, ROOT, Candidate
 from benches.harness.report import Report
 from benches.harness.wire import error_codes, produce_request
 from benches.idle_loop import IdleLoop
@@ -34,6 +35,7 @@ from benches.scenarios import (
     record_checks,
     remote_reads,
     replication,
+    suites,
     tenants,
     tiering,
     tls_engines,
@@ -64,6 +66,14 @@ class Scenarios:
         self._number = 0
         self._stolen_before = 0.0
         self._beside: IdleLoop | None = None
+
+    def calls(self) -> None:
+        """Python calls and system calls for each batch."""
+        calls.measure(self._report, self._directory, [OURS])
+
+    def suites(self) -> None:
+        """The codec and the authorizers, without a broker."""
+        suites.measure(self._report, self._directory, self._seconds / 30)
 
     def growth(self) -> None:
         """The usual size beside ten times that."""

@@ -1,4 +1,4 @@
-"""Rivven beside Apache Kafka and beside an earlier commit, in turns, under the loads of `loads.py`."""
+"""Rivven beside Apache Kafka, in turns, under the loads of `loads.py`."""
 
 from __future__ import annotations
 
@@ -6,139 +6,154 @@ import shutil
 import time
 import traceback
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from benches.harness import measures
-from benches.harness.checkouts import Candidate
-from benches.harness.comparisons import DEFAULTS, EARLIER, KAFKA, RIVVEN, Comparison
-from benches.harness.loads import WARMING, Load, Turn, by_shape
-from benches.harness.profiles import SHOWN, busiest, profiled, python_stacks
-from benches.harness.report import Report
+from benches.harness.checkouts import OURS, Candidate
+from benches.harness.comparisons import ENCRYPTED, ENCRYPTING, KAFKA, RIVVEN, SYNCS, Comparison
+from benches.harness.loads import WARMING, WIDE, Load, Turn
+from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES, busiest, profiled, python_stacks
+from benches.harness.report import Report, number
 from benches.harness.sides import Side, kafka_side, rivven_side
 
-ROUNDS_MIN, ROUNDS, SECONDS = 5, 10, 0.5
+ROUNDS_MIN, SECONDS = 3, 0.5
 WARM_COMPILER_CORES = 0.05
 """Kafka is warm when the compiler threads of a node use less than this during a turn."""
-FIRST_WARM_UP_S, WARM_UP_S = {1: 80, 3: 190}, 12
-"""At most so long for each second of a turn, the first by nodes. What is left goes to the next load."""
-BESIDE_ROUNDS_S = 9
-"""About what a load takes to be prepared, warmed up and profiled."""
+FIRST_WARM_UP_S, WARM_UP_S = {1: 100, 3: 140}, 5
+"""At most so long for each second of a turn: before all loads, by nodes, and before each load."""
+SIDE_S, PREPARING_S = 9, 6
+"""About what a load takes with the least rounds: for each side and second of a turn, and beside that."""
+PROFILE_S, PROFILE_FUNCTIONS = 3, 30
+"""For each second of a turn; and how many are kept."""
 
 
 @dataclass
 class Turns:
-    """Measures loads that need the same number of nodes. Kafka is started once for all of them."""
+    """Measures loads that need the same number of nodes. Each broker is started once for all of them."""
 
     report: Report
     directory: Path
-    candidates: Mapping[str, Candidate]
     with_kafka: bool = True
+    beside: Candidate | None = None
+    other_python: Candidate | None = None
     seconds: float = SECONDS
-    rounds: int = ROUNDS
+    rounds: int | None = None
     profile_all: bool = False
 
     def measure(self, loads: Sequence[Load], planned_s: float) -> None:
-        """Each load gets as many rounds as fit into the planned time."""
-        self._end, self._left, size = time.monotonic() + planned_s, len(loads), loads[0].shape.size
-        self._warm_up_s = FIRST_WARM_UP_S[size] * self.seconds
-        with ExitStack() as whole:
-            kafka = {}
+        """A load gets fewer rounds when the planned time would not suffice for the loads after it."""
+        end, size = time.monotonic() + planned_s, loads[0].nodes
+        for load in loads:
+            self.report.lacks(load.name)
+        with ExitStack() as stack:
+            brokers = {RIVVEN: stack.enter_context(rivven_side(OURS, self.directory, size))}
+            self.report.machine["tls engine"] = brokers[RIVVEN].tls_engines[0]
+            if any(ENCRYPTED in load.sides for load in loads):
+                brokers[ENCRYPTING] = stack.enter_context(rivven_side(OURS, self.directory, size, True))
+            for guest in filter(None, (self.beside, self.other_python if size == 1 else None)):
+                with self._attempt(guest.name):
+                    brokers[guest.name] = stack.enter_context(rivven_side(guest, self.directory, size))
             if self.with_kafka:
-                kafka[KAFKA] = whole.enter_context(kafka_side(self.directory / f"kafka-{size}", size))
-                with ExitStack() as stack:
-                    turns = [stack.enter_context(each(kafka[KAFKA], 3 * self.seconds)) for each in WARMING]
-                    self._warm_up(turns, size)
-            for shape, group in by_shape(loads).items():
-                with ExitStack() as stack:
-                    sides = {
-                        key: stack.enter_context(rivven_side(candidate, self.directory, *shape))
-                        for key, candidate in self.candidates.items()
-                    }
-                    for load in group:
-                        self._attempt(load, sides | kafka)
+                brokers[KAFKA] = stack.enter_context(kafka_side(self.directory / "kafka", size))
+                self.report.machine["kafka"] = brokers[KAFKA].name
+                with self._attempt(f"warm-up-{size}"), ExitStack() as warming:
+                    turns = [
+                        warming.enter_context(load.on(brokers[KAFKA], KAFKA, 3 * self.seconds))
+                        for load in WARMING
+                    ]
+                    self._warm_up(turns, size, FIRST_WARM_UP_S[size])
+            # The short live rows go first, and so warm Kafka up further for the rows with targets.
+            loads = sorted(loads, key=lambda load: not (load.traffic and load.rounds == ROUNDS_MIN))
+            least_s = [len(load.sides) * SIDE_S * self.seconds + PREPARING_S for load in loads]
+            for place, load in enumerate(loads, 1):
+                with self._attempt(load.name):
+                    self._compare(load, brokers, end - sum(least_s[place:]))
 
-    def _attempt(self, load: Load, sides: Mapping[str, Side]) -> None:
+    @contextmanager
+    def _attempt(self, name: str) -> Iterator[None]:
         began = time.monotonic()
+        self.report.lacks(name)
         try:
-            self._compare(load, sides)
+            yield
+            self.report.incomplete.remove(name)
         except Exception:  # noqa: BLE001 - the other loads take too long to be thrown away
             traceback.print_exc()
-            self.report.incomplete.append(load.name)
-        self._left -= 1
-        print(f"{load.name:32}took {time.monotonic() - began:.0f} s", flush=True)
+        self.report.changed()
+        print(f"{name:30}took {time.monotonic() - began:.0f} s", flush=True)
 
-    def _compare(self, load: Load, sides: Mapping[str, Side]) -> None:
+    def _sides(self, load: Load, brokers: Mapping[str, Side]) -> dict[str, Side]:
+        guests = filter(None, (self.beside, self.other_python if load.on_other_python else None))
+        ours = [side for side in load.sides if side.removesuffix(SYNCS) == RIVVEN]
+        names = [*load.sides, *(side.replace(RIVVEN, guest.name) for guest in guests for side in ours)]
+        return {name: brokers[key] for name in names if (key := name.removesuffix(SYNCS)) in brokers}
+
+    def _compare(self, load: Load, brokers: Mapping[str, Side], end: float) -> None:
+        sides = self._sides(load, brokers)
         with ExitStack() as stack:
             turns = {
-                key: stack.enter_context(load.prepared(side, self.seconds)) for key, side in sides.items()
+                name: stack.enter_context(load.on(side, name, self.seconds)) for name, side in sides.items()
             }
-            names = {key: side.name for key, side in sides.items()}
-            if KAFKA in sides and load.kafkas_defaults:
-                turns[DEFAULTS] = stack.enter_context(load.kafkas_defaults(sides[KAFKA], self.seconds))
-                names[DEFAULTS] = "Kafka's defaults"
-            if KAFKA in sides:
-                self._warm_up([turns[key] for key in (KAFKA, DEFAULTS) if key in turns], load.shape.size)
-            for key in self.candidates:
-                turns[key]()
-            targets = {KAFKA: load.to_kafka, EARLIER: load.to_baseline}
-            found = Comparison(
-                load.name, load.title, load.unit, load.figures, names, {key: [] for key in turns}, targets
-            )
-            found.headline, found.tls_engines = load.headline, sides[RIVVEN].tls_engines
-            now = time.monotonic()
-            end = now + (self._end - now) / self._left - BESIDE_ROUNDS_S
-            for number in range(self.rounds):
-                # A row that looks worse gets all rounds, so that chance does not decide.
-                if number >= ROUNDS_MIN and time.monotonic() > end and not found.worse:
+            for name, turn in turns.items():
+                if name.startswith(KAFKA):
+                    self._warm_up([turn], load.nodes, WARM_UP_S)
+                else:
+                    turn()
+            found = Comparison(load.name, {name: [] for name in turns})
+            for count in range(self.rounds or load.rounds):
+                if count >= ROUNDS_MIN and not self.rounds and time.monotonic() > end:
                     break
-                for key in reversed(turns) if number % 2 else turns:
-                    found.samples[key].append(turns[key]())
-                    sides.get(key, sides.get(KAFKA)).wait_until_idle(measures.SETTLE_SECONDS)
+                for name in reversed(turns) if count % 2 else turns:
+                    found.samples[name].append(turns[name]())
+                    sides[name].wait_until_idle(measures.SETTLE_SECONDS)
             self.report.compared(found)
-            if self.profile_all or found.missed or found.worse:
-                found.profile = self._profile(load, sides[RIVVEN], turns[RIVVEN])
-                self.report.changed()
+            _print(load, found)
+            wanted = {each.side for each in found.missed(load.targets)}
+            for name in turns:
+                every = self.profile_all or (self.with_kafka and load.name == WIDE)
+                if name in wanted or (every and name.startswith(RIVVEN)):
+                    found.profiles[name] = self._profile(sides[name], turns[name])
+                    for kind, shares in found.profiles[name].items() if self.profile_all else ():
+                        print(f"{name}; % {kind}:", *(f"{n:6.1f} {f}" for f, n in shares.items()), sep="\n")
 
-    def _warm_up(self, turns: Sequence[Turn], size: int) -> None:
-        """One calm turn may be only a pause of the compiler."""
-        calm, deadline = 0, time.monotonic() + self._warm_up_s + WARM_UP_S * self.seconds
-        while calm < 2 and time.monotonic() < deadline:
+    def _warm_up(self, turns: Sequence[Turn], size: int, turn_lengths: float) -> None:
+        deadline = time.monotonic() + turn_lengths * self.seconds
+        while True:
             samples = [turn() for turn in turns]
             rests = all(each.compiler < WARM_COMPILER_CORES * size * each.wall for each in samples)
-            calm = calm + 1 if rests else 0
-        self._warm_up_s = max(0, deadline - time.monotonic())
+            if rests or time.monotonic() > deadline:
+                return
 
-    def _profile(self, load: Load, side: Side, turn: Turn) -> list[str]:
-        """One more turn under perf, as cells of a table. More libraries and functions are only printed."""
-        if shutil.which("py-spy"):
-            with python_stacks(side.pids[0], self.directory / "stacks") as stacks:
-                turn()
-                turn()
-            for title, shares in zip(("with callees", "alone"), busiest(stacks), strict=True):
-                print(f"% of {stacks.total()} samples of the loop, {title}:")
-                print(*(f"{share:6.1f} {name}" for name, share in shares.most_common(30)), sep="\n")
-        if shutil.which("perf") is None:
-            self.report.note("profiles: perf is not installed")
-            return []
-        pids = [each for pid in side.pids for each in measures.family(pid)]
-        with profiled(pids) as hits:
-            sample = turn()
-        hits = [hit for hit in hits if 0 <= hit.time - sample.began <= sample.wall]
-        parts = Counter(hit.part for hit in hits)
-        functions = Counter(f"`{hit.function}`" for hit in hits if hit.function != "[unknown]")
-        if not functions:
-            self.report.note("profiles: perf took no samples")
-            return []
+    def _profile(self, side: Side, turn: Turn) -> dict[str, dict[str, float]]:
+        """More turns: all processes under perf, and the first node's event loop under py-spy."""
+        hits, stacks, samples = [], Counter(), []
+        with ExitStack() as stack:
+            if shutil.which("perf"):
+                hits = stack.enter_context(
+                    profiled(each for pid in side.pids for each in measures.family(pid))
+                )
+            if shutil.which("py-spy"):
+                stacks = stack.enter_context(python_stacks(side.pids[0], self.directory / "stacks"))
+            end = time.monotonic() + PROFILE_S * self.seconds
+            while not samples or time.monotonic() < end:
+                samples.append(turn())
+        parts = Counter(hit.part for hit in hits if any(0 <= hit.time - s.began <= s.wall for s in samples))
+        for tool, counted in (("perf", parts), ("py-spy", stacks)):
+            if not counted:
+                self.report.note(f"a profile lacks the samples of `{tool}`, which is missing or was refused")
+        libraries = Counter({part: 100 * count / parts.total() for part, count in parts.items()})
+        kinds = zip((LIBRARIES, WITH_CALLEES, ALONE), (libraries, *busiest(stacks)), strict=True)
+        return {kind: dict(shares.most_common(PROFILE_FUNCTIONS)) for kind, shares in kinds}
 
-        def share(count: int) -> str:
-            return f"{100 * count / len(hits):.0f}"
 
-        for counted in (parts, functions):
-            shown = ", ".join(f"{name} {share(count)} %" for name, count in counted.most_common(4))
-            print(f"{load.name:32}{'profile':18}{shown}")
-        counts = [parts[name] for name in SHOWN]
-        most, count = functions.most_common(1)[0]
-        return [*map(share, [*counts, len(hits) - sum(counts)]), most, share(count)]
+def _print(load: Load, found: Comparison) -> None:
+    for side, samples in found.samples.items():
+        figures = (
+            f"{number(load.shown(found.median(side, each), each))} {load.unit_of(each)}"
+            for each in load.figures
+        )
+        cores = (f"{who} {found.cores(side, who):.2f}" for who in ("broker", "client", "compiler"))
+        said = f"{', '.join(figures)}; {len(samples)} turns; cores: {', '.join(cores)}"
+        print(f"{load.name:30}{side:28}{said}", flush=True)

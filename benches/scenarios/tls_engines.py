@@ -36,7 +36,9 @@ def measure(report: Report, directory: Path) -> None:
                 raise RuntimeError(f"the brokers run TLS on {engines}; build the wheel first")
             for load in select(ROWS):
                 with ExitStack() as clients:
-                    turns = [clients.enter_context(load.prepared(side, SECONDS)) for side in sides]
+                    turns = [
+                        clients.enter_context(load.on(side, load.targets[0].side, SECONDS)) for side in sides
+                    ]
                     for turn in turns:  # This warms them up.
                         turn()
                     for first in places:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import signal
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
@@ -16,9 +17,18 @@ from benches.__main__ import NAMES, run_apart
 from benches.compare import ROWS
 from benches.harness import measures, results
 from benches.harness.checkouts import ROOT
-from benches.harness.comparisons import DEFAULTS, EARLIER, KAFKA, RIVVEN, Comparison, Sample, verdict
-from benches.harness.loads import LOADS, select
-from benches.harness.plot import Ratio, plot
+from benches.harness.comparisons import (
+    KAFKA,
+    KAFKA_SYNCED,
+    RIVVEN,
+    SYNCED,
+    Comparison,
+    Sample,
+    Target,
+    verdict,
+)
+from benches.harness.loads import LOADS, NARROW, select
+from benches.harness.profiles import ALONE, LIBRARIES, LOOP, WITH_CALLEES, busiest
 from benches.harness.report import Report
 from tests.architecture.test_wording import avoided, long_sentences
 
@@ -33,14 +43,28 @@ def test_a_verdict_needs_nine_of_ten_pairs() -> None:
 
 def test_rows_are_selected_by_whole_words() -> None:
     assert [load.name for load in select(["connections-50"])] == ["connections-50"]
-    assert {load.title.split(",")[0] for load in select(ROWS)} == {load.title.split(",")[0] for load in LOADS}
     with pytest.raises(ValueError, match="parked-1000"):
         select(["fetch", "park"])
 
 
-def test_less_time_and_more_speed_are_better() -> None:
-    drawn = plot("Kafka", [Ratio("time", [0.25], 0.5, False), Ratio("speed", [0.25], 0.5, True)])
-    assert ">4.00<" in drawn and ">0.25 missed<" in drawn
+def test_the_quick_comparison_has_each_kind_of_load_and_every_live_target() -> None:
+    quick = select(ROWS)
+    kinds = [{load.title.split(",")[0] for load in loads if not load.traffic} for loads in (quick, LOADS)]
+    assert kinds[0] == kinds[1]
+    assert all(load in quick for load in LOADS if load.traffic and load.targets)
+
+
+def test_less_time_and_more_speed_meet_a_target() -> None:
+    assert Target("cost", 0.5).met(0.25) and not Target("cost", 0.5).met(0.75)
+    assert Target("rate", 0.5).met(0.75) and not Target("rate", 0.5).met(0.25)
+
+
+def test_a_profile_names_the_functions_where_time_divides() -> None:
+    loop = ("main", "Runner.run (runners.py)")
+    stacks = Counter({(*loop, "serve", "append", "write"): 2, (*loop, "serve", "append"): 4, loop: 4})
+    with_callees, alone = busiest(stacks)
+    assert with_callees == {"append": 60, "write": 20}
+    assert +alone == {"append": 40, "write": 20, LOOP: 40}
 
 
 @pytest.fixture
@@ -70,34 +94,60 @@ def test_the_pages_show_only_what_was_measured() -> None:
     assert all(f"`{name}`" in (ROOT / "docs/operate/speed.md").read_text() for name in NAMES)
 
 
-def test_a_run_writes_the_headline_and_its_verdicts_into_the_pages(root: Path) -> None:
+def whole_run() -> Report:
+    """Without syncs Rivven takes half of Kafka's time, and with them twice that time."""
     report = Report("make bench")
-    names = {RIVVEN: "Rivven", KAFKA: "Kafka 4", DEFAULTS: "Kafka's defaults", EARLIER: "abc"}
+    report.machine |= {"kafka": "Kafka 4", "tls engine": "rustls"}
+    profile = {kind: {"append (log.py)": 40.0} for kind in (LIBRARIES, WITH_CALLEES, ALONE)}
     for load in LOADS:
-        rates = {RIVVEN: 200, KAFKA: 100, EARLIER: 400 if load.name == "java-default-fetch" else 200}
+        times = {side: {KAFKA: 2, RIVVEN: 1, KAFKA_SYNCED: 16}.get(side, 4) for side in load.sides}
+        times |= {"Python 3.13": 0.5} if load.on_other_python else {}
         samples = {
-            side: [Sample(wall=1, broker=1, work=rate, rate=rate, p50=1, p99=2)] * 5
-            for side, rate in (rates | ({DEFAULTS: 800} if load.kafkas_defaults else {})).items()
+            side: [Sample(wall=1, broker=time, work=1e4, rate=400 / time, p50=1e3 * time, p99=3e3 * time)] * 3
+            for side, time in times.items()
         }
-        targets = {KAFKA: load.to_kafka, EARLIER: load.to_baseline}
-        facts = (load.name, load.title, load.unit, load.figures, names, samples, targets, load.headline)
-        report.compared(Comparison(*facts, ["rustls"], ["1"] * 7))
+        report.compared(Comparison(load.name, samples, {RIVVEN: profile, SYNCED: profile}))
     report.add("start", "Rivven", "to the first accepted produce", 0.4, "s")
     report.add("start", "Rivven", "idle memory", 81, "MB", "<= 80")
-    text = written(report, root)
+    return report
+
+
+def test_the_headline_is_beside_a_kafka_without_syncs_and_shows_where_we_lose(root: Path) -> None:
+    page = written(whole_run(), root)
     assert_pages_show_the_results(root)
-    readme, page = (root / results.README).read_text(), text
-    speed, processor_time = readme.split("| processor time (less is better) |")
-    assert "| three replicas, encrypted |" + " 2.00 |" * 4 in speed
-    assert "| three replicas, encrypted |" + " 0.50 |" * 4 in processor_time
-    assert "`rustls`" in readme and "0.25 to 0.25 times" in readme and "## Limits" in readme
-    assert "| produce, librdkafka, one node: speed | Kafka 4 | 2.00 | >= 1.7 |" in page
-    assert "| produce, Java, three replicas: processor time | abc | 1.00 | <= 0.7, **missed** |" in page
-    assert "idles at 81 MB" in readme and "| 81.00 | <= 80, **missed** |" in page
-    assert "spread: 2 of" in page and "- fetch, Java, one node: speed" in page
-    assert text.count("| worse |") == 2 and "incomplete" not in text
-    assert not avoided(readme + page) and not long_sentences(page)
-    assert len(json.loads((root / "benches/results.json").read_text())["comparisons"]) == len(LOADS)
+    readme = (root / results.README).read_text()
+    assert (
+        "| 100 partitions, 5,000 records/s: delay, ms p50 | 2.00 | 1.00 (0.50) | 4.00 (**2.00**) |" in readme
+    )
+    assert "| produce, Java: speed, MB/s | 200 | 400 (2.00) | 100 (**0.50**) |" in readme
+    assert "Kafka, synced" not in readme and "idles at 81 MB" in readme and "## Limits" in readme
+    synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
+    assert "| produce, Java: speed, MB/s | Rivven, synced | 100 | 25.00 | 4.00 (" in synced
+    assert "| Python 3.13, no sync | 0.50 | 0.50 (0.50 to 0.50) | 0.25 (" in page
+    assert "incomplete" not in page and not avoided(readme + page) and not long_sentences(page)
+    drawn = ElementTree.parse(root / results.PLOT).getroot()
+    assert {"200", "20,000", "Kafka, no sync: p50", "Rivven, synced: p99"} <= set(drawn.itertext())
+
+
+def test_a_missed_target_is_marked_and_has_its_profile(root: Path) -> None:
+    report = whole_run()
+    for sample in report.comparisons[NARROW].samples[RIVVEN]:
+        sample.broker = 0.5
+    page, row = written(report, root), "| 1,000 partitions, 5,000 records/s"
+    assert f"{row}: delay, ms p50 | Rivven, no sync | Kafka, no sync | 0.50 | <= 1 |" in page
+    assert "| Rivven, synced | Kafka, no sync | 2.00 | <= 1.5, **missed** |" in page
+    assert "| Rivven, no sync | 50.00 | 100 | 2.00 | <= 1.3, **missed** |" in page
+    assert "| 100 partitions, 5,000 records/s | Rivven, synced | `append` 40 |" in page
+    assert "| 100 partitions, 5,000 records/s | Rivven, no sync | `append`" not in page
+    assert "- **live:**" in page
+
+
+def test_saved_results_give_the_same_pages_and_take_a_later_figure(root: Path) -> None:
+    page = written(whole_run(), root)
+    saved = results.read(root)
+    assert written(saved, root) == page
+    saved.add("start", "Rivven", "idle memory", 79, "MB", "<= 80")
+    assert "81.00" not in written(saved, root) and "idles at 79 MB" in (root / results.README).read_text()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
