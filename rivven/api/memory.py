@@ -62,7 +62,9 @@ class MemoryBudget:
         `floor` is one batch, so the overrun is bounded by connections times the largest message.
         """
         shares, total = self._shares, self.total_bytes - self.cached_bytes
-        shared = min(wanted, max(0, total - shares.used) // FAIR_SHARE, shares.room(who, total))
+        shared = min(wanted, max(0, total - shares.used) // FAIR_SHARE)
+        if not shares.fits(who, shared, total):
+            shared = shares.room(who, total)
         return Lease(self, who, max(shared, min(floor, wanted)), shared)
 
     def take_whole(self, size: int, granted: Callable[[Lease], None], who: Hashable = None) -> None:

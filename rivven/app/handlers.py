@@ -71,7 +71,9 @@ def serve_kafka(
     responses = MemoryBudget(s.config.limits.response_memory_bytes)
     assert s.storage.directory is not None
     s.storage.directory.hot_memory.budget = responses
-    s.metrics.watch_memory(lambda: requests.used_bytes, lambda: responses.used_bytes)
+    s.metrics.watch_memory(
+        lambda: requests.used_bytes, lambda: responses.used_bytes, lambda: responses.cached_bytes
+    )
     limiting = Limiting(s.config, s.metadata, s.clock, s.metrics)
     s.handles = handles = TopicHandles(
         s.replicas,

@@ -80,7 +80,8 @@ class Ledger:
 
     def fits(self, who: Hashable, amount: int, bound: int) -> bool:
         """Whether this principal may take `amount` more. Taking nothing, or giving back, always fits."""
-        return amount <= self.room(who, bound)
+        # In a pool that stays three quarters empty, no share is reached.
+        return 4 * (self.used + amount) <= bound or amount <= self.room(who, bound)
 
     def add(self, who: Hashable, amount: int = 1) -> None:
         """Count what a principal takes, or gives back if `amount` is negative. Nothing is checked here, so

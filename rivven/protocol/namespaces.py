@@ -87,9 +87,11 @@ class Translation:
 
     def local(self, stored: str) -> str:
         """The reverse of `stored`. Raises `ForeignName` for a name of another namespace."""
+        if self.prefix and stored.startswith(self.prefix):
+            return stored[len(self.prefix) :]
         if stored and not self.owns(stored):
             raise ForeignName
-        return stored[len(self.prefix) :] if self.prefix else local(stored)
+        return local(stored)
 
     def knows(self, stored: str) -> bool:
         """Whether `local_topic` has a name for the topic."""

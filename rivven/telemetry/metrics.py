@@ -134,8 +134,11 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         """Metrics that clients have pushed were sent to the collector, or were lost."""
         self._client_pushes.labelled(result).value += count
 
-    def watch_memory(self, requests: Callable[[], float], responses: Callable[[], float]) -> None:
-        """Set the sources for the bytes of requests and answers in flight."""
+    def watch_memory(
+        self, requests: Callable[[], float], responses: Callable[[], float], tails: Callable[[], float]
+    ) -> None:
+        """Set the sources for the bytes of requests and answers in flight, and of the newest batches."""
+        self._hot_tail.source = tails
         self._request_memory.source = requests
         self._response_memory.source = responses
 
@@ -165,6 +168,9 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         ).labelled()
         self._response_memory = self._gauge(
             "rivven_response_memory_bytes", "Memory held by answers in flight."
+        ).labelled()
+        self._hot_tail = self._gauge(
+            "rivven_hot_tail_bytes", "Memory held by the newest batches, for consumers at the tail."
         ).labelled()
 
     def _define_requests(self) -> None:

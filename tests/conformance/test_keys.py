@@ -194,6 +194,19 @@ class TestShredding:
             assert client.values(keeper) == [b"kept"]
         (keys.place / "c.json").unlink()
 
+    def test_shredding_empties_the_memory_of_the_newest_batches(
+        self, broker: ShippedBroker, admin: Client, keys: KeysCommand
+    ) -> None:
+        def held() -> float:
+            return float(broker.metrics().partition("\nrivven_hot_tail_bytes ")[2].split()[0])
+
+        name = admin.create_topic()
+        for _ in range(8):  # The other topics of this broker hold less.
+            admin.produced(name, bytes(500_000))
+        assert held() > 4_000_000
+        keys.web.post("/v1/keys/shred", {"topic": name})
+        assert held() < 4_000_000
+
     def test_a_certificate_that_was_changed_proves_nothing(
         self, admin: Client, keys: KeysCommand, topic: str
     ) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from rivven.core.shares import Ledger, room
@@ -39,3 +41,13 @@ def test_a_pool_above_its_bound_admits_nothing_but_takes_back():
     ledger.add("a", 500)
     assert not ledger.fits("b", 1, 100)
     assert ledger.fits("a", 0, 100) and ledger.fits("a", -1, 100)
+
+
+def test_fits_agrees_with_room():
+    chance, holders = random.Random(1), ["a", "b", "@x/p/User:a", "@x/p/User:b", "@y/p/User:a", "@z/p/User:a"]
+    for _ in range(3000):
+        ledger, bound = Ledger(), chance.choice([1, 4, 5, 9, 40, 1000])
+        for who in chance.sample(holders, chance.randrange(5)):
+            ledger.add(who, chance.randint(0, bound // 5))
+        who, amount = chance.choice(holders), chance.randint(-1, bound // 3 + 1)
+        assert ledger.fits(who, amount, bound) == (amount <= ledger.room(who, bound))

@@ -88,7 +88,7 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.remote_faults("denied", 2)
     metrics.watch_tiering(lambda: 7, lambda: 8, lambda: 9)
     metrics.watch_compaction({name: partial(float, value) for value, name in enumerate(COMPACTION_TOTALS)})
-    metrics.watch_memory(lambda: 1.0, lambda: 2.0)
+    metrics.watch_memory(lambda: 1.0, lambda: 2.0, lambda: 3.0)
     metrics.watch_coordinators(ids=lambda: 1, open=lambda: 2, oldest=lambda: 3, id_bytes=lambda: 4)
     metrics.watch_coordinators(member_bytes=lambda: 5, offset_bytes=lambda: 6)
     metrics.transaction_ended(True)
@@ -192,6 +192,7 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_check_damaged_partitions_total": {(): 9},
         "rivven_request_memory_bytes": {(): 1},
         "rivven_response_memory_bytes": {(): 2},
+        "rivven_hot_tail_bytes": {(): 3},
         "rivven_partitions": {(): 3},
         "rivven_partitions_offline": {(): 4},
         "rivven_partitions_led": {(): 1},
