@@ -404,6 +404,13 @@ class FetchSessions:
         if session.id != NO_SESSION:
             if session.holder is None:
                 return NO_SESSION  # somebody ended it meanwhile
+            if (
+                session.size == session.counted
+                and 4 * self._counts.used <= self._sessions_max
+                and 4 * self._partitions.used <= self._partitions_max
+            ):  # Nobody can be above their share of pools that are so empty.
+                self._sessions[session.id], session.used_s = self._sessions.pop(session.id), now_s
+                return session.id
             self.forget(session)
         count = session.size
         if not 0 < count <= PARTITIONS_OF_ONE_MAX or not self._has_room(session.owner, count, now_s):
