@@ -241,7 +241,9 @@ class FetchHandler:
         near = topology.nearer_than_this(rack, context.session.listener) if topology and rack else None
         # A follower's progress wakes nobody, and the bridge policy decides for every partition.
         may_rest = not near and not context.bridged
-        view = (self._handles.replicas.version, committed_only, may_rest)
+        # Only a client that names its rack is sent to followers, which serve while this node is informed.
+        facts = (self._handles.commits, topology.informed, topology.cut_off) if topology and rack else None
+        view = (self._handles.replicas.version, committed_only, may_rest, facts)
         outdated, session.view = view != session.view, None
         answer_now = denied = False
         for topic in session.topics.values():
@@ -262,8 +264,8 @@ class FetchHandler:
             if final is not None:
                 want.entry, answer_now = final, True
             elif may_rest and want.asked.fetch_offset >= (partition := want.partition).high_watermark:
-                if not partition.leads:
-                    pass  # Whether a follower may serve depends on more than what wakes.
+                if not partition.leads and (facts is None or want.asked.last_fetched_epoch >= 0):
+                    pass  # A follower learns of epochs by appends, which wake nobody.
                 elif sessionless:
                     want.entry = _entry(partition, committed_only)
                     del session.due[want]

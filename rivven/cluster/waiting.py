@@ -101,7 +101,7 @@ class Wakeable(Protocol):
     stable offset. It is also woken when the replica begins or ceases to lead, when the partition is renamed,
     deleted or offline, when its log was truncated or replaced, and after a download. A wake may be spurious.
 
-    An append, a change of the ISR and a change of settings wake nobody.
+    An append and a change of settings wake nobody. A change of the ISR wakes only a follower's waiters.
     """
 
     def wake(self, partition: object, /) -> None: ...

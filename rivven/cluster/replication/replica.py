@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Protocol
 from uuid import UUID
 
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.partition import Partition
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.waiting import Committed, CommitWaiters
@@ -99,6 +100,12 @@ class Replica(Partition):
         return self.log.leader_epoch if self.row is None else self.row.leader_epoch
 
     # -- roles -----------------------------------------------------------------------------------------------
+
+    def take_row(self, row: PartitionRow | None) -> None:
+        """Adopts a partition state. The state decides whether a follower may serve its consumers."""
+        old, self.row = self.row, row
+        if row is not old and not self.leads:
+            self._wake_fetches()
 
     def lead(self, leadership: Leadership) -> None:
         """Makes the replica the leader. It does no I/O, so thousands of partitions can fail over at once."""

@@ -190,7 +190,8 @@ class Replication:
         old, row, node_id = replica.row, self._row_of(replica), self._membership.node_id
         node_epoch = 0 if row is None else self._membership.epoch
         same_start = replica.node_epoch == node_epoch
-        replica.manager, replica.row, replica.node_epoch = self, row, node_epoch
+        replica.manager, replica.node_epoch = self, node_epoch
+        replica.take_row(row)
         if row is not None and replica.log.leader_epoch > row.leader_epoch and replica.online:
             replica.dispute(
                 f"it has leader epoch {replica.log.leader_epoch}, the cluster only {row.leader_epoch}"

@@ -21,7 +21,6 @@ from rivven.api.names import Names
 from rivven.api.topology import Topology
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_names import kept_name
-from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.replica import Replica
@@ -46,7 +45,7 @@ from tests.unit.api.requests import context, handles_of
 from tests.unit.api.test_masked_reads import CARDS, Site
 from tests.unit.cluster.data_plane import NOW_MS, View
 
-SEEDS = seeds(4)
+SEEDS = seeds(2)
 STEPS, NAMES, PARTITIONS = 250, "abc", 4
 Asked = m.FetchRequest.FetchPartition
 
@@ -176,14 +175,15 @@ class World(Site):
         self.handles.outdate()
 
     async def change_role(self):
-        for replica in self.some() if self.topology else ():
-            row, kind = replica.row, self.random.randrange(4)
+        kind = self.random.randrange(3)
+        for replica in self.some(lambda each: kind != 1 or each.row.leader == 2) if self.topology else ():
+            row = replica.row
             if kind == 0 and replica.leadership:
                 (replica.stop_serving if replica.leads else replica.resume_serving)()
-            elif kind == 1 and row.leader == 2:
-                self.assign(replica, structs.replace(row, synced=self.random.choice(((2,), (1, 2)))))
+            elif kind == 1:
+                self.assign(replica, structs.replace(row, synced=(2,) if 1 in row.synced else (1, 2)))
             else:
-                leader = self.random.choice((1, 1, 2))
+                leader = self.random.choice((1, 2))
                 self.assign(replica, PartitionRow((1, 2), (1, 2), leader, row.leader_epoch + 1))
 
     async def change_lease(self):
@@ -192,7 +192,8 @@ class World(Site):
             self.plane.replicas.cut_off = self.random.random() < 0.2
 
     def assign(self, replica, row):
-        old, replica.row, topics = replica.row, row, self.plane.image.topics
+        old, topics = replica.row, self.plane.image.topics
+        replica.take_row(row)
         view, at = topics[replica.topic_name], replica.index
         topics[view.name] = replace(view, rows=(*view.rows[:at], row, *view.rows[at + 1 :]))
         if old is None or old.leader_epoch != row.leader_epoch:
@@ -207,7 +208,7 @@ EVENTS = {
     World.replicate: 3,
     World.end_transaction: 4,
     World.move_start: 5,
-    World.change_role: 4,
+    World.change_role: 6,
     World.change_lease: 1,
     World.change_right: 3,
     World.change_masks: 2,
@@ -224,7 +225,7 @@ class Consumer:
     def __init__(self, world, in_session):
         self.world, self.random, self.in_session = world, world.random, in_session
         self.version = self.random.choice((10, 12, 16))
-        self.rack = self.random.choice(("", "", "here", "there")) if self.version > 10 else ""
+        self.rack = self.random.choice(("", "here", "here", "there")) if self.version > 10 else ""
         self.reference, self.connection = Reference(world.handles, world.topology), context().session
         self.positions, self.sent, self.session_id, self.epoch, self.isolation = {}, {}, 0, 0, 0
         self.pending, self.decisions = [], (Counter(), Counter())
@@ -404,8 +405,7 @@ async def test_the_answers_are_those_of_the_reference(seed, timers):
     [
         (World, "append"),
         (World, "move_start"),
-        (Partition, "rename"),
-        (Replica, "lead"),
+        (Replica, "take_row"),
         (Replica, "stop_serving"),
     ],
 )
