@@ -52,7 +52,7 @@ _LOG_START_SINCE = 5
 _int32 = Struct(">i")
 _index_and_length = Struct(">ii").unpack_from
 _index_and_varint = Struct(">iBB").unpack_from
-_pack_size_and_number = Struct(">ii").pack_into
+_size_and_number = Struct(">ii").pack
 _MALFORMED = (ProtocolError, *FOREIGN_BYTES_ERRORS)
 _COUNTS = (
     [_int32.pack(count) for count in range(BATCHES_MAX + 1)],
@@ -93,7 +93,7 @@ class RepeatedProduce:
         self._asked_id = topic.topic_id if version >= TOPIC_IDS_SINCE else None
         self._acks, self._timeout_ms = request.acks, request.timeout_ms
         self._action = Action(Operation.WRITE, ResourceType.TOPIC, topic.name)
-        self._flexible = is_flexible(ApiKey.PRODUCE, version)
+        flexible = is_flexible(ApiKey.PRODUCE, version)
         self._pause = 0
         name = topic.name if context.translation is None else context.translation.local_topic(topic.name)
         empty = m.ProduceRequest.PartitionProduceData(records=b"")
@@ -102,14 +102,15 @@ class RepeatedProduce:
         frame = request_header_bytes(RequestHeader(ApiKey.PRODUCE, version, 0, context.client_id))
         frame += write_request(ApiKey.PRODUCE, version, bare)
         # The count of partitions, the index, the length and three sets of tags follow the head.
-        self._count_at = len(frame) - (9 if self._flexible else 12)
+        self._count_at = len(frame) - (9 if flexible else 12)
         self.start, self.head = frame[:4], frame[8 : self._count_at]
         self.front = Struct(f">4si{len(self.head)}s")
-        self._split = _split_flexible if self._flexible else _split_classic
+        self._split = _split_flexible if flexible else _split_classic
+        self._counts = _COUNTS[flexible]
         one, other, two = (self._template(*indexes) for indexes in ([0], [-1], [0, 0]))
         entry_at = next(at for at, byte in enumerate(other) if byte != one[at])
         offsets_end, entry_end = entry_at + calcsize(_ENTRY), entry_at + len(two) - len(one)
-        self._answer_head = one[: entry_at - (1 if self._flexible else _int32.size)]
+        self._answer_head = one[8 : entry_at - len(self._counts[1])]
         self._entry_tail, self._answer_tail = one[offsets_end:entry_end], one[entry_end:]
         self._pack_entry = Struct(f"{_ENTRY}{len(self._entry_tail)}s").pack
 
@@ -147,12 +148,14 @@ class RepeatedProduce:
         topic = self._handler.handles.get(context, self._name)
         found = topic.check(indexes, batches, self._asked_id, acks, context.api_version, now_ms)
         partitions: list[Partition] = []
+        size = 0
         for batch in found:
             if not isinstance(batch, tuple) or batch[3] is not None or batch[0].slots:
                 cheap = not isinstance(batch, tuple) and batch.code in _BEFORE_THE_BATCH and len(found) == 1
                 self._pause = 0 if cheap else PAUSE_REQUESTS
                 return False
             partitions.append(batch[0])
+            size += len(batch[1])
         if not context.access.grants_one(self._action):
             self._pause = PAUSE_REQUESTS
             return False
@@ -160,7 +163,7 @@ class RepeatedProduce:
         topic.append(enumerate(found), wait, acks, now_ms)  # type: ignore[arg-type]  # None was refused.
         quotas, settle = topic.quotas, None
         if quotas is not None:
-            settle = quotas.charge(sum(map(len, batches)), perf_counter() - started, mute)
+            settle = quotas.charge(size, perf_counter() - started, mute)
         if wait.outstanding:
             answer = partial(self._answer, number, partitions, settle, produced)
             wait.then(partial(guarded, answer, failed, wait), self._handler.timers, self._timeout_ms)
@@ -181,18 +184,20 @@ class RepeatedProduce:
             close_on_error(self._context, wait)
             produced(None)
             return
-        answer, pack, tail = bytearray(self._answer_head), self._pack_entry, self._entry_tail
-        answer += _COUNTS[self._flexible][len(partitions)]
-        for position, outcome in enumerate(wait.outcomes):
+        entries: list[bytes] = []
+        for outcome in wait.outcomes:
             if throttle_ms or not isinstance(outcome, tuple):
                 produced(self._unusual_answer(number, partitions, wait, throttle_ms))
                 return
-            partition = partitions[position]
-            offset, time_ms = outcome.base_offset, outcome.log_append_time_ms
-            answer += pack(partition.index, 0, offset, time_ms, partition.log_start_offset, tail)
-        answer += self._answer_tail
-        _pack_size_and_number(answer, 0, len(answer) - _int32.size, number)
-        produced([answer])
+            partition = partitions[len(entries)]
+            offset, time_ms, start = (
+                outcome.base_offset,
+                outcome.log_append_time_ms,
+                partition.log_start_offset,
+            )
+            entries.append(self._pack_entry(partition.index, 0, offset, time_ms, start, self._entry_tail))
+        body = self._answer_head + self._counts[len(entries)] + b"".join(entries) + self._answer_tail
+        produced([_size_and_number(len(body) + 4, number) + body])
 
     def _unusual_answer(
         self, number: int, partitions: list[Partition], wait: RequestWait, throttle_ms: int
@@ -219,7 +224,7 @@ def _split_classic(frame: memoryview, at: int) -> _Split | None:
         return None
     at += 4
     indexes, batches = [], []
-    for _ in range(count):
+    while (count := count - 1) >= 0:
         index, length = _index_and_length(frame, at)
         if length < HEADER_BYTES:
             return None
@@ -235,7 +240,7 @@ def _split_flexible(frame: memoryview, at: int) -> _Split | None:
     if not 0 < count - 1 <= BATCHES_MAX:
         return None
     indexes, batches = [], []
-    for _ in range(count - 1):
+    while (count := count - 1) > 0:
         index, low, high = _index_and_varint(frame, at)
         if low < 0x80:
             length, at = low, at + 5

@@ -211,12 +211,12 @@ class TopicHandle:
             partition, records = hosted.get(indexes[position]), batches[position]
             try:
                 if partition is None or partition.kept or partition.deleted or not partition.leads:
-                    partition, header = shared.replicas.leader(self.name, indexes[position]), None
+                    partition = self.leader(indexes[position])
+                elif transactional:  # Otherwise `append` is the first to use the log, and checks it.
+                    partition.check_online()
                 if header is None or records is None:
                     checked.append(self._examine(partition, records, api_version, replicated, transactional))
                     continue
-                if transactional:  # Otherwise `append` is the first to use the log, and checks it.
-                    partition.check_online()
                 if replicated:
                     partition.check_replicas()
                 checked.append((partition, records, header, None))
@@ -251,7 +251,6 @@ class TopicHandle:
         """Check a batch that the compiled checks have not accepted. Raises the error for its producer."""
         shared, config, rules = self._shared, self.config, self._checks
         assert config is not None
-        partition.check_online()
         if records is None:
             raise InvalidRecord("no record batch")
         header = validate_produce(
@@ -269,6 +268,8 @@ class TopicHandle:
             header = header._replace(max_timestamp=largest)
         if self._ruled:
             opening = partial(self._apply_rules, partition, header, records, opening)
+        if opening is not None:
+            partition.check_online()
         return partition, records, header, opening
 
     async def _apply_rules(

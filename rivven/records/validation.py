@@ -110,7 +110,7 @@ def validate_produce(
         raise BatchTooLarge(f"the batch has {size} bytes, the limit is {config.max_message_bytes}")
     if crc32c(records[_CRC_AT:]) != crc:
         raise CorruptMessage("the batch's CRC does not match its bytes")
-    if attributes:
+    if not 0 <= attributes <= LZ4:  # Every version knows these codecs, and no other bit is set.
         _check_attributes(attributes, api_version)
         if attributes & TRANSACTIONAL and (not transactional or producer < 0):
             raise InvalidRecord("a transactional batch needs a transactional id and a producer id")
