@@ -386,11 +386,17 @@ class DurableEnds:
 
     def move(self, ends: dict[bytes, int]) -> None:
         """Like `put`, but changes only the durable end offsets, of the partitions with these names."""
-        image, slots = self._image, [self._slots.get(name) or self._add(name) for name in ends]
-        for slot, end in zip(slots, ends.values(), strict=True):
+        image, slots = self._image, self._slots
+        first, last = len(image), 0
+        for name, end in ends.items():
+            slot = slots.get(name) or self._add(name)
             _end.pack_into(image, slot + _END_AT, end)
             _crc.pack_into(image, slot + _CRC_AT, crc32c(image[slot : slot + _CRC_AT]))
-        self._touch(min(slots), max(slots))
+            if slot < first:
+                first = slot
+            if slot > last:
+                last = slot
+        self._touch(first, last)
 
     def lower(self, key: PartitionKey, durable_end: int) -> Job:
         """Lower a durable end offset. Returns a job for the commit thread that syncs the change or raises

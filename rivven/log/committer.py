@@ -13,7 +13,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
@@ -34,7 +33,6 @@ class Syncing(Protocol):
     def sync(self) -> None: ...
 
 
-@dataclass(slots=True)
 class SyncPlan:
     """The files, directories and jobs that one round must complete to make its members durable.
 
@@ -42,11 +40,14 @@ class SyncPlan:
     OSError). A job that fails for lack of a file descriptor is retried.
     """
 
-    files: list[Syncing] = field(default_factory=list)
-    directories: list[str] = field(default_factory=list)
-    jobs: list[Job] = field(default_factory=list)
-    ends: dict[bytes, int] = field(default_factory=dict)
-    """The offsets up to which the round makes logs durable, by `checkpoint.name_of`."""
+    __slots__ = ("directories", "ends", "files", "jobs")
+
+    def __init__(self) -> None:
+        self.files: list[Syncing] = []
+        self.directories: list[str] = []
+        self.jobs: list[Job] = []
+        self.ends: dict[bytes, int] = {}
+        """The offsets up to which the round makes logs durable, by `checkpoint.name_of`."""
 
 
 class Syncable(Protocol):
@@ -98,7 +99,7 @@ class Committer:
         self.worker = threads.worker("commit")
         files.watch(root)
         self._dirty: dict[Syncable, None] = {}
-        self._held: list[Job] = []
+        self._held: dict[Job, None] = {}
         self._scheduled = False
         self.running = False
         self.covers_all = False
@@ -116,8 +117,8 @@ class Committer:
             self._threads.soon(self._start_round)
 
     def after_round(self, callback: Job) -> None:
-        """Call back on the loop when the running round, or else the next, has ended."""
-        self._held.append(callback)
+        """Call back on the loop when the running round, or else the next, has ended, but only once."""
+        self._held[callback] = None
 
     async def round_end(self) -> None:
         """Wait until the running group commit, or else the next, has ended. A member must be dirty."""
@@ -211,6 +212,6 @@ class Committer:
                 _log.exception("%r failed to take the end of a commit round", member)
 
     def _release_held(self) -> None:
-        held, self._held = self._held, []
+        held, self._held = self._held, {}
         for callback in held:
             callback()

@@ -31,6 +31,8 @@ _SEQUENCE_MASK = 0x7FFFFFFF
 _entry = Struct(">qhqB")
 _batch = Struct(">iiqqq")
 _transaction = Struct(">qqi")
+_new = tuple.__new__
+"""Skips a named tuple's constructor, which is Python code."""
 
 
 class SentBatch(NamedTuple):
@@ -151,22 +153,26 @@ class Producers:
         self, header: BatchHeader, base_offset: int, timestamp: int, now_ms: int
     ) -> ProducerEntry | None:
         """Remember an appended batch of an idempotent producer; returns the entry it replaced."""
-        producer_id = header.producer_id
-        old = self._entries.pop(producer_id, None)
-        batches = () if old is None or old.epoch != header.producer_epoch else old.batches
-        if (first := header.base_sequence) >= 0:
-            delta = header.last_offset_delta
+        _, _, _, _, _, attributes, delta, _, _, producer_id, epoch, first, _ = header
+        entries = self._entries
+        # Removing the key moves it to the end, which an only entry does not need.
+        old = entries.get(producer_id) if len(entries) == 1 else entries.pop(producer_id, None)
+        batches: tuple[SentBatch, ...]
+        if old is None:
+            batches, state = (), NO_TRANSACTION
+        else:
+            old_epoch, _, batches, state = old
+            if old_epoch != epoch:
+                batches = ()
+        if first >= 0:
             sent = first, (first + delta) & _SEQUENCE_MASK, base_offset, base_offset + delta, timestamp
-            # tuple.__new__ skips the slow Python constructor, because nearly every batch takes this path.
-            batches = (*batches[1 - WINDOW_BATCHES :], tuple.__new__(SentBatch, sent))
-        state = NO_TRANSACTION if old is None else old.transaction
-        if header.attributes & TRANSACTIONAL and state.first_offset < 0:
+            batches = (*batches[1 - WINDOW_BATCHES :], _new(SentBatch, sent))
+        if attributes & TRANSACTIONAL and state.first_offset < 0:
             state = TransactionState(base_offset, state.marker_offset, state.coordinator_epoch)
             self.with_transactions().open[producer_id] = base_offset
         if old is None:
             self._make_room()
-        entry = header.producer_epoch, now_ms, batches, state
-        self._entries[producer_id] = tuple.__new__(ProducerEntry, entry)
+        entries[producer_id] = _new(ProducerEntry, (epoch, now_ms, batches, state))
         return old
 
     def record_marker(

@@ -219,7 +219,6 @@ class WriteQueue:
         "_owner",
         "_waiting",
         "_waiting_bytes",
-        "_waits_for_round",
         "busy",
         "gathering",
     )
@@ -230,7 +229,6 @@ class WriteQueue:
         self._waiting: list[Queued] = []
         self._waiting_bytes = 0
         self._in_flight = False
-        self._waits_for_round = False
         self.busy = False
         """Whether a batch is queued or being written, so that the next batch may not bypass the queue."""
         self.gathering = False
@@ -256,9 +254,7 @@ class WriteQueue:
             self._in_flight = self.busy = True
             context.write_on_thread(partial(self._write_there, batches, ahead), large=large)
         elif self._owner.syncing or context.committer.covers_all:
-            if not self._waits_for_round:
-                self._waits_for_round = True
-                context.committer.after_round(self._round_ended)
+            context.committer.after_round(self.advance)
         else:
             batches, self._waiting, self._waiting_bytes, self.busy = self._waiting, [], 0, False
             if (started := context.clock.monotonic()) > context.watched_until:
@@ -270,10 +266,6 @@ class WriteQueue:
                 self._owner.batches_written(batches)
             else:
                 self._failed(batches, failure)
-
-    def _round_ended(self) -> None:
-        self._waits_for_round = False
-        self.advance()
 
     def take(self) -> list[Queued]:
         batches, self._waiting = self._waiting, []

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import pytest
 
+from rivven.errors import StorageFailed
+from rivven.log.writer import LogWriter
 from tests.seeds import seeds
 from tests.simulation.log.world import World
 
@@ -16,12 +18,12 @@ LIVES = 4
 ACTIONS = 60
 
 
-def _live(world: World) -> None:
+def _live(world: World, actions: int = ACTIONS) -> None:
     """One life of a broker: work until it stops, cleanly or not."""
-    random = world.random
+    random, wide = world.random, world.partitions > 2
     if random.random() < 0.5:
         world.files.cut_power_at = world.files.operations + random.randint(1, 150)
-    for _ in range(random.randint(5, ACTIONS)):
+    for _ in range(random.randint(5, actions)):
         action = random.choices(
             (
                 world.append,
@@ -31,8 +33,10 @@ def _live(world: World) -> None:
                 world.break_something,
                 world.change_keys,
                 world.read_back,
+                world.append_to_many,
+                world.slow_down,
             ),
-            (50, 30, 5, 3, 2, 2, 1),
+            (5, 45, 3, 1, 3, 2, 1, 25, 3) if wide else (50, 30, 5, 3, 2, 2, 1, 0, 0),
         )[0]
         action()
         if world.offline:
@@ -62,3 +66,46 @@ def test_nothing_acknowledged_is_lost(first: int) -> None:
 
 def test_a_recovery_point_inside_a_batch() -> None:
     assert simulate(4263).crashes > 0
+
+
+def simulate_requests(numbers: range) -> None:
+    """Requests for enough partitions that their rounds use syncfs, on a disk that is slow at times."""
+    for seed in numbers:
+        world = World(seed, partitions=6)
+        world.go_through(3, lambda world=world: _live(world, 25))
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
+def test_nothing_of_requests_for_many_partitions_is_lost(first: int) -> None:
+    simulate_requests(range(first, first + 5))
+
+
+def _covering_queued_batches(writer, plan, begin_sync=LogWriter.begin_sync):
+    begin_sync(writer, plan)
+    writer._sync_target = writer._store.log_end_offset
+
+
+def _noting_queued_batches(writer, plan, begin_sync=LogWriter.begin_sync):
+    begin_sync(writer, plan)
+    if writer._name:
+        plan.ends[writer._name] = writer._store.log_end_offset
+
+
+RULES = {
+    "a round covers only what is written": ("writer.LogWriter.begin_sync", _covering_queued_batches),
+    "a durable end covers only what is written": ("writer.LogWriter.begin_sync", _noting_queued_batches),
+    "a file beyond the budget is synced too": ("writer._Reopened.sync", lambda _: None),
+    "no write overtakes the queue": (
+        "write_queue.WriteQueue.busy",
+        property(lambda _: False, lambda *_: None),
+    ),
+}
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("rule", RULES)
+def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"rivven.log.{RULES[rule][0]}", RULES[rule][1])
+    with pytest.raises((AssertionError, StorageFailed)):  # Recovery takes a log with a loss offline.
+        simulate_requests(range(100))

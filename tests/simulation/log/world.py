@@ -192,8 +192,8 @@ class World:
             except RivvenError:
                 assert self.offline or self.files.faults
 
-    def append(self) -> None:
-        number = self.random.randrange(self.partitions)
+    def append(self, number: int | None = None) -> None:
+        number = self.random.randrange(self.partitions) if number is None else number
         log, ledger = self.logs[number], self.ledgers[number]
         producer_id = self.random.choice((-1, -1, *PRODUCERS))
         count = self.random.randint(1, 3)
@@ -222,6 +222,18 @@ class World:
             ledger.sequences[producer_id] = sequence + count
         ledger.waiting.append((appended.base_offset, appended.last_offset, bytes(batch)))
         ledger.acknowledged(log.acknowledgeable_end)
+
+    def append_to_many(self) -> None:
+        """One request, with a batch for each of several partitions."""
+        for number in self.random.sample(range(self.partitions), self.random.randint(2, self.partitions)):
+            self.append(number)
+
+    def slow_down(self) -> None:
+        """A write has stalled the loop, so the writer thread writes until time passes."""
+        context = self.logs[0].context
+        context._blocked = None
+        context.note_slow_write(self.clock.monotonic() - 1)
+        assert context.slow
 
     def step(self) -> None:
         for _ in range(self.random.randint(1, 20)):

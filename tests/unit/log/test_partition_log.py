@@ -13,6 +13,7 @@ from rivven.log.committer import SyncPlan
 from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.threads import times_blocked
 from rivven.records.batch import crc_matches, parse_header
+from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
 
 
@@ -174,6 +175,26 @@ def test_a_roll_is_durable_only_with_the_directory() -> None:
         b.log.writer.begin_sync(plan := SyncPlan())
         assert plan.directories == [DIRECTORY]
         assert len(plan.files) == 1, "the old segment was already synced"
+
+
+@pytest.mark.parametrize(
+    "changed", [{"segment_bytes": 100}, {"segment_ms": 1}, {"encryption_enabled": True}], ids=str
+)
+def test_new_settings_roll_a_segment_that_had_room(changed) -> None:
+    with broker(keys=StaticSegmentKeys()) as b:
+        b.commit(*(batch_of(b"a") for _ in range(3)))
+        b.clock.ms += 1
+        b.log.update_config(TopicConfig(**changed))
+        b.commit(batch_of(b"b"))
+        assert [segment.base_offset for segment in b.log.usable().segments] == [0, 3]
+
+
+def test_a_segment_is_rolled_when_its_index_is_full(monkeypatch) -> None:
+    monkeypatch.setattr("rivven.log.segment.INDEX_ENTRIES_MAX", 50)
+    with broker(config=TopicConfig(index_interval_bytes=0)) as b:
+        b.commit(*(batch_of(b"", timestamp=NOW + number) for number in range(30)))
+        assert [segment.base_offset for segment in b.log.usable().segments] == [0, 21]
+        assert b.log.usable().segments[0].index.bytes_used == 50 * 8
 
 
 def test_a_segment_is_rolled_by_age() -> None:
