@@ -49,6 +49,7 @@ from rivven.errors import (
     UnknownTopicOrPartition,
 )
 from rivven.protocol import messages as m
+from rivven.protocol.codec import encode_partition
 from rivven.records.memory import uncleared
 from rivven.telemetry import Metrics
 from rivven.types import Operation, Principal, ResourceType
@@ -243,7 +244,7 @@ class FetchHandler:
         may_rest = not near and not context.bridged
         # Only a client that names its rack is sent to followers, which serve while this node is informed.
         facts = (self._handles.commits, topology.informed, topology.cut_off) if topology and rack else None
-        view = (self._handles.replicas.version, committed_only, may_rest, facts)
+        view = (self._handles.replicas.version, context.api_version, committed_only, may_rest, facts)
         outdated, session.view = view != session.view, None
         answer_now = denied = False
         for topic in session.topics.values():
@@ -268,6 +269,8 @@ class FetchHandler:
                     pass  # A follower learns of epochs by appends, which wake nobody.
                 elif sessionless:
                     want.entry = _entry(partition, committed_only)
+                    if REMEMBERED_FROM <= session.size <= PARTITIONS_OF_ONE_MAX:
+                        want.entry = encode_partition(context.api_version, want.entry)
                     del session.due[want]
                 elif (
                     want.high_watermark == partition.high_watermark

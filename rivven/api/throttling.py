@@ -285,7 +285,8 @@ def _produced(request: m.ProduceRequest) -> dict[str, int]:
 
 def _fetched(response: m.FetchResponse) -> dict[str, int]:
     return _by_topic(
-        (topic.topic, sum(_size(data.records) for data in topic.partitions)) for topic in response.responses
+        (topic.topic, sum([_size(data.records) for data in topic.partitions if data.records]))
+        for topic in response.responses
     )
 
 

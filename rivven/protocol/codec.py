@@ -10,14 +10,14 @@ takes a second variant of each function, which a broker without tenants never co
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from functools import partial
+from functools import cache, partial
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from rivven.protocol.api import OFFERED, ApiKey, is_flexible, response_header_version
 from rivven.protocol.exceptions import FrameTooLarge, ProtocolError, UnsupportedApi
 from rivven.protocol.layout import Layout
-from rivven.protocol.messages import DATA, REQUESTS, RESPONSES, Message, MetadataResponse
+from rivven.protocol.messages import DATA, REQUESTS, RESPONSES, FetchResponse, Message, MetadataResponse
 from rivven.protocol.metadata_cache import metadata_writer, metadata_writer_in_pieces
 from rivven.protocol.namespaces import Translation
 from rivven.protocol.parse_compiler import (
@@ -29,11 +29,13 @@ from rivven.protocol.parse_compiler import (
 from rivven.protocol.primitives import FOREIGN_BYTES_ERRORS, Buffer, malformed, read_uvarint
 from rivven.protocol.write_compiler import (
     WRONG_VALUE_ERRORS,
+    EncodedPartition,
     Gather,
     GatherInPieces,
     Write,
     compile_gather,
     compile_gather_in_pieces,
+    compile_struct_write,
     compile_write,
 )
 
@@ -375,6 +377,19 @@ def write_response(api_key: int, version: int, response: Message | EncodedBody) 
     return b"".join(_response_body(api_key, version, response, bytearray()))
 
 
+def encode_partition(version: int, entry: FetchResponse.PartitionData) -> FetchResponse.PartitionData:
+    """Returns what stands for an entry without records or error in all Fetch responses of this version."""
+    out = bytearray()
+    _partition_writer(version)(entry, out)
+    return EncodedPartition(out)  # type: ignore[return-value]
+
+
+@cache
+def _partition_writer(version: int) -> Callable[..., None]:
+    layout = _offered_layout(RESPONSES, ApiKey.FETCH, version)
+    return compile_struct_write(layout, FetchResponse.PartitionData)
+
+
 def write_data(name: str, version: int, data: Message) -> bytes:
     """A stored struct, without the version that precedes it."""
     return bytes(_data.write(name, version, data, bytearray()))
@@ -389,7 +404,7 @@ def write_response_buffers(
 ) -> list[Buffer]:
     """A whole response frame (size prefix, header, body) as buffers to be sent in order.
 
-    Record batches of a Fetch answer are the caller's own buffers, never copied or joined.
+    Large record batches of a Fetch answer are the caller's own buffers, never copied or joined.
     """
     out = bytearray(9 if response_header_version(api_key, version) else 8)
     buffers = _response_body(api_key, version, response, out, translation)

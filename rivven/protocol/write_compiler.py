@@ -1,6 +1,6 @@
 """Compiles a layout to one straight-line write function: `write(value, out: bytearray) -> None`.
 
-`compile_gather` makes the variant that never touches record batches: `gather(value, out, parts) ->
+`compile_gather` makes the variant that copies only small record batches: `gather(value, out, parts) ->
 bytearray` moves what is written so far and then the batches to `parts`, and returns the bytearray that
 holds the rest.
 
@@ -35,6 +35,17 @@ GatherInPieces = Callable[
 WRONG_VALUE_ERRORS: Final = (error, AttributeError, TypeError, ValueError, OverflowError)
 """What a generated write raises for a value that does not fit the version."""
 
+GATHERED_FROM_BYTES: Final = 4096
+"""The records of a partition are copied below this size, which is cheaper than sending further buffers."""
+
+
+class EncodedPartition(bytes):
+    """A response's entry for a partition without records or error, encoded once for many responses."""
+
+    __slots__ = ()
+
+    error_code, high_watermark, records = 0, -1, b""
+
 
 def compile_write(layout: Layout, encoders: Mapping[str, Encode] | None = None) -> Write:
     """The write function of one (message, version).
@@ -50,7 +61,7 @@ def compile_struct_write(layout: Layout, struct: type[Struct]) -> Callable[..., 
 
 
 def compile_gather(layout: Layout) -> Gather:
-    """The write function of a message that carries record batches, leaving those uncopied."""
+    """The write function of a message that carries record batches, leaving large ones uncopied."""
     gather: Gather = _WriteCompiler(layout, gather=True).compile_gather()
     return gather
 
@@ -143,6 +154,10 @@ class _WriteCompiler:
         run, self._run = self._run, []
         with self._source.block(f"if {length} < 128:"):
             self._source.line(f"{self._out} += {self._packed([*run, ('B', length)])}")
+        if kind == "records":  # Most batches have a length of two bytes, which is written without a call.
+            with self._source.block(f"elif {length} < 16384:"):
+                both = [("B", f"{length} & 127 | 128"), ("B", f"{length} >> 7")]
+                self._source.line(f"{self._out} += {self._packed([*run, *both])}")
         with self._source.block("else:"):
             if run:
                 self._source.line(f"{self._out} += {self._packed(run)}")
@@ -183,9 +198,9 @@ class _WriteCompiler:
         self._length("records", length)
         if self._gather:
             assert self._out == "out", "record batches never stand inside a tagged field"
-            source.line(f"if {raw}: parts.append(out); parts += {raw}; out = bytearray()")
-        else:
-            source.line(f"for part in {raw}: {self._out} += part")
+            with source.block(f"if {length} >= {GATHERED_FROM_BYTES}{extra}:"):
+                source.line(f"parts.append(out); parts += {raw}; out = bytearray(); {raw} = ()")
+        source.line(f"for part in {raw}: {self._out} += part")
 
     def _nested_struct(self, field: Field, value: str, nullable: bool) -> None:
         nested = self._layout.nested(field)
@@ -230,6 +245,9 @@ class _WriteCompiler:
             if self._in_pieces:
                 source.end_of_piece()
             nested = self._layout.nested(field)
+            if nested is not None and any(each.kind == "records" for each in nested.__fields__):
+                encoded = source.constant("Encoded", EncodedPartition)
+                source.line(f"if type({item}) is {encoded}: {self._out} += {item}; continue")
             if element in self._encoders:
                 encode = source.constant("encode", self._encoders[element])
                 source.line(f"{self._out} += {encode}({item}, translation)")

@@ -10,6 +10,7 @@ from rivven.protocol.api import API_RANGES, APIS, ApiKey, response_header_versio
 from rivven.protocol.codec import RequestHeader
 from rivven.protocol.exceptions import FrameTooLarge, ProtocolError, UnsupportedApi
 from rivven.protocol.parse_compiler import MAX_ELEMENTS
+from rivven.protocol.write_compiler import GATHERED_FROM_BYTES
 
 BOTH_ENDS = [
     pytest.param(key, version, id=f"{key.name}-{version}")
@@ -219,7 +220,7 @@ def test_produce_records_are_writable_views_of_the_frame() -> None:
 
 @pytest.mark.parametrize("version", range(4, 13))
 def test_fetch_answers_carry_the_callers_buffers(version: int) -> None:
-    batches = [memoryview(b"first batch"), b"second", bytearray(b"third")]
+    batches = [memoryview(bytes(GATHERED_FROM_BYTES)), b"second", bytearray(b"third")]
     answer = small_fetch_answer(batches)
     buffers = codec.write_response_buffers(ApiKey.FETCH, version, answer, 77)
     for batch in batches:
@@ -229,8 +230,17 @@ def test_fetch_answers_carry_the_callers_buffers(version: int) -> None:
     correlation_id, pos = codec.parse_response_header(ApiKey.FETCH, version, frame[4:])
     assert correlation_id == 77
     assert frame[4 + pos :] == codec.write_response(ApiKey.FETCH, version, answer)
-    joined = small_fetch_answer(b"first batchsecondthird")
+    joined = small_fetch_answer(bytes(GATHERED_FROM_BYTES) + b"secondthird")
     assert codec.parse_response(ApiKey.FETCH, version, frame, 4 + pos) == joined
+
+
+@pytest.mark.parametrize("version", [11, 12])
+@pytest.mark.parametrize("size", [126, 127, GATHERED_FROM_BYTES - 1, GATHERED_FROM_BYTES, 16_382, 16_383])
+def test_records_keep_their_length_whether_copied_or_gathered(version: int, size: int) -> None:
+    answer = small_fetch_answer(b"r" * size)
+    buffers = codec.write_response_buffers(ApiKey.FETCH, version, answer, 1)
+    assert (len(buffers) > 1) == (size >= GATHERED_FROM_BYTES)
+    assert codec.parse_response(ApiKey.FETCH, version, b"".join(buffers), 8 + (version >= 12)) == answer
 
 
 def test_fetch_answers_without_records_are_one_buffer() -> None:

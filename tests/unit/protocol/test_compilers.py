@@ -8,7 +8,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.layout import Layout
 from rivven.protocol.parse_compiler import compile_parse
 from rivven.protocol.source import Source
-from rivven.protocol.write_compiler import compile_gather, compile_write
+from rivven.protocol.write_compiler import GATHERED_FROM_BYTES, compile_gather, compile_write
 
 
 @pytest.fixture
@@ -67,12 +67,13 @@ def test_only_messages_with_records_are_gathered() -> None:
 
 def test_a_gathered_answer_continues_after_its_records() -> None:
     f = m.FetchResponse
+    one, two = b"1" * GATHERED_FROM_BYTES, b"2" * GATHERED_FROM_BYTES
     topic = f.FetchableTopicResponse(
-        topic="t", partitions=[f.PartitionData(records=b"one"), f.PartitionData(records=[b"two", b"three"])]
+        topic="t", partitions=[f.PartitionData(records=one), f.PartitionData(records=[two, b"three"])]
     )
     parts: list[object] = []
     last = compile_gather(Layout(f, 12, flexible=True))(f(responses=[topic]), bytearray(b"head"), parts)
-    assert [part for part in parts if isinstance(part, bytes)] == [b"one", b"two", b"three"]
+    assert [part for part in parts if isinstance(part, bytes)] == [one, two, b"three"]
     assert [type(part) for part in parts] == [bytearray, bytes, bytearray, bytes, bytes]
     assert parts[0][:4] == b"head"  # type: ignore[index]
     assert last == bytes(3), "tag counts of partition, topic and answer"
