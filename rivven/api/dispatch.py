@@ -26,7 +26,7 @@ from rivven.api.realms import LiveRealms
 from rivven.api.rules import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
 from rivven.api.session import Session
 from rivven.api.table import Answer, Respond, Row, Table
-from rivven.api.throttling import Throttling, Timed, Usage
+from rivven.api.throttling import Throttling, Usage, timed
 from rivven.audit.events import AuditEvent
 from rivven.audit.requests import CURRENT
 from rivven.clock import Clock
@@ -68,6 +68,7 @@ PRODUCE_KEY = ApiKey.PRODUCE.to_bytes(2, "big")
 """The first bytes of a Produce frame."""
 
 _API_NAMES = {key: key.name for key in ApiKey}  # Reading an enum's name costs two calls.
+_API_VERSIONS = int(ApiKey.API_VERSIONS)
 _OWN_HANDLERS = (Reach.NAMESPACE, Reach.TENANT)
 _AUTHENTICATED = SaslState.AUTHENTICATED
 
@@ -86,7 +87,7 @@ class LongRequest(Exception):
 class KafkaRequest(GatedRequest[Answer]):
     """A decoded Kafka request, until it is answered."""
 
-    __slots__ = ("_metrics", "context", "denied", "refused", "request", "row", "turn", "usage")
+    __slots__ = ("_metrics", "audited", "context", "denied", "refused", "request", "row", "turn", "usage")
 
     log = _log
 
@@ -95,6 +96,7 @@ class KafkaRequest(GatedRequest[Answer]):
     ) -> None:
         self.row = row
         self.rules = row.rules
+        self.audited = row.audited is not None
         self.context = context
         self.access = context.access
         self.turn = turn
@@ -161,8 +163,7 @@ class KafkaRequest(GatedRequest[Answer]):
         return await self.turn.through(_refusing(self, partial(self.row.failure, reason=reason), code))
 
     async def intents(self) -> list[AuditEvent]:
-        if self.row.audited is None:
-            return []
+        assert self.row.audited is not None
         return await self.turn.through(self.row.audited.intents(self.context, self.request))
 
     async def results(self, answer: Answer) -> list[AuditEvent]:
@@ -258,7 +259,7 @@ class Dispatch:
             return partial(self._answer, session, frame, mute, long=True)
         assert isinstance(call, KafkaRequest)
         if call.refused is not None:
-            return partial(self._finish, call, mute)
+            return partial(self._answer, session, frame, mute, call)
         if not known and call.row.prepare is not None and (prepared := self._prepared(call)):
             room = len(prepared.produces) < PRODUCES_MAX
             if room and (made := call.row.prepare(call.context, call.request)):
@@ -277,21 +278,41 @@ class Dispatch:
         return None
 
     async def _answer(
-        self, session: Session, frame: memoryview, mute: Callable[[int], None], *, long: bool = False
+        self,
+        session: Session,
+        frame: memoryview,
+        mute: Callable[[int], None],
+        call: KafkaRequest | Buffers | None = None,
+        *,
+        long: bool = False,
     ) -> tuple[Buffers | None, Lease | None]:
-        if session.expects_raw_token:  # After SaslHandshake v0, tokens come without a header.
-            return await self._raw_token(session, bytes(frame)), None
-        try:
-            call = await self._accept_long(session, frame) if long else self.accept(session, frame)
-        except LongRequest:
-            call = await self._accept_long(session, frame)
+        """Answer a frame. `call` is given if `accept` has taken it, and `long` if it has declined."""
+        if call is None:
+            if session.expects_raw_token:  # After SaslHandshake v0, tokens come without a header.
+                return await self._raw_token(session, bytes(frame)), None
+            try:
+                call = await self._accept_long(session, frame) if long else self.accept(session, frame)
+            except LongRequest:
+                call = await self._accept_long(session, frame)
         if not isinstance(call, KafkaRequest):
             return call, None
-        answer, lease = await self._finish(call, mute)
-        idle, call.context.idle = call.context.idle, None
+        context = call.context
+        try:
+            response = await self.perform(call)
+            if throttle_ms := self.settle(call, response):
+                mute(throttle_ms)
+            if response is not None and call.turn.pieces == 1:  # A short request has a short answer.
+                answer: Buffers | None = self.encode(call, response)
+            else:
+                answer = await self._encode_long(call, response)
+        except BaseException:
+            if context.lease is not None:
+                context.lease.release()
+            raise
+        idle, context.idle = context.idle, None
         if idle is not None and answer and (prepared := self._prepared(call)):
             prepared.fetch = idle if idle.remember(frame, answer, mute) else None
-        return answer, lease
+        return answer, context.lease
 
     def _prepared(self, call: KafkaRequest) -> Prepared | None:
         """Returns the session's cache of prepared requests, or None if this call must not be cached."""
@@ -301,21 +322,6 @@ class Dispatch:
         if session.prepared is None or session.prepared.subject is not subject:
             session.prepared = Prepared(subject)
         return session.prepared
-
-    async def _finish(
-        self, call: KafkaRequest, mute: Callable[[int], None]
-    ) -> tuple[Buffers | None, Lease | None]:
-        try:
-            response = await self.perform(call)
-            if throttle_ms := self.settle(call, response):
-                mute(throttle_ms)
-            if response is not None and call.turn.pieces == 1:  # A short request has a short answer.
-                return self.encode(call, response), call.context.lease
-            return await self._encode_long(call, response), call.context.lease
-        except BaseException:
-            if call.context.lease is not None:
-                call.context.lease.release()
-            raise
 
     def accept(self, session: Session, frame: memoryview) -> KafkaRequest | Buffers:
         """Decode and authorise one frame.
@@ -345,8 +351,9 @@ class Dispatch:
                 raise LongRequest
         if call.row.plain_rules and not call.request.transactional_id:
             call.rules = call.row.plain_rules
-        for _ in self._gate.authorize(call):
-            pass
+        if call.row.gated:
+            for _ in self._gate.authorize(call):
+                pass
         if self._throttling is not None and self._throttling.active:
             self._begin_usage(call, time.perf_counter() - started)
         return call
@@ -373,35 +380,28 @@ class Dispatch:
     def _opened(self, session: Session, frame: memoryview) -> tuple[KafkaRequest | None, int]:
         """The call, not yet decoded, and the position of its body in the frame. Returns None for an
         ApiVersions request that is too new."""
-        header, position = parse_request_header(frame)
-        if header.api_key == ApiKey.API_VERSIONS and header.api_version > APIS[ApiKey.API_VERSIONS].max:
+        (key, version, number, client_id), position = parse_request_header(frame)
+        if key == _API_VERSIONS and version > APIS[ApiKey.API_VERSIONS].max:
             return None, position
         now_ms = self._clock.now_ms()
-        row = self._rows.get(header.api_key)
+        row = self._rows.get(key)
         if row is None:
-            raise UnsupportedApi(f"API key {header.api_key} is not offered")
-        subject = session.subject_of(header.client_id or "")
+            raise UnsupportedApi(f"API key {key} is not offered")
+        subject = session.subject
+        if subject is not None and subject.client_id != client_id:
+            subject = session.subject_of(client_id or "")
         exchange = session.exchange
-        if exchange is not None and not exchange.permits(header.api_key):
+        if exchange is not None and exchange.state is not _AUTHENTICATED and not exchange.permits(key):
             raise NotAuthenticated(f"{row.key.name} is not legal before authentication has succeeded")
         gate, translation = self._gate, None
         realms = self._realms
         if realms is not None and subject is not None and (realms.exist or subject.principal.realm):
             row, gate, translation = self._placed(realms, row, subject, session)
         access = gate.access(row.rules[0], subject, _API_NAMES[row.key])
-        if access.subject is not None and session.over:
+        if session.expires_at_ms is not None and access.subject is not None and session.over:
             raise NotAuthenticated(f"{row.key.name} after the session expired")
-        context = RequestContext(
-            header.api_key,
-            header.api_version,
-            header.correlation_id,
-            header.client_id,
-            session,
-            access,
-            Names(access, self._gate.image, header.api_version, translation),
-            now_ms,
-            translation,
-        )
+        names = Names(access, self._gate.image, version, translation)
+        context = RequestContext(key, version, number, client_id, session, access, names, now_ms, translation)
         who = subject.principal if subject is not None else session.host
         CURRENT.set(context)  # decisions and handlers of this request are audited under its number
         return KafkaRequest(row, context, self._turns.begin(who), self._metrics), position
@@ -413,12 +413,14 @@ class Dispatch:
         principal = subject.principal
         if not principal.realm:
             return row, self._gate, ROOT_TRANSLATION
-        realm = realms.of(principal.realm)
+        realm = realms.built.get(principal.realm) or realms.of(principal.realm)
         if realm is None or not realm.active:
             raise NotAuthenticated(f"{row.key.name} after the end or suspension of {principal.realm}")
         if row.reach in _OWN_HANDLERS:
             row = realm.rows[row.key]
-        return row, realm.gate_for(row.reach, principal, session.credential), realm.translation
+        if (translation := realms.translations.get(realm)) is None:
+            translation = realms.translations[realm] = realm.translation
+        return row, realm.gate_for(row.reach, principal, session.credential), translation
 
     def _begin_usage(self, call: KafkaRequest, busy_s: float) -> None:
         if self._throttling is not None and type(call.row.rules[0]) is not Open:
@@ -438,19 +440,19 @@ class Dispatch:
         self._trail.when_room(resume)
         return True
 
-    async def perform(self, call: KafkaRequest) -> Answer | None:
+    def perform(self, call: KafkaRequest) -> Awaitable[Answer | None]:
         """Run the handler of a call and return its response struct. A Produce comes here only if it is long,
         and its response may be None."""
         if call.refused is not None:
             if call.row.start is not None and call.request.acks == 0:
-                return None
+                return _no_response()
             code = DENIED_CODES[call.refused.resource_type]
             work: Awaitable[Answer] = call.turn.through(_refusing(call, call.refused.denied, code))
         elif call.row.start is not None:
-            return await self._produced(call)
+            return self._produced(call)
         else:
             work = self._gate.perform(call)
-        return await (work if call.usage is None else Timed(work, call.usage))
+        return work if call.usage is None else timed(work, call.usage)
 
     async def _produced(self, call: KafkaRequest) -> ProduceResponse | None:
         """Start the chunks of a long Produce in order, then wait for all their responses and merge them."""
@@ -557,6 +559,10 @@ def guarded(respond: Callable[[_Outcome], None], failed: Callable[[], None], out
         respond(outcome)
     except Exception:  # noqa: BLE001 - the log that calls this has other producers to answer
         failed()
+
+
+async def _no_response() -> None:
+    return None
 
 
 def _refusing(call: KafkaRequest, refusal: Failure, code: ErrorCode) -> Generator[None, None, Response]:

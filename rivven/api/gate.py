@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from typing import Any, ClassVar, Generic, TypeVar
 
 from rivven.api.rules import Each, Filter, Open, Permission, Rule, Split
@@ -38,6 +38,8 @@ class GatedRequest(ABC, Generic[_Answer]):
     log: ClassVar[logging.Logger]
     access: Access
     rules: tuple[Rule, ...]
+    audited = True
+    """False if the request is known to have no `intents`."""
 
     @abstractmethod
     def resources(self, rule: Permission | Split) -> Iterable[tuple[str, object]]:
@@ -130,10 +132,15 @@ class Gate:
                 if isinstance(rule, Permission):
                     return
 
-    async def perform(self, request: GatedRequest[_Answer]) -> _Answer:
+    def perform(self, request: GatedRequest[_Answer]) -> Coroutine[Any, Any, _Answer]:
         """Answer an authorised request. A change is made only after its intent has been stored."""
-        trail = self.trail
-        if trail is None or not (intents := await request.intents()):
+        if self.trail is None or not request.audited:
+            return _handle(request)
+        return self._recorded(self.trail, request)
+
+    @staticmethod
+    async def _recorded(trail: AuditTrail, request: GatedRequest[_Answer]) -> _Answer:
+        if not (intents := await request.intents()):
             return await _handle(request)
         try:
             await trail.intent(*intents)

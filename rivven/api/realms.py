@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from rivven.api.table import Row
     from rivven.cluster.metadata.tenants.view import RealmMetadata
 
+_TENANT, _OPERATOR = Reach.TENANT, Reach.OPERATOR  # Looking up the member of an Enum is slow.
+
 BOUND_KINDS = frozenset({"token", "exchanged"})
 """The kinds of credentials that are made for one namespace, and count nowhere else in their tenant."""
 
@@ -93,9 +95,9 @@ class Realm:
 
     def gate_for(self, reach: Reach, principal: Principal, credential: Credential) -> Gate:
         """The gate for a request in this realm. Users and tokens are the tenant's, so its chain is asked."""
-        owner = self.tenant if reach is Reach.TENANT else self
+        owner = self.tenant if reach is _TENANT else self
         bound = credential.kind in BOUND_KINDS and principal.realm not in (owner.name, self.tenant.name)
-        return self.closed_gate if bound or reach is Reach.OPERATOR else owner.gate
+        return self.closed_gate if bound or reach is _OPERATOR else owner.gate
 
 
 class RealmSource(Protocol):
@@ -122,6 +124,8 @@ class LiveRealms:
         self.exist = False
         """Whether there has been a tenant. Only from then on are names translated."""
         self.built: dict[str, Realm] = {}
+        self.translations: dict[Realm, Translation] = {}
+        """The `translation` of each realm that has had a request since the last commit."""
         self.on_built: list[Callable[[Realm], None]] = []
         self.root_changes = 0
         """As `Realm.changes`, for the root. It is 0 until there is a tenant."""
@@ -150,6 +154,7 @@ class LiveRealms:
         return self._source.logins(selected, kafka=kafka) if self.exist or selected else self.root
 
     def _committed(self, events: tuple[object, ...]) -> None:
+        self.translations.clear()
         if not self.exist:
             if not self._metadata.image.realms.last_number:
                 return

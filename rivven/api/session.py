@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -18,6 +18,7 @@ from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credenti
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Refusal, Sessions
 from rivven.rights.authorizer import Subject
+from rivven.rights.quotas import RateBucket
 from rivven.types import ANONYMOUS, Principal
 
 CLIENT_ID_CHARACTERS_MAX = 256
@@ -92,6 +93,8 @@ class Session:
     """Since when, and how often, the client has asked this cut-off node for leaders (see `topology`)."""
     client_instance: ClientInstance | None = None
     prepared: Prepared | None = None
+    buckets: tuple[object, Sequence[RateBucket]] = (None, ())
+    """What the last request was charged for, and the token buckets that `Throttling` found for that."""
     topics: dict[str, Any] = field(default_factory=dict)
     """The session's `TopicHandle`s by name. The type is Any, because that module imports this one."""
     last_fetch: Any = None

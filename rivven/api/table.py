@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from rivven.api.audited import Audited
 from rivven.api.context import RequestContext
 from rivven.api.prepared import PreparedProduce
-from rivven.api.rules import ENTITIES, Each, Failure, Filter, Open, Reach, Require, Rule, Split
+from rivven.api.rules import ENTITIES, Each, Failure, Filter, Open, Permission, Reach, Require, Rule, Split
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import EncodedBody
@@ -109,6 +109,8 @@ class Row:
     key: ApiKey = dataclasses.field(init=False)
     plain_rules: tuple[Rule, ...] = dataclasses.field(init=False)
     """The rules for a request without a transactional id, if they are fewer."""
+    gated: bool = dataclasses.field(init=False)
+    """Whether the gate has a rule to apply before the handler."""
     entities: dict[ResourceType, EntityField] = dataclasses.field(init=False)
     """Where the request names the resources that its `Require` and `Split` rules are about."""
 
@@ -130,6 +132,7 @@ class Row:
         self.failed, self.audited = failed, audited
         plain = tuple(rule for rule in rules if not (isinstance(rule, Require) and rule.if_transactional))
         self.plain_rules = () if plain == rules else plain
+        self.gated = any(isinstance(rule, Permission | Split) for rule in rules)
         self.entities = {}
         for rule in self.rules:
             if isinstance(rule, Require | Split) and rule.resource_type is not ResourceType.CLUSTER:

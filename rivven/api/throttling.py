@@ -3,16 +3,17 @@
 `rights.quotas` has the rules; this module measures requests and answers. A request over its quota is never
 refused: its answer carries ``throttle_time_ms`` and the connection is not read for that long (KIP-219).
 
-A decoded request finds its buckets each time, and a repeated Produce has them in its topic handle. Both find
-them with `_on_arrival` and `_on_answer`, and charge them with `take`. The requests of a tenant also count in
-its `Meter`, and have the client quotas of their namespace instead of the root's.
+A connection keeps the buckets of its last decoded request, and a repeated Produce has them in its topic
+handle. Both find them with `_on_arrival` and `_on_answer`, and charge them with `take`. The requests of a
+tenant also count in its `Meter`, and have the client quotas of their namespace instead of the root's.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar, cast
+import types
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from rivven.api.context import RequestContext
 from rivven.api.pacing import Pacing
@@ -20,7 +21,7 @@ from rivven.clock import Clock
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import prefix_of
-from rivven.protocol.schema import Records, Request
+from rivven.protocol.schema import Request
 from rivven.rights.authorizer import Subject
 from rivven.rights.quotas import (
     FETCH_BYTES,
@@ -63,6 +64,11 @@ never charged to a real topic."""
 PREFIX_CHARACTERS_KEPT = 90
 """More than the prefix of any namespace, which does not count towards a name's length."""
 
+TOPICS_KEPT = 8
+"""A connection keeps the buckets of a request with at most this many topics."""
+
+_MUTATING = (m.CreateTopicsRequest, m.CreatePartitionsRequest, m.DeleteTopicsRequest)
+
 PartitionsOf = Callable[[str], int]
 """Partitions of a topic by name, 0 when there is none."""
 
@@ -100,24 +106,36 @@ class Throttling:
         self._metrics = observer
         self._partitions_of = partitions_of
         self._limits_of: Callable[[str], RealmLimits | None] | None = None
+        self._realms: dict[str, RealmLimits] = {}
+        """The answers of `_limits_of` since the last `refresh`."""
+        self._version = 0
         self.pacing = Pacing(clock)
         self.active = quotas.active
         """Whether anything is limited or measured. It is a plain attribute because every request reads it."""
 
     def refresh(self) -> None:
-        """Recompute `active`. Call this whenever the stored quotas may have changed."""
+        """Forget what was looked up. Call this whenever the stored quotas or realms may have changed."""
+        self._realms.clear()
+        self._version += 1
         self.active = self._quotas.active or self._limits_of is not None
 
     def measure_realms(self, limits_of: Callable[[str], RealmLimits | None]) -> None:
         """Start metering tenants. `limits_of` returns None for a realm that no longer exists."""
-        self._limits_of, self.active = limits_of, True
+        self._limits_of = limits_of
+        self.refresh()
 
     def meter_of(self, subject: Subject) -> Meter | None:
         """Returns the usage meter of the caller's namespace, or None in the root."""
-        if self._limits_of is None or not subject.principal.realm:
+        if not (realm := subject.principal.realm):
             return None
-        limits = self._limits_of(subject.principal.realm)
+        limits = self._realms.get(realm) or self._look_up(realm)
         return None if limits is None else limits.meter
+
+    def _look_up(self, realm: str) -> RealmLimits | None:
+        limits = None if self._limits_of is None else self._limits_of(realm)
+        if limits is not None:
+            self._realms[realm] = limits
+        return limits
 
     def begin(self, request: Request, subject: Subject | None = None) -> Usage | None:
         """Start to measure an authorised request; None while nothing of it is limited or measured."""
@@ -125,7 +143,7 @@ class Throttling:
         if meter is None and not quotas.active:
             return None
         usage = Usage(meter)
-        if meter is not None or quotas.limits(MUTATIONS):
+        if type(request) in _MUTATING and (meter is not None or quotas.limits(MUTATIONS)):
             usage.mutations = self._mutations(request)
         return usage
 
@@ -149,11 +167,18 @@ class Throttling:
             return 0
         fetched = _fetched(response) if isinstance(response, m.FetchResponse) else context.fetched or None
         sizes = _produced(request) if isinstance(request, m.ProduceRequest) else fetched or {}
-        buckets = self._on_answer(subject, sizes, fetches=fetched is not None, mutates=usage.mutations > 0)
-        throttle_ms = max(usage.throttle_ms, self.take(buckets, sizes, usage.busy_s, usage.mutations))
+        fetches, mutates = fetched is not None, usage.mutations > 0
+        asked, (known, buckets) = (self._version, subject, fetches, mutates, *sizes), context.session.buckets
+        if asked != known:
+            buckets = self._on_answer(subject, sizes, fetches=fetches, mutates=mutates)
+            if len(sizes) <= TOPICS_KEPT:
+                context.session.buckets = asked, buckets
+        throttle_ms = usage.throttle_ms
+        if buckets:
+            throttle_ms = max(throttle_ms, self.take(buckets, sizes, usage.busy_s, usage.mutations))
         if meter is not None:
             # A share fetch that got nothing waits too, or it would be repeated until the debt is paid.
-            fetches = fetched is not None or context.api_key == ApiKey.SHARE_FETCH
+            fetches = fetches or context.api_key == ApiKey.SHARE_FETCH
             size = sum((fetched or {}).values()) if fetches else None
             produces = isinstance(request, m.ProduceRequest)
             throttle_ms = max(throttle_ms, meter.answered(usage.busy_s, size, usage.mutations, produces))
@@ -174,7 +199,7 @@ class Throttling:
 
     def _quotas_of(self, realm: str) -> Quotas:
         """The client quotas of a namespace. They hold for its users, and for nobody else."""
-        limits = None if self._limits_of is None else self._limits_of(realm)
+        limits = self._realms.get(realm) or self._look_up(realm)
         return Quotas(lambda: (0, {}), RequestRates()) if limits is None else limits.quotas
 
     def _on_arrival(self, subject: Subject, topics: Iterable[str]) -> list[RateBucket]:
@@ -200,7 +225,7 @@ class Throttling:
         return buckets + quotas.of_client(REQUEST_PERCENT, user, client_id)
 
     def take(
-        self, buckets: list[RateBucket], sizes: Mapping[str, int], busy_s: float = 0.0, mutations: int = 0
+        self, buckets: Sequence[RateBucket], sizes: Mapping[str, int], busy_s: float = 0.0, mutations: int = 0
     ) -> int:
         """Take from each bucket what it counts, and return the longest wait in milliseconds. `sizes` are the
         bytes of each topic."""
@@ -277,64 +302,47 @@ class MeteredProduce:
 
 
 def _produced(request: m.ProduceRequest) -> dict[str, int]:
-    return _by_topic(
-        (topic.name, sum([len(data.records or b"") for data in topic.partition_data]))
-        for topic in request.topic_data
-    )
+    sizes: dict[str, int] = {}
+    for topic in request.topic_data:
+        name = topic.name if len(topic.name) <= TOPIC_CHARACTERS_KEPT else _shortened(topic.name)
+        size = sizes.get(name, 0)
+        for data in topic.partition_data:
+            size += len(data.records or b"")
+        sizes[name] = size
+    return sizes
 
 
 def _fetched(response: m.FetchResponse) -> dict[str, int]:
-    return _by_topic(
-        (topic.topic, sum([_size(data.records) for data in topic.partitions if data.records]))
-        for topic in response.responses
-    )
+    sizes: dict[str, int] = {}
+    for topic in response.responses:
+        name = topic.topic if len(topic.topic) <= TOPIC_CHARACTERS_KEPT else _shortened(topic.topic)
+        size = sizes.get(name, 0)
+        for data in topic.partitions:
+            if records := data.records:  # They are one buffer or a list of them.
+                size += sum(map(len, records)) if isinstance(records, list) else len(records)
+        sizes[name] = size
+    return sizes
 
 
-def _size(records: Records) -> int:
-    """Bytes of a fetched entry, which is one buffer or a list of them."""
-    if records is None:
-        return 0
-    return sum(map(len, records)) if isinstance(records, list) else len(records)
+def _shortened(name: str) -> str:
+    return name[: len(prefix_of(name[:PREFIX_CHARACTERS_KEPT])) + TOPIC_CHARACTERS_KEPT]
 
 
-def _by_topic(sizes: Iterable[tuple[str, int]]) -> dict[str, int]:
-    topics: dict[str, int] = {}
-    for name, size in sizes:
-        if len(name) > TOPIC_CHARACTERS_KEPT:
-            name = name[: len(prefix_of(name[:PREFIX_CHARACTERS_KEPT])) + TOPIC_CHARACTERS_KEPT]
-        topics[name] = topics.get(name, 0) + size
-    return topics
-
-
-class Timed(Generic[_Result]):
+@types.coroutine
+def timed(awaited: Awaitable[_Result], usage: Usage) -> Generator[Any, None, _Result]:
     """Awaits something and adds the time between its suspensions to a usage."""
-
-    def __init__(self, awaited: Awaitable[_Result], usage: Usage) -> None:
-        self._awaited = awaited
-        self._usage = usage
-
-    def __await__(self) -> Generator[object, object, _Result]:
-        inner = self._awaited.__await__()
-        resume: Callable[[], object] = lambda: next(inner)  # noqa: E731
-        while True:
-            started = time.perf_counter()
-            try:
-                waiting_for = resume()
-            except StopIteration as done:
-                return cast("_Result", done.value)
-            finally:
-                self._usage.busy_s += time.perf_counter() - started
-            try:
-                sent = yield waiting_for
-            except BaseException as error:  # noqa: BLE001 - handed on to where it belongs
-                resume = _throw(inner, error)
-            else:
-                resume = _send(inner, sent)
-
-
-def _throw(inner: Generator[object, object, object], error: BaseException) -> Callable[[], object]:
-    return lambda: inner.throw(error)
-
-
-def _send(inner: Generator[object, object, object], value: object) -> Callable[[], object]:
-    return lambda: inner.send(value) if value is not None else next(inner)
+    inner, error = awaited.__await__(), None
+    while True:
+        started = time.perf_counter()
+        try:
+            waiting_for = inner.send(None) if error is None else inner.throw(error)
+        except StopIteration as done:
+            result: _Result = done.value
+            return result
+        finally:
+            error = None
+            usage.busy_s += time.perf_counter() - started
+        try:
+            yield waiting_for
+        except BaseException as thrown:  # noqa: BLE001 - handed on to where it belongs
+            error = thrown

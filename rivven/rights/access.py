@@ -50,7 +50,9 @@ class Access:
 
     def sees(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
         """Whether the operation is allowed. As with `filter`, the observer is not told."""
-        return self._decide_all([Action(operation, resource_type, name)])[0].allowed
+        self.used, subject = True, self.subject
+        action = tuple.__new__(Action, (operation, resource_type, name))
+        return subject is not None and self._chain.decide(subject, action).allowed
 
     def grants(self, actions: Iterable[Action]) -> bool:
         """Whether all actions are allowed. If not, none is reported, and the caller must check each."""
@@ -100,7 +102,8 @@ class Access:
         subject = self.subject
         if subject is None:
             return _NOBODY
-        chain, action = self._chain, Action(operation, resource_type, name)
+        # Action's own constructor is Python code, and slower.
+        chain, action = self._chain, tuple.__new__(Action, (operation, resource_type, name))
         decision = chain.decide(subject, action)
         chain.observer.decided(subject, action, decision)
         return decision

@@ -560,14 +560,17 @@ class ClientConnection:
         if self.state is _CLOSED:
             self._release_all()
             return
-        if self.session.authenticated:
+        if key != _FETCH and self.session.authenticated:
             self._core.authenticated()
-        self._metrics.answered(key, self._clock.monotonic() - started)
+        seconds = self._clock.monotonic() - started
         if lease is not None and buffers and FileSpan in map(type, buffers):
             self._begin_spans()
         self._complete(frame.sequence, buffers)
-        self._pump()
-        self._update_reading()
+        self._metrics.answered(key, seconds)
+        if self._queue:
+            self._pump()
+        if self._queue or self._out or self._mute.active or not self._reader_on:
+            self._update_reading()
 
     def _complete(self, sequence: int, buffers: Buffers | None) -> None:
         if self._memory.held:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rivven.api.context import RequestContext
-from rivven.api.throttling import GROUP_APIS, Throttling, Timed, Usage
+from rivven.api.throttling import GROUP_APIS, Throttling, Usage, timed
 from rivven.clock import SystemClock
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -187,7 +187,7 @@ async def test_busy_counts_work_and_not_waiting(monkeypatch: pytest.MonkeyPatch)
         passed.append(2)
         return "done"
 
-    assert await Timed(work(), usage) == "done"
+    assert await timed(work(), usage) == "done"
     assert passed == [1, 60, 2]
     assert usage.busy_s == 3
 
@@ -198,16 +198,35 @@ async def test_errors_and_cancellation_pass_through_busy() -> None:
         raise ValueError("no")
 
     with pytest.raises(ValueError, match="no"):
-        await Timed(fail(), Usage())
+        await timed(fail(), Usage())
 
     async def wait() -> None:
         await asyncio.Event().wait()
 
     async def busy() -> None:
-        await Timed(wait(), Usage())
+        await timed(wait(), Usage())
 
     task = asyncio.ensure_future(busy())
     await asyncio.sleep(0)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
+
+
+def test_the_buckets_of_a_connection_follow_the_quotas_and_the_topics() -> None:
+    stored = [(1, {(("user", "bob"),): {FETCH_BYTES: 1.0}})]
+    throttling = Throttling(Quotas(lambda: stored[-1], RequestRates()), SystemClock(), Heard(), len)
+    context = World().context(ApiKey.FETCH)
+
+    def throttled(topic: str) -> bool:
+        data = m.FetchResponse.PartitionData(records=bytes(1000))
+        entry = m.FetchResponse.FetchableTopicResponse(topic=topic, partitions=[data])
+        return throttling.charge(context, Usage(), m.FetchRequest(), m.FetchResponse(responses=[entry])) > 0
+
+    assert not throttled("a")
+    stored.append((2, {(("topic", "a"),): {FETCH_BYTES: 1.0}}))
+    throttling.refresh()
+    assert [throttled(topic) for topic in "aaba"] == [True, True, False, True]
+    stored.append((3, {}))
+    throttling.refresh()
+    assert not throttled("a")
