@@ -48,13 +48,15 @@ class LoopStalls:
         self._loop_thread = 0
         self._collection_began = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        self._stopped = threading.Event()
+        self._running = threading.Lock()
+        """Held until `stop`. The watcher waits for it, which costs less than waiting for an Event."""
         self._watcher: threading.Thread | None = None
 
     def start(self) -> None:
         """Begin to measure the running loop."""
         self._loop_thread = threading.get_ident()
-        self._stopped.clear()
+        self._running = threading.Lock()
+        self._running.acquire()
         gc.callbacks.append(self._collecting)
         self._beat_again(asyncio.get_running_loop())
         self._watcher = threading.Thread(target=self._watch, name="loop-watch", daemon=True)
@@ -62,13 +64,13 @@ class LoopStalls:
 
     def stop(self) -> None:
         """Stop measuring; what was measured stays."""
-        self._stopped.set()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if self._collecting in gc.callbacks:
             gc.callbacks.remove(self._collecting)
         if self._watcher is not None:
+            self._running.release()
             self._watcher.join(1.0)
             self._watcher = None
 
@@ -107,7 +109,8 @@ class LoopStalls:
         self._beat_again(loop)
 
     def _watch(self) -> None:
-        while not self._stopped.wait(NOTICE_SECONDS):
+        running = self._running
+        while not running.acquire(timeout=NOTICE_SECONDS):
             if self._seen is None and time.monotonic() - self._due > NOTICE_SECONDS / 2:
                 # A variable would keep the stack's objects alive until the next stall, for example the open
                 # files of deleted topics.
