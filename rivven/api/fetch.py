@@ -156,8 +156,9 @@ class FetchHandler:
         except RivvenError as error:
             return m.FetchResponse(error_code=error.code)
         sessionless = session is None
+        remembered = sessionless and fits_a_session(request)
         if session is None:
-            session = self._last_of_connection(context, subject.principal, by_id)
+            session = _session_of_connection(context, subject.principal, by_id, reuse=remembered)
         response, turn = m.FetchResponse(), this_turn()
         session.busy = True
         try:
@@ -177,13 +178,17 @@ class FetchHandler:
             now_s = asyncio.get_running_loop().time()
             if not sessionless:
                 response.session_id = self._sessions.keep(session, now_s)
-            elif session.size >= REMEMBERED_FROM and fits_a_session(request):
+            elif remembered and session.size >= REMEMBERED_FROM:
                 self._sessionless.keep(session, now_s)
             else:
                 session.close()
             if waited and session.size <= PARTITIONS_MAX:
                 self._prepare_repeat(context, request, response, session)
             elif session.size > PARTITIONS_OF_ONE_MAX:
+                await turn.release(answered)
+                for run in runs:
+                    await turn.release(run)
+                await turn.release(runs)
                 await turn.through(session.emptying())
             return response
         except BaseException:
@@ -192,16 +197,6 @@ class FetchHandler:
             raise
         finally:
             session.finish_request()
-
-    @staticmethod
-    def _last_of_connection(context: RequestContext, owner: Principal, by_id: bool) -> FetchSession:
-        """Returns the session that stands for a connection's requests without one."""
-        last: FetchSession | None = context.session.last_fetch
-        if last is None or last.holder is None or last.busy or last.by_id != by_id or last.owner != owner:
-            if last is not None:
-                last.close()
-            last = context.session.last_fetch = FetchSession(owner, by_id)
-        return last
 
     def _prepare_repeat(
         self,
@@ -241,7 +236,7 @@ class FetchHandler:
         topology, rack = self._topology, request.rack_id
         near = topology.nearer_than_this(rack, context.session.listener) if topology and rack else None
         # A follower's progress wakes nobody, and the bridge policy decides for every partition.
-        may_rest = not near and not context.bridged
+        may_rest = not near and not context.bridged and session.size <= PARTITIONS_OF_ONE_MAX
         # Only a client that names its rack is sent to followers, which serve while this node is informed.
         facts = (self._handles.commits, topology.informed, topology.cut_off) if topology and rack else None
         view = (self._handles.replicas.version, context.api_version, committed_only, may_rest, facts)
@@ -252,7 +247,7 @@ class FetchHandler:
             name = topic.name = context.names.resolve(READ_TOPIC, key)
             if isinstance(name, ErrorCode) and (isinstance(key, str) or context.names.by_id(key)):
                 denied = True
-            if outdated or name != before:
+            if (outdated or name != before) and len(session.due) < session.size:
                 session.make_due(topic)
             if turn.over():
                 await turn.next()
@@ -269,7 +264,7 @@ class FetchHandler:
                     pass  # A follower learns of epochs by appends, which wake nobody.
                 elif sessionless:
                     want.entry = _entry(partition, committed_only)
-                    if REMEMBERED_FROM <= session.size <= PARTITIONS_OF_ONE_MAX:
+                    if session.size >= REMEMBERED_FROM:
                         want.entry = encode_partition(context.api_version, want.entry)
                     del session.due[want]
                 elif (
@@ -572,6 +567,19 @@ class FetchHandler:
                 _Aborted(producer_id=each.producer_id, first_offset=each.first_offset) for each in aborted
             ]
         return size
+
+
+def _session_of_connection(
+    context: RequestContext, owner: Principal, by_id: bool, reuse: bool
+) -> FetchSession:
+    """Returns the hidden session for a request without one: that of the connection's last, or a new one."""
+    last: FetchSession | None = context.session.last_fetch
+    if last is not None:
+        if reuse and last.holder is not None and not last.busy and (last.by_id, last.owner) == (by_id, owner):
+            return last
+        last.close()
+    last = context.session.last_fetch = FetchSession(owner, by_id)
+    return last
 
 
 def _bound(partition: Partition, committed_only: bool) -> int:

@@ -274,6 +274,8 @@ class FetchSession:
         self.due.update(dict.fromkeys(topic.partitions.values()))
 
     def due_in_order(self) -> list[WantedPartition]:
+        if self.size > PARTITIONS_OF_ONE_MAX and self.id == NO_SESSION:
+            return list(self.due)  # Sorting would hold the loop. Nothing has rested, so this is the order.
         return sorted(self.due, key=_RANK)
 
     def news(self, answered: list[WantedPartition]) -> Generator[None, None, list[list[WantedPartition]]]:
@@ -307,7 +309,8 @@ class FetchSession:
 
     def emptying(self) -> Generator[None, None, None]:
         """Unregister from all partitions."""
-        for topic in list(self.topics.values()):
+        while self.topics:
+            topic = next(reversed(self.topics.values()))
             while topic.partitions:
                 want = topic.partitions.popitem()[1]
                 want.release()
@@ -315,7 +318,7 @@ class FetchSession:
                 self.size -= 1
                 if not self.size % _STEP:
                     yield
-        self.topics.clear()
+            self.topics.popitem()
 
     def finish_request(self) -> None:
         self.busy = False
