@@ -25,7 +25,7 @@ from benches.scenarios.catalogue import Scenarios
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
 PLANNED_S = {"kafka": 570, "cluster": 270}
 DEFAULT_RUN = {
-    "kafka": 690,
+    "kafka": 720,
     "calls": 90,
     "suites": 90,
     "start_and_idle": 40,

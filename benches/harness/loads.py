@@ -302,7 +302,7 @@ def _lives() -> Iterator[Load]:
     yield judged(quiet, {"cost": (0.4, 0.5)})
     yield _live_load(live.java, Traffic(10, 200))
     yield judged(Traffic(16, 2000, 4, 4), {"p50": (0.9, 1.5)})
-    yield judged(Traffic(100, 0), {"rate": (1.2, 1)}, on_other_python=True)
+    yield judged(Traffic(100, 0), {"rate": (1.2, 1)}, rounds=4)
     for rate in (20_000, 1000, 200):
         yield _live_load(live.java, Traffic(100, rate), rounds=3)
     yield _live_load(live.librdkafka, usual, rounds=3, headline=("p50",))
@@ -328,7 +328,8 @@ def _batches() -> Iterator[Load]:
 
 def _others() -> Iterator[Load]:
     def judged(name: str, title: str, unit: str, prepared: Prepared, target: Target, **facts: Any) -> Load:
-        return Load(name, title, unit, prepared, (target.peer, target.side), [target], **facts)
+        rounds = 3 if unit == "MB" else 5  # Each turn of megabytes needs a new topic.
+        return Load(name, title, unit, prepared, (target.peer, target.side), [target], rounds=rounds, **facts)
 
     load, target = partial(_connections, PLAIN), Target("rate", 1)
     yield judged("connections-50", "small requests, plaintext", "request", load, target)
