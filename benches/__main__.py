@@ -12,6 +12,7 @@ import signal
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -65,11 +66,20 @@ def main() -> None:
                 run_apart(name, partial(_run, name, report, Path(directory), given, seconds), report, seconds)
             finally:
                 if writes:
-                    results.write(report, ROOT)
+                    _write(report)
         print(f"{name} took {time.monotonic() - began:.0f} s", flush=True)
+    if writes:
+        results.write(report, ROOT)  # Now a failure ends the command.
     if given.print_only:
         print(results.document(report))
     sys.exit(f"incomplete: {', '.join(report.incomplete)}" if report.incomplete else 0)
+
+
+def _write(report: Report) -> None:
+    try:
+        results.write(report, ROOT)
+    except Exception:  # noqa: BLE001 - the figures are saved first, and `--rewrite` can follow a repair
+        traceback.print_exc()
 
 
 def run_apart(name: str, scenario: Callable[[], None], report: Report, seconds: float | None) -> None:
