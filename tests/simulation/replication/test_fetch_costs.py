@@ -29,6 +29,7 @@ from tests.simulation.replication.test_paused_coordinators import Coordinators
 from tests.unit.api.requests import context, handles_of
 
 Fetch = m.ShareFetchRequest
+SEEDS = seeds(2)
 
 
 @pytest.fixture(autouse=True)
@@ -307,7 +308,7 @@ async def history(world):
     assert not any(task.done() and task.exception() for task in tasks)
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_everything_available_is_delivered_without_further_traffic(seed):
     Sharing(seed).run(history)
 
