@@ -101,8 +101,3 @@ def delays(rounds: int = 3, seconds: float = 1.2) -> Iterator[tuple[str, float, 
                 name = f"{partitions:,} partitions, {rate:,} batches/s{', beside a writer' * beside}"
                 with_syncfs, with_journal = map(statistics.median, taken.values())
                 yield name, with_syncfs, with_journal
-
-
-if __name__ == "__main__":
-    for row in delays():
-        print("{:55} syncfs {:6.2f} ms, journal {:6.2f} ms".format(*row), flush=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, ClassVar, Generic, TypeVar
 
 from rivven.api.rules import Each, Filter, Open, Permission, Rule, Split
@@ -132,7 +132,7 @@ class Gate:
                 if isinstance(rule, Permission):
                     return
 
-    def perform(self, request: GatedRequest[_Answer]) -> Coroutine[Any, Any, _Answer]:
+    def perform(self, request: GatedRequest[_Answer]) -> Awaitable[_Answer]:
         """Answer an authorised request. A change is made only after its intent has been stored."""
         if self.trail is None or not request.audited:
             return _handle(request)

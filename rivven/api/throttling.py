@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from rivven.api.context import RequestContext
 from rivven.api.pacing import Pacing
@@ -329,7 +329,7 @@ def _shortened(name: str) -> str:
 
 
 @types.coroutine
-def timed(awaited: Awaitable[_Result], usage: Usage) -> Generator[Any, None, _Result]:
+def timed(awaited: Awaitable[_Result], usage: Usage) -> Generator[object, None, _Result]:
     """Awaits something and adds the time between its suspensions to a usage."""
     inner, error = awaited.__await__(), None
     while True:
