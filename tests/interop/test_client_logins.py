@@ -114,7 +114,8 @@ def test_what_is_said_wrongly_is_named(place, tmp_path: Path, monkeypatch: pytes
         profile_for({})
 
 
-def test_environment(tmp_path: Path) -> None:
+def test_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)  # After `make run`, the checkout has a profile in ./data.
     env = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path), "RIVVEN_SERVERS": "a:1,b:2"}
     assert profile_for({}, env).settings["security.protocol"] == "SSL"
     found = profile_for({}, env | {"RIVVEN_USER": "ann", "RIVVEN_PASSWORD": "pw", "RIVVEN_TLS": "off"})

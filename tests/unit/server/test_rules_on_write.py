@@ -39,9 +39,7 @@ async def test_without_a_rule_on_write_a_produce_makes_no_call_for_rules(nodes):
     plain, masked_on_read = await nodes(), await nodes()
     cover(masked_on_read, MaskField(fields=("card",)))
     calls = await calls_of_a_repeated_produce(plain)
-    assert [name for name in calls if "rule" in name.lower()] == [
-        "rules_for"
-    ]  # It gives the topic's settings.
+    assert not [name for name in calls if "rule" in name.lower()]
     of_handle = {name.partition(".")[2] for name in calls if name.startswith("TopicHandle.")}
     assert of_handle == {"check", "append"}
     assert await calls_of_a_repeated_produce(masked_on_read) == calls

@@ -80,9 +80,9 @@ GUARDS = {
         "tenants",
     ),
     "the check of producer ids": (Guard("transactions/service.py", "if not shared and ", "if "), "tenants"),
-    "the operator's reach": (Guard("api/realms.py", " or reach is Reach.OPERATOR", ""), "tenants"),
+    "the operator's reach": (Guard("api/realms.py", " or reach is _OPERATOR", ""), "tenants"),
     "the tenant's reach": (
-        Guard("api/realms.py", "self.tenant if reach is Reach.TENANT else self", "self"),
+        Guard("api/realms.py", "self.tenant if reach is _TENANT else self", "self"),
         "namespaces",
     ),
     "the operator's routes": (Guard(_PLACES, "if not row.in_realms:", "if False:"), "tenants"),
