@@ -305,9 +305,10 @@ def _lives() -> Iterator[Load]:
     yield judged(Traffic(100, 0), {"rate": (1.2, 1)}, rounds=4)
     for rate in (20_000, 1000, 200):
         yield _live_load(live.java, Traffic(100, rate), rounds=3)
-    yield _live_load(live.librdkafka, usual, rounds=3, headline=("p50",))
+    # These are no headlines: on two cores Kafka does not keep up, and its delay shows only that.
+    yield _live_load(live.librdkafka, usual, rounds=3)
     yield _live_load(live.librdkafka, quiet, rounds=3)
-    yield _live_load(live.java, usual, 3, rounds=3, headline=("p50",))
+    yield _live_load(live.java, usual, 3, rounds=3)
     yield _live_load(live.java, Traffic(100, 200), 3, rounds=3)
 
 

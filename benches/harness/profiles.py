@@ -111,10 +111,11 @@ def python_stacks(pid: int, path: Path) -> Iterator[Counter[tuple[str, ...]]]:
         finally:
             spy.send_signal(signal.SIGINT)
             spy.communicate()
-    for line in path.read_text().splitlines() if path.exists() else ():
+    for line in path.read_text(errors="replace").splitlines() if path.exists() else ():
         stack, _, count = line.rpartition(" ")
         thread, *frames = stack.split(";")
-        if frames and (f"({pid})" in thread or "MainThread" in thread):
+        # A sample that is taken without stopping the process can be garbled.
+        if count.isdigit() and frames and (f"({pid})" in thread or "MainThread" in thread):
             stacks[tuple(re.sub(r"\(.*?([^/]*)\)$", r"(\1)", frame) for frame in frames)] += int(count)
     path.unlink(missing_ok=True)
 

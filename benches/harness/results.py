@@ -40,8 +40,9 @@ FIGURE_NAMES = {"rate": "speed", "cost": "processor time", "p50": "delay", "p99"
 SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
 LIMITS = {
     "live": "One thread runs the Python calls of every request and batch, while Kafka spreads its work over"
-    " threads. The clients need the same cores, and their 5 ms of lingering are in every delay. A synced"
-    " record also waits for the disk.",
+    " threads. No Python function stands out, so it would take the whole request in compiled code. The"
+    " clients need the same cores, and their 5 ms of lingering are in every delay. A synced record waits"
+    " for the end of the running commit round and for the next, whose write-back also needs those cores.",
     "small requests": "One thread runs the Python calls of every request, and Kafka uses more than one core."
     " It would take the whole request in compiled code, or `--processes` with free cores.",
     "one record": "The client and the kernel take most of a round trip, for both brokers. Only compiled code"
@@ -267,7 +268,7 @@ def _cores(found: Found) -> list[str]:
         ]
         for load, each in found
         for side in each.samples
-        if side in USUAL and load.headline
+        if side in USUAL and (load.headline or load.traffic)
     ]
     head = ["work", "of", "cores of the brokers", "of the clients", "of Kafka's compiler"]
     return ["Where the clients keep a core busy, they may be the limit.", table(head, rows)] if rows else []
