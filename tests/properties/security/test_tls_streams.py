@@ -24,7 +24,8 @@ def server(tmp_path_factory):
 def outcome(link):
     data, ending = link.finish()
     assert ending, "the end of the stream is seen"
-    assert "internal error" not in str(link.error), "rustls has panicked"
+    said = str(link.error).replace("alert internal error", "")  # A client may send that alert.
+    assert "internal error" not in said, "rustls has panicked"
     return data, ending
 
 
