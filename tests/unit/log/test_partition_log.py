@@ -460,7 +460,7 @@ def test_only_stalls_that_add_up_mean_a_slow_disk(monkeypatch, writes, how, slow
         assert (b.log.written_end < b.log.log_end_offset) == slow
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts for each thread")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports how often a thread has slept")
 def test_a_sleep_in_the_kernel_is_counted() -> None:
     before = times_blocked()
     time.sleep(0.005)

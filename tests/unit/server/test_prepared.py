@@ -520,7 +520,7 @@ async def test_a_repeated_produce_under_quotas_of_tenants_makes_few_calls_more(n
     assert (meter.requests, meter.records.total) == (4, 4)
 
 
-@pytest.mark.skipif(not compiled(), reason="the checks in Python take calls for each record")
+@pytest.mark.skipif(not compiled(), reason="needs the record checks in C, which need a C compiler")
 @pytest.mark.parametrize("prepares", [True, False])
 async def test_a_further_batch_costs_few_calls_above_the_log(nodes, prepares):
     node, calls = await nodes({}, prepares), []
