@@ -17,6 +17,8 @@ MS_PER_HOUR = 3_600_000
 MS_PER_MINUTE = 60_000
 
 HAS_BUCKET = "remote.log.storage.system.enable"
+DEAD_LETTER_AUTO_CREATE = "errors.deadletterqueue.auto.create.topics.enable"
+DEAD_LETTER_PREFIX = "errors.deadletterqueue.topic.name.prefix"
 
 
 def _fixed(
@@ -229,6 +231,19 @@ SHARE_LOCKS_MAX = 10_000
 
 _SHARE_GROUPS = (
     *_sessions("share", "a share group"),
+    _fixed(
+        DEAD_LETTER_AUTO_CREATE,
+        SettingKind.BOOLEAN,
+        False,
+        "Whether a share group's missing dead-letter topic is created for its first dead letter.",
+    ),
+    _fixed(
+        DEAD_LETTER_PREFIX,
+        SettingKind.STRING,
+        "dlq.",
+        "The prefix that the name of a dead-letter topic must have; empty allows any name.",
+        maximum=249,
+    ),
     _fixed(
         "group.share.record.lock.duration.ms",
         SettingKind.INT,

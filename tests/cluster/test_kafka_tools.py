@@ -92,7 +92,7 @@ def test_metadata_quorum(run):
 
 def test_features(run):
     assert re.search(
-        r"rivven\.cluster\.version.*FinalizedVersionLevel: 7\b", run("FeatureCommand", "describe")
+        r"rivven\.cluster\.version.*FinalizedVersionLevel: 8\b", run("FeatureCommand", "describe")
     )
     refusal = run("FeatureCommand", "upgrade --feature rivven.cluster.version=99", fails=True)
     assert "not all nodes know level 99" in refusal

@@ -8,7 +8,7 @@ from typing import Any, get_args, get_origin
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from rivven.cluster.metadata.topic_settings import PROTECTING
+from rivven.cluster.metadata.topic_settings import DEAD_LETTERS, PROTECTING
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of
 from rivven.config.documentation import as_yaml, model_of, with_choices
 from rivven.config.listeners import ListenerConfig
@@ -93,7 +93,7 @@ def configuration_page() -> str:
     """The text of docs/reference/configuration.md."""
     broker = [_setting_row(setting, setting.file_key or "") for setting in BROKER_SETTINGS.values()]
     topic = [_setting_row(setting, ", ".join(synonyms_of(name))) for name, setting in TOPIC_SETTINGS.items()]
-    topic += [_setting_row(setting, "") for setting in PROTECTING.values()]
+    topic += [_setting_row(setting, "") for setting in (PROTECTING | DEAD_LETTERS).values()]
     return _PAGE.format(
         keys="\n".join(_key_rows()), broker_settings="\n".join(broker), topic_settings="\n".join(topic)
     )

@@ -117,13 +117,14 @@ def group_entries(
     """Settings of a group, all or the wanted ones, by name."""
     entries = []
     for name in _names(GROUP_SETTINGS, wanted):
+        setting = GROUP_SETTINGS[name]
         if f"group.{name}" in BROKER_SETTINGS:
             places = tuple(layers.places(f"group.{name}"))
         else:
-            places = (Synonym(name, str(GROUP_SETTINGS[name].default), ConfigSource.DEFAULT),)
+            places = (Synonym(name, setting.format(setting.default), ConfigSource.DEFAULT),)
         if name in own:
             places = (Synonym(name, own[name], ConfigSource.DYNAMIC_GROUP), *places)
-        entries.append(ConfigEntry(GROUP_SETTINGS[name], places[0].value, places[0].source, False, places))
+        entries.append(ConfigEntry(setting, places[0].value, places[0].source, False, places))
     return entries
 
 

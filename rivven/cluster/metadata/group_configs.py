@@ -12,9 +12,14 @@ from msgspec import Struct
 from rivven.cluster.metadata.commands import ConfigChange
 from rivven.cluster.metadata.config_changes import changed_configs
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
-from rivven.cluster.metadata.nodes import CONSUMER_GROUPS_LEVEL, STREAMS_GROUPS_LEVEL, Nodes
+from rivven.cluster.metadata.nodes import (
+    CONSUMER_GROUPS_LEVEL,
+    DEAD_LETTERS_LEVEL,
+    STREAMS_GROUPS_LEVEL,
+    Nodes,
+)
 from rivven.config.broker_settings import BROKER_SETTINGS
-from rivven.config.settings import Setting, SettingKind
+from rivven.config.settings import Setting, SettingKind, table
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol.namespaces import local
 
@@ -23,6 +28,9 @@ NAME_CHARACTERS_MAX = 1_000
 
 STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
+RENEW = "share.renew.acknowledge.enable"
+DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
+DEAD_LETTER_COPY = "errors.deadletterqueue.copy.record.enable"
 
 _SESSIONS = {
     f"{kind}.heartbeat.interval.ms": f"{kind}.session.timeout.ms" for kind in ("consumer", "share", "streams")
@@ -33,6 +41,29 @@ _BOUNDED = *_SESSIONS, *_SESSIONS.values(), STANDBYS, "share.record.lock.duratio
 
 _DURATION = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?)"
 
+_SINCE_DEAD_LETTERS = table(
+    Setting(
+        name=RENEW,
+        type=SettingKind.BOOLEAN,
+        default=True,
+        doc="Whether the members of a share group may renew their locks.",
+    ),
+    Setting(
+        name=DEAD_LETTER_TOPIC,
+        type=SettingKind.STRING,
+        default="",
+        doc="The topic for the records that a share group rejects or gives up; empty for none.",
+        maximum=249,
+    ),
+    Setting(
+        name=DEAD_LETTER_COPY,
+        type=SettingKind.BOOLEAN,
+        default=False,
+        doc="Whether a dead letter has the record's key and value, or only headers that point to it.",
+    ),
+)
+"""The group configs that nodes below `DEAD_LETTERS_LEVEL` would ignore."""
+
 GROUP_SETTINGS = {
     name: dataclasses.replace(BROKER_SETTINGS[f"group.{name}"], name=name, mutable=True)
     for name in (
@@ -42,6 +73,7 @@ GROUP_SETTINGS = {
         "share.partition.max.record.locks",
     )
 } | {
+    **_SINCE_DEAD_LETTERS,
     OFFSET_RESET: Setting(
         name=OFFSET_RESET,
         type=SettingKind.STRING,
@@ -106,7 +138,8 @@ class GroupConfigs:
         return _value(self.by_group.get(group_id, {}), name, broker)
 
     def text(self, group_id: str, name: str) -> str:
-        return str(self.by_group.get(group_id, {}).get(name, GROUP_SETTINGS[name].default))
+        setting = GROUP_SETTINGS[name]
+        return self.by_group.get(group_id, {}).get(name, setting.format(setting.default) or "")
 
     def decide(self, command: AlterGroupConfigs, image: Image, now_ms: int) -> Decided:
         check_level(image.of(Nodes))
@@ -119,6 +152,10 @@ class GroupConfigs:
         for name, text in sorted(own.items() - current.items()):
             if name.startswith("streams."):
                 check_level(image.of(Nodes), STREAMS_GROUPS_LEVEL)
+            if name in _SINCE_DEAD_LETTERS:
+                image.of(Nodes).require_level(DEAD_LETTERS_LEVEL, f"groups with {name}")
+            if name == DEAD_LETTER_TOPIC and text.startswith("__"):
+                raise InvalidConfig(f"{name}: DLQ topic name must not start with '__'")
             if name == OFFSET_RESET and text not in ("earliest", "latest") and duration_ms(text) is None:
                 raise InvalidConfig(f"{name}: use earliest, latest, or a duration such as by_duration:PT1H")
             if name not in _BOUNDED:

@@ -47,7 +47,10 @@ TIERS_LEVEL = 6
 KEPT_TOPICS_LEVEL = 7
 """From this level on, every node keeps a deleted topic during its grace period."""
 
-LEVELS = (1, 7)
+DEAD_LETTERS_LEVEL = 8
+"""From this level on, every node writes dead letters, and knows the other settings of Kafka 4.4."""
+
+LEVELS = (1, 8)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""
 

@@ -86,7 +86,21 @@ PROTECTING: Final[dict[str, Setting]] = table(
     )
 )
 
-KNOWN: Final[Mapping[str, Setting]] = {**TOPIC_SETTINGS, **FIXED, **THROTTLED_REPLICAS, **PROTECTING}
+TAKES_DEAD_LETTERS: Final = "errors.deadletterqueue.group.enable"
+
+DEAD_LETTERS: Final[dict[str, Setting]] = table(
+    Setting(
+        name=TAKES_DEAD_LETTERS,
+        type=SettingKind.BOOLEAN,
+        default=False,
+        doc="Whether share groups may write their dead letters to the topic.",
+    )
+)
+
+SINCE_DEAD_LETTERS: Final = frozenset(DEAD_LETTERS)
+"""The topic settings that nodes below `DEAD_LETTERS_LEVEL` cannot parse, whatever their value."""
+
+KNOWN: Final[Mapping[str, Setting]] = TOPIC_SETTINGS | FIXED | THROTTLED_REPLICAS | PROTECTING | DEAD_LETTERS
 
 _NOT_FOR_LOGS: Final = KNOWN.keys() - TOPIC_SETTINGS.keys()
 

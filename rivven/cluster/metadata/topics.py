@@ -35,7 +35,7 @@ from rivven.cluster.metadata.config_changes import (
     parsed_topic_value,
 )
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
-from rivven.cluster.metadata.nodes import ENCRYPTED, Nodes
+from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, ENCRYPTED, Nodes
 from rivven.cluster.metadata.partition_state import (
     PartitionRow,
     PartitionRules,
@@ -53,6 +53,7 @@ from rivven.cluster.metadata.topic_settings import (
     ALWAYS,
     PROTECTION,
     PROTECTION_LEVEL,
+    SINCE_DEAD_LETTERS,
     THROTTLE_RATES,
     THROTTLED_REPLICAS,
     UNPROTECTED,
@@ -564,6 +565,8 @@ def _check_nodes(image: Image, configs: Mapping[str, str], before: Mapping[str, 
     image.of(Nodes).check_throttle(any(map(configs.get, THROTTLED_REPLICAS)))
     if PROTECTION in configs:
         image.of(Nodes).require_level(PROTECTION_LEVEL, f"topics with {PROTECTION}")
+    for name in sorted(configs.keys() & SINCE_DEAD_LETTERS):
+        image.of(Nodes).require_level(DEAD_LETTERS_LEVEL, f"topics with {name}")
     check_tiers(image.of(Nodes), image.broker, configs, before)
     if configs.get(ENCRYPTED) == "true" != before.get(ENCRYPTED):
         for node in image.of(Nodes).hosts:

@@ -194,7 +194,7 @@ def test_the_released_cluster_gets_its_fence_with_the_new_level(seaweed, tmp_pat
         cluster, key = features.cluster, f"{PREFIX}fence"
         wait_for_backup(cluster[1])
         assert not seaweed.keys(key) and "rivven cluster upgrade" in cluster[1].logged()
-        cluster.until(lambda: "level 7" in rivven_as(cluster[1], None, "cluster", "upgrade", "--yes").stdout)
+        cluster.until(lambda: "level 8" in rivven_as(cluster[1], None, "cluster", "upgrade", "--yes").stdout)
         cluster.until(lambda: seaweed.keys(key))
         number = json.loads(seaweed.read(key))["number"]
         cluster[2].restart()
