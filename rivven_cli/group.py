@@ -1,34 +1,50 @@
-"""`rivven group`: list, describe, reset-offsets, delete."""
+"""`rivven group`: list, describe, alter, reset-offsets, delete, redrive."""
 
 from __future__ import annotations
 
+import signal
 import time
+from contextlib import closing
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
+from rivven_cli.amounts import plain_settings
 from rivven_cli.completing import groups
 from rivven_cli.completing import topics as topics_known
 from rivven_cli.every_node import EveryNode
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
-from rivven_cli.pairs import point_in_time
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    warn,
+    yes_option,
+)
+from rivven_cli.pairs import name_values, point_in_time
+from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_client.groups import GroupInfo, OffsetInfo
 
 _Row = dict[str, Any]
 
+DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
+
 streams_option = click.option(
-    "--streams", is_flag=True, help="For applications with group.protocol=streams. Uses the Admin API."
+    "--streams", is_flag=True, help="Only streams groups; describe then shows their tasks."
 )
 
 
 @click.group()
 def group() -> None:
-    """List, describe, reset and delete consumer groups."""
+    """Manage consumer, share and streams groups."""
 
 
 @group.command("list")
@@ -37,14 +53,19 @@ def group() -> None:
 @pass_session
 def list_(session: CliSession, streams: bool, output: str) -> None:
     """List groups."""
-    from rivven_client.groups import list_groups
+    from rivven_client.groups import list_groups, share_and_streams_groups
 
     nodes = EveryNode(session, "streams-groups")
     if streams:
         states = {row["group"]: row["state"].lower() for own in nodes.listings().values() for row in own}
         rows = [{"group": name, "state": states[name], "kind": "streams"} for name in sorted(states)]
     else:
-        rows = [asdict(group) for group in list_groups(session.connection)]
+        found = list_groups(session.connection)
+        try:
+            found += share_and_streams_groups(session.connection)
+        except ClientFailed as failure:
+            warn(f"share and streams groups are not listed: {failure.reason}")
+        rows = [asdict(each) for each in sorted(found, key=lambda each: each.group)]
     show_rows(output, rows, ("group", "state", "kind"))
     nodes.report_gaps()
 
@@ -52,21 +73,74 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
 @group.command("describe")
 @click.argument("name", shell_complete=groups)
 @streams_option
+@click.option("--all-settings", is_flag=True, help="Also settings that have the broker's default.")
 @output_option
 @pass_session
-def describe(session: CliSession, name: str, streams: bool, output: str) -> None:
-    """Show a group's members, committed offsets and lag."""
-    facts, members, offsets = (_streams_group if streams else _consumer_group)(session, name)
+def describe(session: CliSession, name: str, streams: bool, all_settings: bool, output: str) -> None:
+    """Show a group's settings, members, offsets and lag."""
+    from rivven_client.groups import group_settings
+
+    try:
+        own, everything = group_settings(session.connection, name)
+        settings = everything if all_settings else own
+    except ClientFailed as failure:  # Settings need a right of their own, and older brokers have none.
+        if all_settings or failure.kind not in (FailureKind.DENIED, FailureKind.INVALID):
+            raise
+        settings = None
+    try:
+        facts, members, offsets = (_streams_group if streams else _any_group)(session, name)
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.NOT_FOUND or not settings:
+            raise
+        warn(f"only settings are shown: {failure.reason}")
+        facts, members, offsets = {"group": name, "state": None}, [], []
     if output != "table":
-        show_one(output, {**facts, "members": members, "offsets": offsets})
+        show_one(output, {**facts, "settings": settings, "members": members, "offsets": offsets})
         return
-    show_one(output, facts)
+    show_one(output, facts | {f"setting {key}": value for key, value in (settings or {}).items()})
     if members:
         click.echo()
         show_rows(output, members, tuple(members[0]))
     if offsets:
         click.echo()
         show_rows(output, offsets, ("topic", "partition", "committed", "end", "lag"))
+
+
+@group.command("alter")
+@click.argument("name", shell_complete=groups)
+@click.option(
+    "--set", "--config", "settings", multiple=True, metavar="NAME=VALUE", help="Set a setting; repeatable."
+)
+@click.option(
+    "--unset", "removed", multiple=True, metavar="NAME", help="Go back to the broker's default; repeatable."
+)
+@dry_run_option
+@output_option
+@pass_session
+def alter(
+    session: CliSession,
+    name: str,
+    settings: tuple[str, ...],
+    removed: tuple[str, ...],
+    dry_run: bool,
+    output: str,
+) -> None:
+    """Change a group's settings, also before it exists; what is not named stays."""
+    from rivven_client.groups import alter_group, group_settings
+
+    changes = plain_settings(name_values(settings, "--set"))
+    if not changes and not removed:
+        raise click.UsageError("Nothing to change: give --set or --unset.")
+    alter_group(session.connection, name, changes, removed, validate_only=dry_run)
+    if dry_run:
+        _, now = group_settings(session.connection, name)
+        rows = [
+            {"setting": key, "before": now.get(key), "after": changes.get(key)}
+            for key in (*changes, *removed)
+        ]
+        show_rows(output, rows, ("setting", "before", "after"))
+        return
+    done(output, f"group {name} changed", {"group": name, "set": changes, "unset": list(removed)})
 
 
 @group.command("reset-offsets")
@@ -84,6 +158,7 @@ def describe(session: CliSession, name: str, streams: bool, output: str) -> None
 @click.option("--to-offset", type=click.IntRange(0), metavar="OFFSET")
 @click.option("--to-time", metavar="TIME", help="To a time: 15m (ago), 2026-01-31T12:00:00Z or milliseconds.")
 @click.option("--shift-by", type=int, metavar="N", help="Forwards, or with a negative number backwards.")
+@click.option("--share", is_flag=True, help="If the group does not exist, create it as a share group.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be set.")
 @yes_option
 @output_option
@@ -97,20 +172,27 @@ def reset_offsets(
     to_offset: int | None,
     to_time: str | None,
     shift_by: int | None,
+    share: bool,
     dry_run: bool,
     yes: bool,
     output: str,
 ) -> None:
-    """Set the committed offsets of a group that has no members."""
+    """Set the offsets of a group that has no members."""
     chosen = sum((to_earliest, to_latest, to_offset is not None, to_time is not None, shift_by is not None))
     if chosen != 1:
         raise click.UsageError(
             "Give exactly one of --to-earliest, --to-latest, --to-offset, --to-time, --shift-by."
         )
-    from rivven_client.groups import commit_offsets, committed_offsets, shifted_offsets, target_offsets
+    from rivven_client.groups import (
+        commit_offsets,
+        positions,
+        set_start_offsets,
+        shifted_offsets,
+        target_offsets,
+    )
 
     connection = session.connection
-    current = {(part.topic, part.partition): part.offset for part in committed_offsets(connection, name)}
+    current, is_share = positions(connection, name)
     wanted = topics or tuple(dict.fromkeys(topic for topic, _ in current))
     if not wanted:
         raise CommandFailed(
@@ -131,7 +213,7 @@ def reset_offsets(
     ]
     if not dry_run:
         confirm(f"Set {len(rows)} offsets of group {name}?", yes)
-        commit_offsets(connection, name, targets)
+        (set_start_offsets if share or is_share else commit_offsets)(connection, name, targets)
     show_rows(output, rows, ("topic", "partition", "from", "to"))
 
 
@@ -157,11 +239,65 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
     done(output, f"deleted {', '.join(names)}", {"deleted": list(names)})
 
 
-def _consumer_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
+@group.command("redrive")
+@click.argument("name", shell_complete=groups)
+@click.option(
+    "--topic", required=True, shell_complete=topics_known, metavar="NAME", help="The topic of the records."
+)
+@click.option("--from", "source", metavar="TOPIC", help="The dead-letter topic; the group's if not given.")
+@click.option("--skip", is_flag=True, help="Pass over letters that are doubtful or that the topic refuses.")
+@click.option("--force", is_flag=True, help="Send doubtful letters too.")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def redrive(
+    session: CliSession,
+    name: str,
+    topic: str,
+    source: str | None,
+    skip: bool,
+    force: bool,
+    yes: bool,
+    dry_run: bool,
+    output: str,
+) -> None:
+    """Send a share group's dead letters back to their topic. It goes on where the last run ended."""
+    from rivven_client.groups import group_settings
+    from rivven_client.redrive import Redrive, Result, Stuck
+
+    source = source or group_settings(session.connection, name)[1].get(DEAD_LETTER_TOPIC)
+    if not source:
+        raise CommandFailed(
+            f"group {name} has no {DEAD_LETTER_TOPIC}", "name one with --from", Exit.NOT_FOUND
+        )
+    letters = Redrive(session.connection, name, topic, source, force=force, skip=skip)
+    if letters.waiting and not dry_run:
+        confirm(f"Send up to {letters.waiting} letters of {source} to {topic}, for all its readers?", yes)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the position is stored.
+    counts = dict.fromkeys(get_args(Result), 0)
+    try:
+        with Progress("letters") as progress, closing(letters.run(dry_run=dry_run)) as outcomes:
+            for number, each in enumerate(outcomes, 1):
+                counts[each.result] += 1
+                if each.reason:
+                    progress.end()
+                    warn(f"offset {each.offset} of {source}-{each.partition} is not sent: {each.reason}")
+                progress.update(number, letters.waiting)
+    except Stuck as stuck:
+        hint = "--skip passes over such letters, and --force sends doubtful ones"
+        raise CommandFailed(stuck.reason, hint, Exit.REFUSED) from None
+    finally:
+        show_one(output, {"group": name, "from": source, "topic": topic, "dry_run": dry_run, **counts})
+    if counts["gone"]:
+        raise CommandFailed(f"the records of {counts['gone']} letters are gone", code=Exit.NOT_FOUND)
+
+
+def _any_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
     from rivven_client.groups import describe_group
 
     info = describe_group(session.connection, name)
-    facts = {key: getattr(info, key) for key in ("group", "state", "assignor", "coordinator")}
+    facts = {key: getattr(info, key) for key in ("group", "kind", "state", "assignor", "coordinator")}
     return facts, _members(info), _offsets(info.offsets)
 
 

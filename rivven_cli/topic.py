@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from copy import copy
 from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any
@@ -249,7 +248,7 @@ def _alter_replicas(session: CliSession, name: str, replicas: int, dry_run: bool
 @output_option
 @pass_session
 def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool, output: str) -> None:
-    """Delete topics with all their records. It warns of consumer groups that are reading them."""
+    """Delete topics with all their records. It warns of groups that are reading them."""
     from rivven_client.topics import delete_topic
 
     _warn_of_readers(session, names)
@@ -299,35 +298,18 @@ def purge(session: CliSession, name: str, topic_id: str | None, yes: bool, outpu
 
 def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
     from rivven_client.connection import within
-    from rivven_client.groups import reading_groups
+    from rivven_client.groups import reading_groups, share_and_streams_groups
 
     try:
         with within(READERS_SECONDS):
             groups = reading_groups(session.connection)
     except (ClientFailed, ProfileError):
         return  # The deletion itself reports connection errors.
-    with suppress(ClientFailed, ProfileError):
-        groups |= _reading_applications(session)
+    with suppress(ClientFailed, ProfileError), within(READERS_SECONDS):
+        groups |= {each.group: read for each, read in share_and_streams_groups(session.connection).items()}
     for group, read in groups.items():
         if affected := [name for name in names if name in read]:
             warn(f"warning: the group {group} is reading {', '.join(affected)}")
-
-
-def _reading_applications(session: CliSession) -> dict[str, set[str]]:
-    """The topics of each streams group that has members. Only the Admin API lists such groups."""
-    from rivven_cli.every_node import EveryNode
-    from rivven_client.connection import within
-    from rivven_client.groups import committed_offsets
-
-    hurried = copy(session)
-    hurried.timeout_s = min(session.timeout_s, READERS_SECONDS)
-    listed = [row for own in EveryNode(hurried, "streams-groups").listings().values() for row in own]
-    with within(READERS_SECONDS):
-        return {
-            row["group"]: {part.topic for part in committed_offsets(session.connection, row["group"])}
-            for row in listed
-            if row["state"] != "Empty"
-        }
 
 
 @topic.command("trim")

@@ -70,6 +70,8 @@ class Admin(
     create_cache = awaited(Blocking.create_cache)
     groups = awaited(Blocking.groups)
     group = awaited(Blocking.group)
+    group_settings = awaited(Blocking.group_settings)
+    alter_group = awaited(Blocking.alter_group)
     reset_group = awaited(Blocking.reset_group)
     delete_group = awaited(Blocking.delete_group)
     rules = awaited(Blocking.rules)

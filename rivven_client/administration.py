@@ -137,14 +137,28 @@ class Admin(
         _topics.create_topic(self.connection, TOPIC_PREFIX + name, partitions, settings, validate_only=False)
 
     @reads
-    def groups(self) -> list[_groups.GroupSummary]:
-        """The consumer groups that you may describe."""
-        return _groups.list_groups(self.connection)
+    def groups(self, *, all_kinds: bool = False) -> list[_groups.GroupSummary]:
+        """The consumer groups that you may describe. `all_kinds` adds share and streams groups."""
+        others = _groups.share_and_streams_groups(self.connection) if all_kinds else ()
+        return sorted([*_groups.list_groups(self.connection), *others], key=lambda each: each.group)
 
     @reads
     def group(self, name: str) -> _groups.GroupInfo:
         """One group with its members, offsets and lag."""
         return _groups.describe_group(self.connection, name)
+
+    @reads
+    def group_settings(self, name: str, *, defaults: bool = False) -> dict[str, str]:
+        """The settings that are set on a group. `defaults` adds those that have the broker's default."""
+        own, everything = _groups.group_settings(self.connection, name)
+        return everything if defaults else own
+
+    @changes
+    def alter_group(
+        self, name: str, settings: Mapping[str, str] | None = None, *, removed: Sequence[str] = ()
+    ) -> None:
+        """Set and remove settings of a group, which need not exist yet; what is not named stays."""
+        _groups.alter_group(self.connection, name, settings or {}, removed)
 
     @changes
     def reset_group(self, name: str, topic: str, to: str | int | datetime = "earliest") -> dict[int, int]:
@@ -154,7 +168,8 @@ class Admin(
         if isinstance(to, datetime):
             where, value = "time", round(1000 * to.timestamp())
         offsets = _groups.target_offsets(self.connection, [topic], to=str(where), value=value)  # type: ignore[arg-type]
-        _groups.commit_offsets(self.connection, name, offsets)
+        _, share = _groups.positions(self.connection, name)
+        (_groups.set_start_offsets if share else _groups.commit_offsets)(self.connection, name, offsets)
         return {partition: offset for (_, partition), offset in offsets.items()}
 
     @changes

@@ -1,19 +1,25 @@
-"""Consumer groups through the administration API: plain values in and out."""
+"""Groups through the administration API: plain values in and out.
+
+librdkafka knows neither share groups nor streams groups, so those take the Admin API.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+from rivven_client.quorum import changed
 from rivven_client.topics import led_partitions, offsets_at, partition_numbers
 
 if TYPE_CHECKING:
     from confluent_kafka import TopicPartition
+
+    from rivven_client.admin import AdminApi
 
 TopicPartitionKey = tuple[str, int]
 
@@ -54,6 +60,18 @@ class OffsetInfo:
 
 
 @dataclass(frozen=True, slots=True)
+class CountedOffsetInfo(OffsetInfo):
+    """An offset whose lag the broker has counted: a share group finishes records in any order."""
+
+    unfinished: int | None
+
+    @property
+    def lag(self) -> int | None:
+        """Records not yet finished; None when unknown."""
+        return self.unfinished
+
+
+@dataclass(frozen=True, slots=True)
 class GroupInfo:
     """All about one group."""
 
@@ -63,6 +81,55 @@ class GroupInfo:
     coordinator: str
     members: tuple[MemberInfo, ...]
     offsets: tuple[OffsetInfo, ...]
+    kind: str = ""
+
+
+def admin_api(connection: Connection) -> AdminApi:
+    """The Admin API of a connection's profile."""
+    from rivven_client.admin import AdminApi
+
+    return AdminApi(connection.profile, connection.timeout_s)
+
+
+def share_and_streams_groups(connection: Connection) -> dict[GroupSummary, set[str]]:
+    """The groups that `list_groups` leaves out, each with the topics that its members read."""
+    rows = admin_api(connection).listing("/v1/groups", {"kinds": "share,streams"})
+    return {GroupSummary(row["group"], row["state"].lower(), row["kind"]): {*row["reading"]} for row in rows}
+
+
+def group_from_api(connection: Connection, group: str) -> GroupInfo | None:
+    """A group of any kind as the Admin API describes it, or None if there is none."""
+    from rivven_client.admin import path
+
+    try:
+        found = admin_api(connection).get(path("groups", group))
+    except ClientFailed as failure:
+        if failure.kind is FailureKind.NOT_FOUND:
+            return None
+        raise
+    members = tuple(
+        MemberInfo(
+            row["member"],
+            row["client"],
+            row["host"],
+            tuple((topic, number) for topic, numbers in row["partitions"].items() for number in numbers),
+        )
+        for row in found["members"]
+    )
+    offsets = tuple(
+        CountedOffsetInfo(
+            row["topic"],
+            row["partition"],
+            row["committed"],
+            -1 if row["end"] is None else row["end"],
+            "",
+            row["lag"],
+        )
+        for row in found["offsets"]
+    )
+    return GroupInfo(
+        group, found["state"].lower(), "", f"node {found['coordinator']}", members, offsets, found["kind"]
+    )
 
 
 def list_groups(connection: Connection) -> list[GroupSummary]:
@@ -79,9 +146,17 @@ def list_groups(connection: Connection) -> list[GroupSummary]:
 def describe_group(connection: Connection, group: str) -> GroupInfo:
     """One group with members, committed offsets and lag; raises ClientFailed (NOT_FOUND)."""
     described = connection.read(lambda admin: admin.describe_consumer_groups([group])[group], group)
+    coordinator, dead, unasked = described.coordinator, _name(described.state) == "dead", ""
+    where = f"{coordinator.host}:{coordinator.port}" if coordinator is not None else ""
+    try:
+        if dead and (other := group_from_api(connection, group)):
+            return replace(other, coordinator=where)
+    except ClientFailed as failure:
+        unasked = f"; share and streams groups need the Admin API ({failure.reason})"
     offsets = offsets_with_ends(connection, group)
-    if _name(described.state) == "dead" and not offsets:
-        raise ClientFailed(f"there is no group {group!r}, or it may not be seen", FailureKind.NOT_FOUND)
+    if dead and not offsets:
+        reason = f"there is no group {group!r}, or it may not be seen{unasked}"
+        raise ClientFailed(reason, FailureKind.NOT_FOUND)
     members = tuple(
         MemberInfo(
             member.member_id,
@@ -91,9 +166,8 @@ def describe_group(connection: Connection, group: str) -> GroupInfo:
         )
         for member in described.members
     )
-    coordinator = described.coordinator
-    where = f"{coordinator.host}:{coordinator.port}" if coordinator is not None else ""
-    return GroupInfo(group, _state(described), described.partition_assignor or "", where, members, offsets)
+    assignor = described.partition_assignor or ""
+    return GroupInfo(group, _state(described), assignor, where, members, offsets, _name(described.type))
 
 
 def reading_groups(connection: Connection) -> dict[str, set[str]]:
@@ -130,6 +204,63 @@ def commit_offsets(connection: Connection, group: str, offsets: Mapping[TopicPar
     for part in answer.topic_partitions:
         if part.error is not None:
             raise ClientFailed(f"{part.topic}-{part.partition}: {part.error.str()}", FailureKind.INVALID)
+
+
+def positions(connection: Connection, group: str) -> tuple[dict[TopicPartitionKey, int], bool]:
+    """A group's committed offsets or start offsets, and whether it is known to be a share group."""
+    committed = {(part.topic, part.partition): part.offset for part in committed_offsets(connection, group)}
+    # Consumer groups need no Admin API. If a share group is missed, the broker refuses a commit for it.
+    with suppress(ClientFailed):
+        if not committed and (found := group_from_api(connection, group)) and found.kind == "share":
+            return {(each.topic, each.partition): each.committed for each in found.offsets}, True
+    return committed, False
+
+
+def set_start_offsets(connection: Connection, group: str, offsets: Mapping[TopicPartitionKey, int]) -> None:
+    """Set the start offsets of a share group without members, topic by topic. A missing group is created."""
+    from rivven_client.admin import path
+
+    for topic in dict.fromkeys(topic for topic, _ in offsets):
+        own = {number: offset for (name, number), offset in offsets.items() if name == topic}
+        try:
+            admin_api(connection).put(
+                path("groups", group, "start-offsets"), {"topic": topic, "offsets": own}
+            )
+        except ClientFailed as failure:
+            if failure.kind is not FailureKind.EXISTS:
+                raise
+            raise ClientFailed(f"{group}: {failure.reason}", FailureKind.INVALID) from None
+
+
+def group_settings(connection: Connection, group: str) -> tuple[dict[str, str], dict[str, str]]:
+    """The settings of a group: those set on it, and all of them with their effective values."""
+    from confluent_kafka.admin import ConfigResource, ConfigSource
+
+    resource = ConfigResource(ConfigResource.Type.GROUP, group)
+    entries = connection.read(lambda admin: admin.describe_configs([resource])[resource], group)
+    everything = {key: entries[key].value for key in sorted(entries)}
+    own_source = ConfigSource.GROUP_CONFIG.value
+    return {key: value for key, value in everything.items() if entries[key].source == own_source}, everything
+
+
+@checked
+def alter_group(
+    connection: Connection,
+    group: str,
+    settings: Mapping[str, str],
+    removed: Sequence[str] = (),
+    *,
+    validate_only: bool = False,
+) -> None:
+    """Set and remove settings of a group, which need not exist yet; what is not named stays."""
+    from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
+
+    entries = [ConfigEntry(*pair, incremental_operation=AlterConfigOpType.SET) for pair in settings.items()]
+    entries += [ConfigEntry(key, None, incremental_operation=AlterConfigOpType.DELETE) for key in removed]
+    asked = [ConfigResource(ConfigResource.Type.GROUP, group, incremental_configs=entries)]
+    changed(
+        connection, lambda admin: admin.incremental_alter_configs(asked, validate_only=validate_only), group
+    )
 
 
 def delete_group(connection: Connection, group: str) -> None:
@@ -170,7 +301,7 @@ def shifted_offsets(
     """Committed offsets moved by a number of records, kept within what the partitions hold."""
     low = target_offsets(connection, topics, to="earliest")
     high = target_offsets(connection, topics, to="latest")
-    current = {(part.topic, part.partition): part.offset for part in committed_offsets(connection, group)}
+    current, _ = positions(connection, group)
     return {key: min(max(current[key] + by, low[key]), high[key]) for key in low if current.get(key, -1) >= 0}
 
 

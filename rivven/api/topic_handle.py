@@ -66,6 +66,9 @@ TURN_BYTES = 1 << 20
 BUCKET_SECONDS = 8.0
 """The longest wait for the bucket. It is shorter than the console's timeout for a call to another node."""
 
+UNMASKED_READER = "rivven-unmasked"
+"""A client with this id writes back what it reads, so it gets an error instead of masked records."""
+
 _KEEP_PLAIN = ("producer", "uncompressed")
 """The values of compression.type that store an uncompressed batch as it is."""
 
@@ -419,6 +422,8 @@ class TopicHandle:
             if context.masks is None:
                 context.masks = {}
             masks = context.masks[partition] = self.masks(context, audited=True)
+            if masks and context.client_id == UNMASKED_READER:
+                raise RivvenError("the topic is masked", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
             if masks:
                 bytes_max = rules.stored_bytes_max(context, bytes_max, at_least_one=at_least_one)
         spans = spans and not masks  # Masks look into the batches, as transactions do.

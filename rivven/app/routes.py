@@ -12,7 +12,7 @@ from rivven.features.bridges import routes as bridges
 from rivven.features.bridges.serving import routes as bridge_consents
 from rivven.features.caches import routes as caches
 from rivven.features.catalogue import Features as Features  # `Administration` only passes them on.
-from rivven.features.data_rules.routes import dry_run, pii
+from rivven.features.data_rules.routes import dry_run, masks, pii
 from rivven.features.data_rules.routes import rules as data_rules
 from rivven.features.tenants.routes import (
     deletion,
@@ -35,6 +35,7 @@ from rivven.http.admin import (
     cluster,
     cluster_status,
     deleted_topics,
+    groups,
     keys,
     metadata,
     node_urls,
@@ -70,6 +71,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *metadata.routes(services.metadata, services.changes),
         *sessions.routes(services.sessions),
         *transactions.routes(services.transactions),
+        *groups.routes(services.kafka),
         *streams_groups.routes(services.groups),
         *caches.routes(features.caches.entry),
         *_security(services),
@@ -89,6 +91,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *data_rules.routes(services.metadata, features.data_rules),
         *tiers.routes(services.kafka),
         *deleted_topics.routes(services.metadata, explainer),
+        *masks.routes(features.data_rules.of),
         *pii.routes(features.data_rules.pii_search),
         *wasm.routes(services.metadata, features.transforms),
         *dry_run.routes(services.metadata, features.data_rules, explainer),

@@ -1,4 +1,4 @@
-"""What the coordinators tell a person about consumer groups: their members, offsets and lag."""
+"""What the coordinators tell a person about groups of all kinds: their members, offsets and lag."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from typing import Any
 from rivven.api.listing import visible_names
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
-from rivven.core.turns import this_turn
+from rivven.core.turns import pausing, this_turn
 from rivven.errors import RivvenError
 from rivven.groups.consumer.embedded import read_assignment
 from rivven.groups.lag import lag_of
+from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.kafka import Kafka, Place, checked, stored_topic
+from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, Place, checked, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
@@ -25,6 +26,18 @@ from rivven.types import Operation, ResourceType
 GROUPS_PER_REQUEST = 100
 
 Offsets = dict[Place, int]
+
+
+class ShareOffsets(Offsets):
+    """A share group's start offsets. Later records may be finished, so only the coordinator knows `lags`."""
+
+    def __init__(self) -> None:
+        self.lags: Offsets = {}
+
+
+def is_share(group: Any) -> bool:
+    """Whether this entry of ListGroups, which may be None, is a share group."""
+    return group is not None and group.group_type.lower() == "share"
 
 
 @dataclass(slots=True)
@@ -51,14 +64,18 @@ class Consumers:
         return nodes[shard_of(call.stored(group), len(nodes))]
 
     async def listed(self, call: AdminRequest, node: int) -> dict[str, Any]:
-        """Returns one node's groups by id, without share groups, which have no committed offsets."""
+        """Returns one node's groups by id."""
         response = checked(await self._kafka.send(call, ApiKey.LIST_GROUPS, m.ListGroupsRequest(), node))
-        return {
-            group.group_id: group
-            async for some in this_turn().slices(response.groups)
-            for group in some
-            if group.group_type.lower() != "share"
-        }
+        return {group.group_id: group async for some in this_turn().slices(response.groups) for group in some}
+
+    async def find(self, call: AdminRequest, name: str) -> Any:
+        """Returns a group's entry of ListGroups, or None."""
+        return (await self.listed(call, self.coordinator(call, name))).get(name)
+
+    async def existing(self, call: AdminRequest, name: str) -> Any:
+        if (group := await self.find(call, name)) is None:
+            raise not_found("there is no such group")
+        return group
 
     async def everywhere(self, call: AdminRequest) -> tuple[dict[str, Any], bool]:
         """The groups of all nodes, and whether a node has not answered."""
@@ -73,7 +90,38 @@ class Consumers:
         await asyncio.gather(*map(ask, silent))
         return groups, bool(silent)
 
-    async def committed(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
+    async def committed(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, Offsets]:
+        """Returns each group's committed offsets, or its start offsets if it is a share group."""
+        shares = {name async for name in pausing(groups) if is_share(groups[name])}
+        return await self._commits(call, groups.keys() - shares) | await self._starts(call, shares)
+
+    async def committed_by(self, call: AdminRequest, name: str, group: Any) -> Offsets:
+        if (committed := (await self.committed(call, {name: group})).get(name)) is None:
+            raise Problem(503, "the group's coordinator does not answer")
+        return committed
+
+    async def start_at(self, call: AdminRequest, name: str, topic: str, offsets: Mapping[int, int]) -> None:
+        """Sets the start offsets of a share group without members. Raises RivvenError."""
+        kind, node = m.AlterShareGroupOffsetsRequest, self.coordinator(call, name)
+        async for some in this_turn().slices(offsets.items(), PARTITIONS_PER_REQUEST):
+            parts = [kind.Partition(partition_index=index, start_offset=offset) for index, offset in some]
+            request = kind(group_id=name, topics=[kind.Topic(topic_name=topic, partitions=parts)])
+            response = await self._kafka.send(call, ApiKey.ALTER_SHARE_GROUP_OFFSETS, request, node)
+            for entry in checked(response).responses[0].partitions:
+                checked(entry)
+
+    async def _starts(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
+        kind, found = m.DescribeShareGroupOffsetsRequest, dict[str, Offsets]()
+        for node, led in (await self._by_coordinator(call, names)).items():
+            with suppress(RivvenError):
+                async for some in this_turn().slices(led, GROUPS_PER_REQUEST):
+                    asked = kind(groups=[kind.Group(group_id=name) for name in some])
+                    response = await self._kafka.send(call, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, asked, node)
+                    for group in (group for group in response.groups if not group.error_code):
+                        found[group.group_id] = await _share_offsets(group)
+        return found
+
+    async def _commits(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
         kind, found = m.OffsetFetchRequest, dict[str, Offsets]()
         for node, led in (await self._by_coordinator(call, names)).items():
             with suppress(RivvenError):
@@ -100,6 +148,9 @@ class Consumers:
         ends = await self._kafka.offsets(call, starts, LATEST)
         lags: dict[str, Offsets] = {}
         async for (name,) in turn.slices(committed, 1):
+            if isinstance(own := committed[name], ShareOffsets):
+                lags[name] = {place: own.lags[place] async for place in pausing(own) if place in own.lags}
+                continue
             lags[name] = {
                 place: lag_of(offset, starts[place], ends[place])
                 async for some in turn.slices(committed[name].items())
@@ -112,6 +163,7 @@ class Consumers:
         """Returns each group's members. Newer group types are omitted if one of their topics is denied."""
         found: dict[str, list[SeenMember]] = {}
         for node, led in (await self._by_coordinator(call, groups)).items():
+            led.sort(key=lambda name: is_share(groups[name]))  # An older node refuses these, so ask last.
             with suppress(RivvenError):
                 async for some in this_turn().slices(led, GROUPS_PER_REQUEST):
                     for key, request in _descriptions([groups[name] for name in some]):
@@ -145,7 +197,7 @@ class Consumers:
     def _assigned(
         self, call: AdminRequest, key: ApiKey, group: Any, member: Any
     ) -> Iterator[tuple[str, Iterable[int]]]:
-        if key is ApiKey.CONSUMER_GROUP_DESCRIBE:
+        if key in (ApiKey.CONSUMER_GROUP_DESCRIBE, ApiKey.SHARE_GROUP_DESCRIBE):
             yield from ((each.topic_name, each.partitions) for each in member.assignment.topic_partitions)
         elif key is ApiKey.STREAMS_GROUP_DESCRIBE:
             tasks = {task.subtopology_id: task.partitions for task in member.assignment.active_tasks}
@@ -176,12 +228,23 @@ class Consumers:
         return led
 
 
+async def _share_offsets(group: m.DescribeShareGroupOffsetsResponse.Group) -> ShareOffsets:
+    found = ShareOffsets()
+    async for topic, entry in pausing((each, part) for each in group.topics for part in each.partitions):
+        if entry.start_offset >= 0:
+            found[topic.topic_name, entry.partition_index] = entry.start_offset
+        if entry.lag >= 0:
+            found.lags[topic.topic_name, entry.partition_index] = entry.lag
+    return found
+
+
 def _descriptions(groups: list[Any]) -> Iterator[tuple[ApiKey, Any]]:
     """Yields one describe request, with its API key, for each group type among `groups`."""
-    for kind in {group.group_type.lower() for group in groups}:
+    for kind in dict.fromkeys(group.group_type.lower() for group in groups):
         names = [group.group_id for group in groups if group.group_type.lower() == kind]
         yield {
             "classic": (ApiKey.DESCRIBE_GROUPS, m.DescribeGroupsRequest(groups=names)),
             "consumer": (ApiKey.CONSUMER_GROUP_DESCRIBE, m.ConsumerGroupDescribeRequest(group_ids=names)),
+            "share": (ApiKey.SHARE_GROUP_DESCRIBE, m.ShareGroupDescribeRequest(group_ids=names)),
             "streams": (ApiKey.STREAMS_GROUP_DESCRIBE, m.StreamsGroupDescribeRequest(group_ids=names)),
         }[kind]

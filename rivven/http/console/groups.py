@@ -1,4 +1,4 @@
-"""The console's routes about consumer groups: lag, members, resetting offsets, and deleting.
+"""The console's routes about groups: lag, members, resetting offsets, and deleting.
 
 A group's name is never part of a path, because a browser would not send the name "..".
 """
@@ -14,7 +14,7 @@ from rivven.api.rules import Filter, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode
 from rivven.http.admin.large_answers import JSON, with_items
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import (
     INT64_MAX,
@@ -29,7 +29,7 @@ from rivven.http.console.answers import (
     ranked,
     rights,
 )
-from rivven.http.console.consumers import Consumers, Offsets
+from rivven.http.console.consumers import Consumers, Offsets, is_share
 from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, RELAYED, Kafka, checked, places_of, stored_topic
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -84,13 +84,13 @@ class GroupRoutes:
             names = await containing(groups, str, query)
         else:
             names, position = await paged(groups, str, query)
-        committed, readers = await consumers.committed(call, names), dict[str, int]()
+        groups = {name: groups[name] for name in names}
+        committed, readers = await consumers.committed(call, groups), dict[str, int]()
         if query.topic:
-            readers = await self._readers(call, {name: groups[name] for name in names})
-            async for (name,) in turn.slices(list(committed), 1):
-                committed[name] = {
-                    at: offset for at, offset in committed[name].items() if at[0] == query.topic
-                }
+            readers = await self._readers(call, groups)
+            async for (offsets,) in turn.slices(committed.values(), 1):
+                for at in [at for at in offsets if at[0] != query.topic]:
+                    del offsets[at]
             names = [name for name in names if committed.get(name) or readers.get(name)]
         lags, _ = await consumers.lags(call, committed)
         rows = {
@@ -106,9 +106,9 @@ class GroupRoutes:
 
     async def one(self, call: AdminRequest) -> Raw:
         name, consumers, turn = call.query.group, self._consumers, this_turn()
-        committed, node = await self._committed_by(call, name), consumers.coordinator(call, name)
-        if (group := (await consumers.listed(call, node)).get(name)) is None:
-            raise not_found("there is no such group")
+        call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name))
+        group, node = await consumers.existing(call, name), consumers.coordinator(call, name)
+        committed = await consumers.committed_by(call, name, group)
         members = (await consumers.members(call, {name: group})).get(name)
         owners = {at: member async for (member,) in turn.slices(members or (), 1) for at in member.places}
         lags, ends = await consumers.lags(call, {name: committed})
@@ -131,7 +131,7 @@ class GroupRoutes:
                     "committed": committed.get(at),
                     "end": ends.get(at),
                     "lag": figures[at],
-                    "member": owners[at].shown() if at in owners else None,
+                    "member": owners[at].shown() if at in owners and not is_share(group) else None,
                 }
                 for at in places
             ],
@@ -140,7 +140,9 @@ class GroupRoutes:
     async def plan(self, call: AdminRequest) -> Raw:
         """The offsets that a reset would commit."""
         query, kafka = call.query, self._kafka
-        committed = await self._committed_by(call, query.group)
+        call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(query.group))
+        group = await self._consumers.find(call, query.group)
+        committed = await self._consumers.committed_by(call, query.group, group)
         call.require(Operation.DESCRIBE, ResourceType.TOPIC, stored_topic(call, query.topic))
         places = places_of(kafka.topic(call, query.topic))
         _, targets = await kafka.targets(call, places, query.to, query.value, committed)
@@ -151,6 +153,9 @@ class GroupRoutes:
     async def reset(self, call: AdminRequest) -> None:
         body, kind = call.body, m.OffsetCommitRequest
         call.require(Operation.READ, ResourceType.GROUP, call.stored(body.group))
+        if is_share(await self._consumers.find(call, body.group)):
+            await self._consumers.start_at(call, body.group, body.topic, body.offsets)
+            return
         async for some in this_turn().slices(body.offsets.items(), PARTITIONS_PER_REQUEST):
             offsets = [
                 kind.OffsetCommitRequestPartition(partition_index=index, committed_offset=offset)
@@ -180,12 +185,6 @@ class GroupRoutes:
             name: sum(any(at[0] == call.query.topic for at in member.places) for member in members[name])
             async for (name,) in this_turn().slices(members, 1)
         }
-
-    async def _committed_by(self, call: AdminRequest, name: str) -> Offsets:
-        call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name))
-        if (committed := (await self._consumers.committed(call, [name])).get(name)) is None:
-            raise Problem(503, "the group's coordinator does not answer")
-        return committed
 
 
 async def _summary(group: Any, committed: Offsets, lags: Offsets) -> dict[str, Any]:

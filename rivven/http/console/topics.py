@@ -178,8 +178,10 @@ class TopicRoutes:
         async for some in this_turn().slices(every, 50):
             for group, member in some:
                 for place in member.places.intersection(places):
-                    if len(readers.setdefault(place, [])) < READERS_MAX:
-                        readers[place].append({"group": group, **member.shown()})
+                    shown = readers.setdefault(place, [])
+                    # All members of a share group read a partition. One stands for them.
+                    if len(shown) < READERS_MAX and not (shown and shown[-1]["group"] == group):
+                        shown.append({"group": group, **member.shown()})
         return readers
 
     async def _totals(

@@ -99,7 +99,8 @@ NO_WAYS = {
         " PATCH /console/api/topics/{topic}, DELETE /console/api/topics/{topic},"
         " PUT /console/api/topics/{topic}/partitions, GET /console/api/topics/{topic}/messages/plan,"
         " DELETE /console/api/topics/{topic}/messages, GET /console/api/partitions,"
-        " POST /v1/deleted-topics/{topic}/purge,"
+        " POST /v1/deleted-topics/{topic}/purge, GET /v1/topics/{topic}/masks,"
+        " PUT /v1/groups/{id}/start-offsets,"
         " GET /console/api/groups, GET /console/api/group/plan, PUT /console/api/group/offsets"
     ),
 }

@@ -41,15 +41,18 @@ async function reset(group) {
     ["Effect", (row) => (row.from == null || row.from === row.to ? UNKNOWN : effect(row))],
   ], "Nothing would change.");
   const offsets = Object.fromEntries(plan.items.map((row) => [row.partition, row.to]));
-  return ask(`Reset offsets of ${plan.topic}?`, preview, "Reset", async () => {
+  const again = group.type === "Share" && muted("All messages from the new offsets on are delivered again, also finished ones.");
+  return ask(`Reset offsets of ${plan.topic}?`, [preview, again], "Reset", async () => {
     await send("PUT", "/group/offsets", { group: group.name, topic: plan.topic, offsets });
     toast("The offsets are reset.");
   }, "danger");
 }
 
-function remove({ name, state }) {
+function remove({ name, state, type }) {
   if (state !== "Empty") return show("Delete group", h("p", {}, "The group has members. Stop its consumers first."));
-  const text = "Its committed offsets are lost. A consumer that joins it again begins where auto.offset.reset says.";
+  const text = type === "Share"
+    ? "It forgets which messages are finished. A consumer that joins it again begins where share.auto.offset.reset says."
+    : "Its committed offsets are lost. A consumer that joins it again begins where auto.offset.reset says.";
   return confirm(`Delete ${name}?`, text, "Delete", () => send("DELETE", "/group", { group: name }).then(() => (location.hash = href("groups"))));
 }
 
@@ -72,8 +75,9 @@ export default function group(page) {
     resetButton.hidden = !group.may.includes("READ") || !group.topics.length;
     deleteButton.hidden = !group.may.includes("DELETE");
     fill(below, group.member_count != null && members(group));
-    const summary = { Lag: count(group.lag), State: group.state, Members: count(group.member_count), Coordinator: `Node ${group.coordinator}` };
-    return { ...group, above: figures(summary) };
+    const share = group.type === "Share" && muted("In a share group, the committed offset is the first unfinished message. Later ones may be finished, and are no lag.");
+    const summary = { Lag: count(group.lag), Kind: group.type, State: group.state, Members: count(group.member_count), Coordinator: `Node ${group.coordinator}` };
+    return { ...group, above: [figures(summary), share] };
   }
   const next = ({ topic, partition, committed }) => ({ name: topic, partition, start: "offset", offset: committed });
   const rows = list(load, [
@@ -82,7 +86,7 @@ export default function group(page) {
     ["Committed", (row) => (row.committed == null ? UNKNOWN : link(count(row.committed), "topic", next(row))), "number"],
     ["End", (row) => count(row.end), "number"],
     ["Lag", (row) => count(row.lag), "number", "lag"],
-    ["Member", ({ member }) => member && h("div", { title: member.id }, member.client_id || member.id, detail(member.host))],
+    ["Member", ({ member }) => (member ? h("div", { title: member.id }, member.client_id || member.id, detail(member.host)) : group.type === "Share" && group.member_count > 0 && "Shared")],
   ], "The group has committed no offsets.", page);
   const resetButton = rows.button("Reset offsets", () => reset(group), "primary");
   const deleteButton = button("Delete group", () => remove(group));

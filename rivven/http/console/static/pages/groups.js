@@ -14,6 +14,7 @@ export function groupList(page, topic) {
   }
   const rows = list(load, [
     ["Group", ({ name }) => link(name, "group", { name }), "", ""],
+    ["Kind", ({ type }) => type],
     ["State", ({ state }) => badge(state, { Stable: "good", Empty: "" }[state] ?? "warn")],
     topic
       ? ["Members that read it", ({ readers }) => count(readers), "number"]
@@ -27,7 +28,7 @@ export function groupList(page, topic) {
 export default function groups(page) {
   const rows = groupList(page);
   return [
-    heading("Consumer groups", "Lag is the number of messages after a group's committed offsets."),
+    heading("Consumer groups", "Lag is the number of messages that a group has not finished yet."),
     filters(page, rows, searchField(page, "Part of a name")),
     rows,
   ];

@@ -1,0 +1,159 @@
+"""Routes about the groups of the whole cluster. librdkafka cannot ask about share or streams groups."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Annotated
+
+from pydantic import BaseModel, Field
+
+from rivven.api.rules import Filter, Permission, Reach
+from rivven.core.turns import pausing, this_turn
+from rivven.http.admin.pages import KEY_LENGTH_MAX, Listing, PageQuery, page
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.http.console.consumers import Consumers
+    from rivven.http.relay.kafka import Kafka
+
+
+class KindsQuery(PageQuery):
+    kinds: str = Field(
+        default="classic,consumer,share,streams",
+        pattern="^((classic|consumer|share|streams)(,|$)){1,4}$",
+        description="The kinds to list, separated by commas.",
+    )
+
+
+class ListedGroup(BaseModel):
+    group: str
+    kind: str = Field(description="classic, consumer, share or streams.")
+    state: str
+    reading: list[str] = Field(default=[], description="The topics that its members read.")
+
+
+class GroupMember(BaseModel):
+    member: str
+    client: str
+    host: str
+    partitions: dict[str, list[int]] = Field(description="By topic.")
+
+
+class GroupOffset(BaseModel):
+    topic: str
+    partition: int
+    committed: int = Field(description="In a share group, the first record that is not finished.")
+    end: int | None
+    lag: int | None = Field(description="Null while the partition's leader does not answer.")
+
+
+class GroupDetails(BaseModel):
+    group: str
+    kind: str
+    state: str
+    coordinator: int
+    members: list[GroupMember] = Field(description="Empty unless the caller may describe their topics.")
+    offsets: list[GroupOffset]
+
+
+class StartOffsets(Input):
+    topic: str = Field(max_length=KEY_LENGTH_MAX)
+    offsets: dict[Annotated[int, Field(ge=0, lt=2**31)], Annotated[int, Field(ge=0, lt=2**63)]]
+
+
+async def _listing(consumers: Consumers, call: AdminRequest) -> Listing[ListedGroup]:
+    call.access.filter(Operation.DESCRIBE, ResourceType.GROUP, ())  # The coordinators filter the names.
+    groups, incomplete = await consumers.everywhere(call)
+    if incomplete:
+        raise Problem(503, "a coordinator does not answer")
+    kinds = call.query.kinds.split(",")
+    found = page(
+        [group async for group in pausing(groups.values()) if group.group_type.lower() in kinds],
+        lambda group: group.group_id,
+        lambda group: ListedGroup(
+            group=group.group_id, kind=group.group_type.lower(), state=group.group_state
+        ),
+        call.query,
+    )
+    busy = {row.group: groups[row.group] for row in found.items if row.state != "Empty"}
+    members, committed = await consumers.members(call, busy), await consumers.committed(call, busy)
+    for row in found.items:
+        own = this_turn().slices(members.get(row.group, ()), 1)
+        topics = {topic async for (member,) in own for topic, _ in member.places}
+        # During a rebalance nothing is assigned.
+        row.reading = sorted(topics or {topic async for topic, _ in pausing(committed.get(row.group, ()))})
+    return found
+
+
+async def _describe(consumers: Consumers, call: AdminRequest) -> GroupDetails:
+    name = call.path["id"]
+    group = await consumers.existing(call, name)
+    committed = await consumers.committed_by(call, name, group)
+    lags, ends = await consumers.lags(call, {name: committed})
+    members = []
+    for member in (await consumers.members(call, {name: group})).get(name, ()):
+        held: dict[str, list[int]] = {}
+        async for some in this_turn().slices(sorted(member.places)):
+            for topic, index in some:
+                held.setdefault(topic, []).append(index)
+        members.append(
+            GroupMember(member=member.id, client=member.client_id, host=member.host, partitions=held)
+        )
+    return GroupDetails(
+        group=name,
+        kind=group.group_type.lower(),
+        state=group.group_state,
+        coordinator=consumers.coordinator(call, name),
+        members=members,
+        offsets=[
+            GroupOffset(
+                topic=at[0], partition=at[1], committed=offset, end=ends.get(at), lag=lags[name].get(at)
+            )
+            async for at, offset in pausing(sorted(committed.items()))
+        ],
+    )
+
+
+def routes(relay: Callable[[], Kafka]) -> list[Route]:
+    def consumers() -> Consumers:
+        from rivven.http.console.consumers import Consumers
+
+        return Consumers(relay())
+
+    return [
+        Route(
+            "GET",
+            "/v1/groups",
+            Reach.DATA,
+            Filter("describe on the cluster, or on each group"),
+            lambda call: _listing(consumers(), call),
+            "The groups of all kinds and nodes",
+            Listing[ListedGroup],
+            query=KindsQuery,
+            in_realms=True,
+        ),
+        Route(
+            "GET",
+            "/v1/groups/{id}",
+            Reach.DATA,
+            Permission(Operation.DESCRIBE, ResourceType.GROUP, "{id}"),
+            lambda call: _describe(consumers(), call),
+            "The members, offsets and lag of a group of any kind",
+            GroupDetails,
+            in_realms=True,
+        ),
+        Route(
+            "PUT",
+            "/v1/groups/{id}/start-offsets",
+            Reach.DATA,
+            Permission(Operation.READ, ResourceType.GROUP, "{id}"),
+            lambda call: consumers().start_at(call, call.path["id"], call.body.topic, call.body.offsets),
+            "Set where a new or empty share group starts in a topic that the caller may read",
+            request=StartOffsets,
+            status=204,
+            relayed=True,
+            in_realms=True,
+        ),
+    ]
