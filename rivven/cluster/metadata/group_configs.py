@@ -18,7 +18,7 @@ from rivven.cluster.metadata.nodes import (
     STREAMS_GROUPS_LEVEL,
     Nodes,
 )
-from rivven.config.broker_settings import BROKER_SETTINGS
+from rivven.config.broker_settings import ASSIGNMENT_INTERVALS, BROKER_SETTINGS
 from rivven.config.settings import Setting, SettingKind, table
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol.namespaces import local
@@ -28,6 +28,7 @@ NAME_CHARACTERS_MAX = 1_000
 
 STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"
+_RACK_TAGS = "streams.rack.aware.assignment.tags"
 RENEW = "share.renew.acknowledge.enable"
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 DEAD_LETTER_COPY = "errors.deadletterqueue.copy.record.enable"
@@ -36,7 +37,7 @@ _SESSIONS = {
     f"{kind}.heartbeat.interval.ms": f"{kind}.session.timeout.ms" for kind in ("consumer", "share", "streams")
 }
 
-_BOUNDED = *_SESSIONS, *_SESSIONS.values(), STANDBYS, "share.record.lock.duration.ms"
+_BOUNDED = *_SESSIONS, *_SESSIONS.values(), *ASSIGNMENT_INTERVALS, STANDBYS, "share.record.lock.duration.ms"
 """The group configs whose minimum and maximum come from broker settings."""
 
 _DURATION = r"by_duration:(?i:P(?=.)(?:(\d+)D)?(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?)"
@@ -60,6 +61,19 @@ _SINCE_DEAD_LETTERS = table(
         type=SettingKind.BOOLEAN,
         default=False,
         doc="Whether a dead letter has the record's key and value, or only headers that point to it.",
+    ),
+    Setting(
+        name="streams.assignor.name",
+        type=SettingKind.STRING,
+        default=None,
+        doc="The task assignor of a streams group.",
+        choices=("sticky",),
+    ),
+    Setting(
+        name=_RACK_TAGS,
+        type=SettingKind.LIST,
+        default=(),
+        doc="The assignor does not place standby tasks by client tags, so the list must be empty.",
     ),
 )
 """The group configs that nodes below `DEAD_LETTERS_LEVEL` would ignore."""
@@ -99,20 +113,36 @@ def duration_ms(offset_reset: str) -> int | None:
     return round((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000)
 
 
-class AlterGroupConfigs(Struct, frozen=True):
+class DeadLetterWriter(Struct, frozen=True):
+    """The login that last set a group's dead-letter settings. Dead letters are written with its rights."""
+
+    principal: str
+    host: str = ""
+    listener: str = ""
+    mechanism: str = ""
+    tls: bool = False
+    scope: tuple[str, ...] | None = None
+    groups: tuple[str, ...] | None = None
+    """The groups that a JWT or a certificate stated. None for a local user, whose groups are looked up."""
+
+
+class AlterGroupConfigs(Struct, frozen=True, omit_defaults=True):
     """Change a group's configs. `replace` removes all that are not listed. Reply: None."""
 
     group_id: str
     changes: tuple[ConfigChange, ...]
     replace: bool = False
     validate_only: bool = False
+    writer: DeadLetterWriter | None = None
+    """The group's new writer of dead letters, or None to keep the present one."""
 
 
-class GroupConfigsChanged(Struct, frozen=True):
+class GroupConfigsChanged(Struct, frozen=True, omit_defaults=True):
     """All settings of a group after the change."""
 
     group_id: str
     settings: dict[str, str]
+    writer: DeadLetterWriter | None = None
 
 
 def check_level(nodes: Nodes, level: int = CONSUMER_GROUPS_LEVEL) -> None:
@@ -133,6 +163,8 @@ class GroupConfigs:
     def __init__(self) -> None:
         self.version = 0
         self.by_group: dict[str, dict[str, str]] = {}
+        self.writers: dict[str, DeadLetterWriter] = {}
+        """Has exactly the groups with a dead-letter topic."""
 
     def value(self, group_id: str, name: str, broker: Mapping[str, Any]) -> int:
         return _value(self.by_group.get(group_id, {}), name, broker)
@@ -152,25 +184,29 @@ class GroupConfigs:
         for name, text in sorted(own.items() - current.items()):
             if name.startswith("streams."):
                 check_level(image.of(Nodes), STREAMS_GROUPS_LEVEL)
-            if name in _SINCE_DEAD_LETTERS:
+            if name in _SINCE_DEAD_LETTERS or name in ASSIGNMENT_INTERVALS:
                 image.of(Nodes).require_level(DEAD_LETTERS_LEVEL, f"groups with {name}")
             if name == DEAD_LETTER_TOPIC and text.startswith("__"):
                 raise InvalidConfig(f"{name}: DLQ topic name must not start with '__'")
+            if name == _RACK_TAGS and text:
+                raise InvalidConfig(f"{name} must be empty: the assignor does not use client tags")
             if name == OFFSET_RESET and text not in ("earliest", "latest") and duration_ms(text) is None:
                 raise InvalidConfig(f"{name}: use earliest, latest, or a duration such as by_duration:PT1H")
             if name not in _BOUNDED:
                 continue
             low, high = _bounds(name, broker)
             if not low <= int(text) <= high:
-                raise InvalidConfig(f"{name}: this broker allows {low} to {high}")
+                raise InvalidConfig(f"{name} must be in the range {low} to {high} inclusive.")
         for heartbeat, session in _SESSIONS.items():
             if _value(own, heartbeat, broker) >= _value(own, session, broker):
-                raise InvalidConfig(f"{heartbeat} must be less than {session}")
+                raise InvalidConfig(f"{session} must be greater than {heartbeat}")
         if own and not current and len(self.by_group) >= GROUPS_MAX:
             raise RivvenError(f"at most {GROUPS_MAX} groups can have settings", ErrorCode.POLICY_VIOLATION)
-        if command.validate_only or own == current:
+        former = self.writers.get(command.group_id)
+        writer = (command.writer or former) if own.get(DEAD_LETTER_TOPIC) else None
+        if command.validate_only or (own, writer) == (current, former):
             return (), None
-        return (GroupConfigsChanged(command.group_id, own),), None
+        return (GroupConfigsChanged(command.group_id, own, writer),), None
 
     def apply(self, event: GroupConfigsChanged, version: int) -> None:
         self.version = version
@@ -178,9 +214,13 @@ class GroupConfigs:
             self.by_group[event.group_id] = event.settings
         else:
             self.by_group.pop(event.group_id, None)
+        if event.writer is not None:
+            self.writers[event.group_id] = event.writer
+        else:
+            self.writers.pop(event.group_id, None)
 
     def events(self) -> Iterator[Any]:
-        return iter([GroupConfigsChanged(*item) for item in self.by_group.items()])
+        return iter([GroupConfigsChanged(*item, self.writers.get(item[0])) for item in self.by_group.items()])
 
 
 def _bounds(name: str, broker: Mapping[str, Any]) -> tuple[int, int]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,6 +26,7 @@ from rivven.http.relay.nodes import NOT_RELAYED, VERSIONS, KafkaCall, NodeRelay
 from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.rights.authorizer import Subject
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
 
 RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
@@ -35,6 +36,14 @@ PARTITIONS_PER_REQUEST = 500
 
 Place = tuple[str, int]
 """A topic and the index of a partition."""
+
+
+class OnBehalf(NamedTuple):
+    """The sender of requests that the broker makes with a user's rights, outside any HTTP request."""
+
+    subject: Subject
+    request_id: str
+    session: None = None
 
 
 class Kafka:
@@ -47,7 +56,9 @@ class Kafka:
         self.metadata = metadata
         self._muted_until: dict[Principal, float] = {}
 
-    async def send(self, call: AdminRequest, key: ApiKey, request: Any, node: int | None = None) -> Any:
+    async def send(
+        self, call: AdminRequest | OnBehalf, key: ApiKey, request: Any, node: int | None = None
+    ) -> Any:
         """Send a request to a node, by default this node, and return the response. Raises RivvenError if the
         node cannot be reached.
         """
