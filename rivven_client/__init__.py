@@ -26,6 +26,8 @@ if TYPE_CHECKING:
         Unavailable,
     )
     from rivven_client.formats import BYTES, JSON, TEXT, Format, Model
+    from rivven_client.job_worker import Worker
+    from rivven_client.jobs import Job, Reject
     from rivven_client.json_schema_format import JsonSchema
     from rivven_client.other_clients import settings_for
     from rivven_client.payloads import Payloads
@@ -51,6 +53,7 @@ _PLACES = {
     "FailureKind": "failures",
     "Format": "formats",
     "JSON": "formats",
+    "Job": "jobs",
     "JsonSchema": "json_schema_format",
     "Login": "credentials",
     "Model": "formats",
@@ -65,12 +68,14 @@ _PLACES = {
     "Protobuf": "protobuf_format",
     "Record": "records",
     "Refused": "failures",
+    "Reject": "jobs",
     "ResilientClient": "resilient",
     "Sent": "records",
     "TEXT": "formats",
     "TLS": "credentials",
     "Transaction": "transactions",
     "Unavailable": "failures",
+    "Worker": "job_worker",
     "find_profile": "profile",
     "settings_for": "other_clients",
 }
@@ -91,6 +96,7 @@ __all__ = [
     "Consumer",
     "FailureKind",
     "Format",
+    "Job",
     "JsonSchema",
     "Login",
     "Model",
@@ -104,10 +110,12 @@ __all__ = [
     "Protobuf",
     "Record",
     "Refused",
+    "Reject",
     "ResilientClient",
     "Sent",
     "Transaction",
     "Unavailable",
+    "Worker",
     "find_profile",
     "settings_for",
 ]

@@ -25,7 +25,7 @@ from rivven_client.profile import Profile
 from rivven_client.watched import Watched
 
 if TYPE_CHECKING:
-    from confluent_kafka import Consumer, KafkaError, Producer
+    from confluent_kafka import Consumer, KafkaError, Producer, ShareConsumer
     from confluent_kafka.admin import AdminClient
 
 DEFAULT_TIMEOUT_S = 15.0
@@ -140,6 +140,12 @@ class Connection:
         from confluent_kafka import Consumer
 
         return _made(Consumer, {**self._configuration(), **settings})
+
+    def share_consumer(self, settings: Mapping[str, Any]) -> ShareConsumer:
+        """A member of a share group, with these settings over the profile's."""
+        from confluent_kafka import ShareConsumer
+
+        return _made(ShareConsumer, {**self._configuration(), **settings})
 
     def result(self, future: Future[Result], about: str = "") -> Result:
         """Wait for an answer to an administration request; raises ClientFailed, whose reason begins with

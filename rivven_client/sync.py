@@ -6,10 +6,14 @@ with Producer(servers="broker:9093", auth=("shop", "...")) as producer:
 
 from __future__ import annotations
 
+import inspect
+import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import copy_context
+from queue import SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, overload
 
@@ -17,9 +21,10 @@ from rivven_client.administration import Admin
 from rivven_client.arguments import check
 from rivven_client.cache import Cache
 from rivven_client.consumer_options import ConsumerOptions, Hook, ReadingOptions, check_batch_size
-from rivven_client.failures import ClientFailed, OutcomeUnknown
+from rivven_client.failures import ClientFailed, OutcomeUnknown, WrongArgument
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.inputs import BlockOutcome
+from rivven_client.jobs import Job, WorkerOptions
 from rivven_client.reading import BatchReading
 from rivven_client.record_values import loader, record_of
 from rivven_client.records import Record, Sent
@@ -39,7 +44,9 @@ from rivven_client.transactions import ProducerTransactions, Transaction, outcom
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message
 
-__all__ = ["Admin", "Cache", "Consumer", "PipelinedClient", "Producer", "ResilientClient"]
+    from rivven_client.job_member import Report
+
+__all__ = ["Admin", "Cache", "Consumer", "PipelinedClient", "Producer", "ResilientClient", "Worker"]
 
 Value = TypeVar("Value")
 
@@ -370,6 +377,83 @@ class Consumer(Generic[Value]):
         check_batch_size(max_records)
         for first in self:
             yield self._reading.batch(first, max_records, self._load)
+
+
+_NOT_BLOCKING = "handler must not be async: or use rivven_client.Worker"
+
+
+class Worker(Generic[Value]):
+    """Calls `handler` for each job of a share group, on `concurrency` threads.
+
+    Returning accepts the job, an exception releases it after a pause, and `Reject` rejects it.
+    """
+
+    @overload
+    def __init__(
+        self: Worker[bytes],
+        *topics: str,
+        group: str,
+        handler: Callable[[Job[bytes]], object],
+        **options: Unpack[WorkerOptions],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        *topics: str,
+        group: str,
+        handler: Callable[[Job[Value]], object],
+        values: Format[Value],
+        **options: Unpack[WorkerOptions],
+    ) -> None: ...
+
+    def __init__(
+        self,
+        *topics: str,
+        group: str,
+        handler: Callable[[Job[Any]], object],
+        values: Format[Any] = BYTES,
+        **options: Unpack[WorkerOptions],
+    ) -> None:
+        from rivven_client.job_slots import JobSlots
+
+        if inspect.iscoroutinefunction(handler):
+            raise WrongArgument(_NOT_BLOCKING)
+        self._slots = JobSlots(topics, group, handler, values, options)
+        self._handler = handler
+        self._jobs: SimpleQueue[tuple[Job[Any], Report] | None] = SimpleQueue()
+
+    def run(self) -> None:
+        """Works until `stop`, SIGTERM or Ctrl-C. Raises ClientFailed."""
+        with self._slots.running(signal.SIGTERM, signal.SIGINT):
+            try:
+                for _ in range(self._slots.concurrency):  # Daemons, so that a stuck job does not delay exit.
+                    threading.Thread(
+                        target=copy_context().run, args=(self._work,), name="rivven-job", daemon=True
+                    ).start()
+                self._slots.run(self._start)
+            finally:
+                for _ in range(self._slots.concurrency):
+                    self._jobs.put(None)
+
+    def stop(self) -> None:
+        """Makes `run` finish its jobs and return. Any thread, job or signal handler may call it."""
+        self._slots.state.stop()
+
+    def _start(self, jobs: list[Job[Any]], report: Report) -> None:
+        for job in jobs:
+            self._jobs.put((job, report))
+
+    def _work(self) -> None:
+        for job, report in iter(self._jobs.get, None):
+            failure: BaseException | None = None
+            try:
+                if inspect.iscoroutine(result := self._handler(job)):
+                    result.close()
+                    self._slots.state.fail(failure := WrongArgument(_NOT_BLOCKING))
+            except BaseException as error:  # noqa: BLE001 - the member logs it, and releases the job
+                failure = error
+            report((job, failure))
 
 
 class ResilientClient(Generic[Sendable]):

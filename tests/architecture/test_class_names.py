@@ -25,11 +25,12 @@ RELEASED = {
     "rivven_client.cache_client": "Cache",
     "rivven_client.consumer": "Consumer",
     "rivven_client.groups": "MemberInfo",
+    "rivven_client.job_worker": "Worker",
     "rivven_client.producer": "PipelinedClient Producer",
     "rivven_client.records": "Record",
     "rivven_client.resilient": "ResilientClient",
     "rivven_client.security": "UserInfo",
-    "rivven_client.sync": "Consumer PipelinedClient Producer ResilientClient",
+    "rivven_client.sync": "Consumer PipelinedClient Producer ResilientClient Worker",
     "rivven_client.topics": "ClusterInfo",
     "rivven_keys.provider": "KekInfo",
 }

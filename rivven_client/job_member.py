@@ -1,0 +1,312 @@
+"""One share consumer of a worker: fetches jobs, decodes them, and acknowledges their outcomes.
+
+The consumer is not thread-safe, so only the member's thread uses it. Handlers report through a queue.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Any
+
+from rivven_client.connection import Connection
+from rivven_client.failures import ClientFailed, NotAllowed, Refused, from_kafka_error
+from rivven_client.formats import Format
+from rivven_client.job_group import GroupTerms
+from rivven_client.jobs import Job, Reject, WorkerOptions
+from rivven_client.payload_format import HEADER, PayloadDamaged, PayloadNotSealed
+from rivven_client.profile import Profile
+from rivven_client.record_values import loader
+from rivven_client.schema_need import codec_of
+from rivven_client.watched import Watched
+from rivven_keys.provider import ProviderUnavailable
+
+if TYPE_CHECKING:
+    from confluent_kafka import KafkaError, KafkaException, Message
+
+Report = Callable[[tuple[Job[Any], BaseException | None]], None]
+Start = Callable[[list[Job[Any]], Report], object]
+"""Starts jobs without waiting. Each is reported once, with what its handler has raised."""
+
+TICK_S = 0.02
+POLL_S = 0.2
+IDLE_S = 30.0
+"""A member that is not needed for this long leaves the group."""
+PAUSE_SHARE = 0.8
+"""A pause ends within this part of the lock, so that the release arrives in time."""
+WARN_EVERY_S = 30.0
+
+_DEFAULTS = {
+    "fetch.wait.max.ms": 100,  # The library asks one broker at a time, while another may have jobs.
+    "max.poll.interval.ms": 86_400_000,  # Locks bound a job's time already.
+    "socket.timeout.ms": 15_000,
+}
+
+_now = time.monotonic
+_log = logging.getLogger("rivven_client")
+
+
+class WorkerState:
+    """What the members of a worker share."""
+
+    def __init__(
+        self, topics: Sequence[str], group: str, values: Format[Any], options: WorkerOptions, profile: Profile
+    ) -> None:
+        self.topics, self.group, self.options, self.profile = sorted(set(topics)), group, options, profile
+        self._load, self._codec = loader(values), codec_of(values, profile)
+        self._payloads = options.get("payloads")
+        self._decoding = threading.Lock()
+        self.terms = GroupTerms()
+        self.stopping = self.abandoned = False
+        self.failure: BaseException | None = None
+        self._warned: dict[str, float] = {}
+
+    def stop(self, *, at_once: bool = False) -> None:
+        """Takes no lock, because signal handlers call it."""
+        self.stopping = True
+        if at_once:
+            self.abandoned = True
+
+    def fail(self, error: BaseException) -> None:
+        self.failure = self.failure or error
+        self.stop()
+
+    def warn(self, text: str, detail: object) -> None:
+        """Logs a lasting problem now and then."""
+        if _now() - self._warned.get(text, -math.inf) > WARN_EVERY_S:
+            self._warned[text] = _now()
+            _log.warning("group %s: %s: %s", self.group, text, detail)
+
+    def decode(self, message: Message) -> Any:
+        """Returns the job's value. May block on the key provider or the schema registry."""
+        value: Any = message.value()
+        if value is None:
+            raise Reject("it has no value")
+        headers: Any = message.headers() or ()
+        with self._decoding:  # Formats are written for consumers, which have one thread.
+            if self._payloads is not None:
+                value = self._payloads.open(message.topic() or "", value, headers)
+            if self._codec is not None:
+                value = self._codec.decode(message.topic() or "", value, headers, set())
+            if self._payloads is not None:
+                message.set_headers([header for header in headers if header[0] != HEADER])
+            return value if self._load is None else self._load(value)
+
+
+class JobMember:
+    """A member of the group that fetches up to `size` jobs at a time."""
+
+    def __init__(self, state: WorkerState, size: int) -> None:
+        self.state, self.size = state, size
+        self.turn = threading.Event()
+        self.fetching = False
+        """Whether slots are reserved for it. After one poll, librdkafka fetches until it has records."""
+        self.idle = self.used = self.retired = self.refused = False
+        self._connection = Connection(state.profile, program="rivven-client")
+        self._files = Watched(self._connection.files())
+
+    def __enter__(self) -> None:
+        state = self.state
+        own = {
+            "group.id": state.group,
+            "max.poll.records": self.size,
+            "share.acknowledgement.mode": "explicit",
+        }
+        self.client = self._connection.share_consumer(
+            {**_DEFAULTS, **state.options.get("settings", {}), **own}
+        )
+        self.client.set_acknowledgement_commit_callback(self._acknowledged)
+        self.client.subscribe(state.topics)
+
+    def __exit__(self, *_: object) -> None:
+        from confluent_kafka import KafkaException
+
+        with suppress(KafkaException):  # The callback has told of lost acknowledgements.
+            self.client.close()
+        del self.client
+
+    def _acknowledged(self, _offsets: object, error: KafkaException | None) -> None:
+        if error is not None:
+            self.state.warn("an acknowledgement has failed, so jobs may run again", error.args[0].str())
+
+    def fetch(self) -> list[Message]:
+        """Waits for jobs. Returns none if the member is to close."""
+        from confluent_kafka import KafkaException
+
+        connection = self._connection
+        while not self.refused:
+            try:
+                if messages := list(self.client.poll(POLL_S)):
+                    connection.accepted()
+                    return messages
+            except KafkaException as raised:
+                self._failed(raised.args[0])
+            if self.state.stopping or self._files.changed():  # A new member reads the new certificates.
+                break
+            if refusal := connection.refusal():
+                raise refusal
+            if connection.outage.since is not None:
+                self.state.warn("waiting for a broker", connection.unreachable())
+                connection.outage.end()
+        return []
+
+    def _failed(self, error: KafkaError) -> None:
+        failure = from_kafka_error(error, f"group {self.state.group}")
+        if error.name() == "GROUP_MAX_SIZE_REACHED":
+            self.refused = True
+            self.state.warn("the group is full, so slots stay idle", "raise group.share.max.size")
+        elif isinstance(failure, NotAllowed) or error.fatal():
+            raise failure from None
+        else:
+            self.state.warn("a request has failed", error.str())
+            time.sleep(TICK_S)
+
+    def commit(self) -> None:
+        """Sends the acknowledgements now. Otherwise the next fetch carries them."""
+        from confluent_kafka import KafkaException
+
+        try:
+            self.client.commit_async()
+        except KafkaException as raised:
+            self._acknowledged(None, raised)
+
+    def rest(self) -> None:
+        """Waits for the member's next turn, or until it is no longer needed."""
+        deadline = _now() + IDLE_S
+        while True:
+            self.commit()
+            if self.turn.wait(POLL_S) or self.retired or self.state.stopping or _now() > deadline:
+                return
+
+
+class Holding:
+    """The jobs of one fetch, until all are acknowledged."""
+
+    def __init__(self, member: JobMember, messages: list[Message], start: Start) -> None:
+        from confluent_kafka import AcknowledgeType
+
+        self._member, self._state, self._start, self._kinds = member, member.state, start, AcknowledgeType
+        self._taken_at = self._committed_at = _now()
+        self._waiting = deque(messages)
+        self._running: dict[int, Message] = {}
+        """By the `id` of their jobs."""
+        self._pausing: list[tuple[float, Message]] = []
+        self._outcomes: SimpleQueue[tuple[Job[Any], BaseException | None]] = SimpleQueue()
+        self._decode_at = 0.0
+        self._expired = False
+        if len(messages) > member.size:
+            self._state.warn("the broker hands out more jobs than can start", "send jobs in smaller batches")
+
+    @property
+    def slots(self) -> int:
+        """How many slots the jobs need. A pausing job needs none."""
+        return min(len(self._running) + len(self._waiting), self._member.size)
+
+    def step(self, may_release: Callable[[], bool]) -> bool:
+        """Starts and acknowledges what is due, and waits a moment. Returns whether jobs are left."""
+        state = self._state
+        if self._waiting and not state.abandoned and _now() > self._decode_at:
+            self._start_waiting()
+        with suppress(Empty):
+            self._settle(*self._outcomes.get(timeout=TICK_S))
+            while self._running:
+                self._settle(*self._outcomes.get_nowait())
+        now = _now()
+        if not self._expired and now - self._taken_at > state.terms.lock_s:
+            self._expired = True
+            for message in self._running.values():
+                _log.warning(
+                    "job %s has outlasted its lock of %g s, so it counts as failed and may run twice at "
+                    "once: shorten it, or raise share.record.lock.duration.ms",
+                    *(_name(message), state.terms.lock_s),
+                )
+        if state.stopping:
+            self._pausing += [(math.inf, message) for message in self._waiting]
+            self._waiting.clear()
+        if state.abandoned:
+            self._pausing += [(math.inf, message) for message in self._running.values()]
+            self._running.clear()
+        if self._pausing:
+            self._release(math.inf if state.stopping and may_release() else now)
+        left = bool(self._running or self._waiting or self._pausing)
+        if left and now - self._committed_at > TICK_S:
+            self._committed_at = now
+            self._member.commit()
+        return left
+
+    def _start_waiting(self) -> None:
+        jobs, state = [], self._state
+        while self._waiting and len(self._running) < self._member.size:
+            message = self._waiting.popleft()
+            if (error := message.error()) is not None:
+                self._retry(message, error.str())
+                continue
+            try:
+                job = Job(message, state.decode(message))
+            except (ClientFailed, ProviderUnavailable) as outage:
+                # The job is not at fault. It keeps its slot, so that no further jobs lose a delivery.
+                self._waiting.appendleft(message)
+                self._decode_at = _now() + 1
+                state.warn("no schema or key for the next job", outage)
+                if isinstance(outage, (NotAllowed, Refused)):
+                    state.fail(outage)
+                break
+            except Reject as why:
+                self._reject(message, why)
+            except (ValueError, PayloadDamaged, PayloadNotSealed) as why:  # Its text may quote the value.
+                self._reject(message, f"it cannot be decoded ({type(why).__name__})")
+            except Exception as why:  # noqa: BLE001 - another worker may have the key
+                self._retry(message, f"it cannot be decoded ({type(why).__name__})")
+            else:
+                if _now() - self._taken_at > state.terms.lock_s:  # Another worker may have it by now.
+                    self._pausing.append((0, message))
+                else:
+                    self._running[id(job)] = message
+                    jobs.append(job)
+        if jobs:
+            self._start(jobs, self._outcomes.put)
+
+    def _settle(self, job: Job[Any], error: BaseException | None) -> None:
+        if (message := self._running.pop(id(job), None)) is None:
+            return  # A stop has given it up.
+        if error is None:
+            self._member.client.acknowledge(message, self._kinds.ACCEPT)
+        elif isinstance(error, Reject):
+            self._reject(message, error)
+        elif self._state.abandoned:
+            self._pausing.append((math.inf, message))
+        else:
+            self._retry(message, type(error).__name__, error)
+            if isinstance(error, (SystemExit, KeyboardInterrupt)):
+                self._state.fail(error)
+
+    def _reject(self, message: Message, why: object) -> None:
+        _log.warning("job %s is rejected: %s", _name(message), why)
+        self._member.client.acknowledge(message, self._kinds.REJECT)
+
+    def _retry(self, message: Message, why: str, error: BaseException | None = None) -> None:
+        terms, deliveries = self._state.terms, message.delivery_count() or 1
+        pause_s = self._state.options.get("retry_after_s", 1.0) * 2 ** (deliveries - 1)
+        pause_s = max(0, min(pause_s, self._taken_at + PAUSE_SHARE * terms.lock_s - _now()))
+        fate = f"released in {pause_s:.2f} s"
+        if deliveries >= terms.deliveries_max:
+            pause_s, fate = 0, "given up"
+        text = "job %s has failed in delivery %d, and is %s: %s"
+        _log.warning(text, _name(message), deliveries, fate, why, exc_info=error)
+        self._pausing.append((_now() + pause_s, message))
+
+    def _release(self, until: float) -> None:
+        for end, message in self._pausing:
+            if end <= until:
+                self._member.client.acknowledge(message, self._kinds.RELEASE)
+        self._pausing = [(end, message) for end, message in self._pausing if end > until]
+
+
+def _name(message: Message) -> str:
+    return f"{message.topic()}-{message.partition()}@{message.offset()}"

@@ -1,0 +1,179 @@
+"""The core of both workers: gives free slots to share consumers, so that every fetched job starts at once.
+
+librdkafka's share consumer fetches a fixed number of records, and cannot fetch again until all are
+acknowledged. So a worker has several, as members of its group. One member serves all slots while jobs are
+quick. When slow or pausing jobs hold it, a member that fits the free slots fetches instead.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from rivven_client.connection import Connection
+from rivven_client.credentials import profile_for
+from rivven_client.failures import FailureKind, Refused
+from rivven_client.formats import Format
+from rivven_client.job_group import prepare_group
+from rivven_client.job_member import TICK_S, Holding, JobMember, Start, WorkerState
+from rivven_client.jobs import WorkerOptions, check_worker_arguments
+from rivven_client.process import inherited, tell_of_fork
+
+MEMBERS_MAX = 64
+FULL_GROUP_S = 5.0
+"""How long no member is added after the group has refused one."""
+CLOSE_S = 10.0
+"""How long a stop waits for brokers. Locks that it could not release expire by themselves."""
+
+_now = time.monotonic
+_log = logging.getLogger("rivven_client")
+
+
+class JobSlots:
+    """Runs the members of one worker. `run` blocks, and the members' threads share the object."""
+
+    def __init__(
+        self, topics: Sequence[str], group: str, handler: object, values: Format[Any], options: WorkerOptions
+    ) -> None:
+        import confluent_kafka
+
+        check_worker_arguments(topics, group, handler, options)
+        if not hasattr(confluent_kafka, "ShareConsumer"):
+            raise Refused(
+                "a worker needs a newer library: pip install 'confluent-kafka>=2.15'", FailureKind.SETTINGS
+            )
+        self.state = WorkerState(topics, group, values, options, profile_for(options))
+        self.concurrency = self._free = options.get("concurrency", 1)
+        self._stop_timeout_s = options.get("stop_timeout_s", 20.0)
+        self._members: list[JobMember] = []
+        self._members_max = min(2 * self.concurrency + 6, MEMBERS_MAX)
+        self._lock = threading.Lock()
+        self._fetched_at = self._add_at = 0.0
+        self._pid: int | None = None
+        self._handlers: dict[int, Any] = {}
+        tell_of_fork(self)
+
+    @contextmanager
+    def running(self, *signals: int) -> Iterator[None]:
+        """Surrounds the only run. Those of the signals that the program does not handle stop the worker."""
+        if self._pid not in (None, os.getpid()):
+            raise inherited("worker")
+        if self._pid is not None:
+            raise Refused("a worker runs only once: make a new one", FailureKind.INVALID)
+        self._pid = os.getpid()
+        if threading.current_thread() is threading.main_thread():
+            for number in signals:
+                if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):
+                    self._handlers[number] = signal.signal(number, self._signalled)
+        try:
+            yield
+        finally:
+            self._restore_signals()
+
+    def _signalled(self, *_: object) -> None:
+        self.state.stop(at_once=self.state.stopping)
+
+    def _restore_signals(self) -> None:
+        for number, handler in self._handlers.items():
+            if signal.getsignal(number) == self._signalled:
+                signal.signal(number, handler)
+
+    def after_fork(self) -> None:
+        """A process that a job has forked must still end on SIGTERM."""
+        self._restore_signals()
+
+    def run(self, start: Start) -> None:
+        """Passes jobs to `start` until the worker is stopped. Raises what has made it fail."""
+        state, self._start = self.state, start
+        connection = Connection(state.profile, program="rivven-client")
+        try:
+            if not state.stopping:
+                state.terms = prepare_group(connection, state.group, state.topics)
+        finally:
+            connection.close()
+        try:
+            while not state.stopping:
+                with self._lock:
+                    if _now() - self._fetched_at > TICK_S:  # Quick jobs end first, and keep their member.
+                        self._hand_out()
+                time.sleep(TICK_S)
+            self._wait(self._stop_timeout_s, lambda: state.abandoned)
+        finally:
+            state.stop(at_once=True)
+            self._wait(CLOSE_S, lambda: False)
+            if self._members:
+                _log.warning("the worker has stopped without the broker's answer, so jobs may run again")
+        if state.failure is not None:
+            raise state.failure
+
+    def _wait(self, seconds: float, enough: Callable[[], bool]) -> None:
+        deadline = _now() + seconds
+        while self._members and not enough() and _now() < deadline:
+            time.sleep(TICK_S)
+
+    def _hand_out(self) -> None:
+        """Reserves free slots for the member that fits them best, unless another waits for jobs already."""
+        free = self._free
+        if not free or self.state.stopping or any(each.fetching and each.used for each in self._members):
+            return
+        idle = [each for each in self._members if each.idle]
+        best = max((each for each in idle if each.size <= free), key=lambda each: each.size, default=None)
+        size = free if free == self.concurrency else 2 ** int(math.log2(free))  # Few sizes, for reuse.
+        if best is None or best.size < size:
+            if len(self._members) < self._members_max and _now() > self._add_at:
+                best = JobMember(self.state, size)
+                threading.Thread(target=self._serve, args=(best,), name="rivven-worker", daemon=True).start()
+                self._members.append(best)
+            elif idle and best is None:
+                idle[0].retired = True  # It makes room for one that fits.
+        if best is not None:
+            self._free -= best.size
+            best.idle, best.fetching = False, True
+            best.turn.set()
+
+    def _serve(self, member: JobMember) -> None:
+        """The thread of one member."""
+        try:
+            with member:
+                while self._await_turn(member) and (messages := member.fetch()):
+                    slots = min(len(messages), member.size)
+                    with self._lock:
+                        member.fetching, member.used, self._fetched_at = False, True, _now()
+                        self._free += member.size - slots
+                    holding = Holding(member, messages, self._start)
+                    while holding.step(self._may_release):
+                        with self._lock:
+                            self._free += slots - holding.slots
+                        slots = holding.slots
+                    with self._lock:
+                        self._free += slots
+                        member.idle = True
+                        self._hand_out()
+        except BaseException as error:  # noqa: BLE001 - `run` raises it
+            self.state.fail(error)
+        finally:
+            with self._lock:
+                self._members.remove(member)
+                self._free += member.size if member.fetching else 0
+                if member.refused:
+                    self._add_at = _now() + FULL_GROUP_S
+
+    def _await_turn(self, member: JobMember) -> bool:
+        if not member.turn.is_set():
+            member.rest()
+        with self._lock:
+            member.turn.clear()
+            member.idle = False
+            return member.fetching and not self.state.stopping
+
+    def _may_release(self) -> bool:
+        """A member that is closing would take the jobs that a stop releases, and use up their deliveries."""
+        with self._lock:
+            return not any(each.fetching for each in self._members)

@@ -1,0 +1,97 @@
+"""The asyncio worker of a work queue."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import signal
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Generic, TypeVar, Unpack, overload
+
+from rivven_client.failures import WrongArgument
+from rivven_client.formats import BYTES, Format
+from rivven_client.job_member import POLL_S, Report
+from rivven_client.job_slots import CLOSE_S, JobSlots
+from rivven_client.jobs import Job, WorkerOptions
+from rivven_client.worker import in_thread
+
+Value = TypeVar("Value")
+
+
+class Worker(Generic[Value]):
+    """Awaits `handler` for each job of a share group, in up to `concurrency` tasks.
+
+    Returning accepts the job, an exception releases it after a pause, and `Reject` rejects it.
+    """
+
+    @overload
+    def __init__(
+        self: Worker[bytes],
+        *topics: str,
+        group: str,
+        handler: Callable[[Job[bytes]], Awaitable[object]],
+        **options: Unpack[WorkerOptions],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        *topics: str,
+        group: str,
+        handler: Callable[[Job[Value]], Awaitable[object]],
+        values: Format[Value],
+        **options: Unpack[WorkerOptions],
+    ) -> None: ...
+
+    def __init__(
+        self,
+        *topics: str,
+        group: str,
+        handler: Callable[[Job[Any]], Awaitable[object]],
+        values: Format[Any] = BYTES,
+        **options: Unpack[WorkerOptions],
+    ) -> None:
+        self._slots = JobSlots(topics, group, handler, values, options)
+        self._handler = handler
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def run(self) -> None:
+        """Works until `stop` or SIGTERM. Cancelling it cancels and releases the jobs. Raises ClientFailed."""
+        loop, state = asyncio.get_running_loop(), self._slots.state
+        start = partial(loop.call_soon_threadsafe, self._start, context=contextvars.copy_context())
+        with self._slots.running(signal.SIGTERM):
+            ended = asyncio.wrap_future(in_thread(partial(self._slots.run, start)))
+            ended.add_done_callback(asyncio.Future.exception)  # Nobody asks for it after a cancellation.
+            try:
+                while not ended.done() and not state.abandoned:
+                    await asyncio.wait([ended], timeout=POLL_S)
+            finally:
+                state.stop(at_once=True)
+                for task in self._tasks:
+                    task.cancel()
+                await asyncio.wait([ended, *self._tasks], timeout=CLOSE_S)
+            await asyncio.shield(ended)
+
+    def stop(self) -> None:
+        """Makes `run` finish its jobs and return. Any thread, job or signal handler may call it."""
+        self._slots.state.stop()
+
+    def _start(self, jobs: list[Job[Any]], report: Report) -> None:
+        if not self._slots.state.abandoned:
+            for job in jobs:
+                task = asyncio.create_task(self._work(job, report))
+                self._tasks.add(task)
+                task.add_done_callback(self._tasks.discard)
+
+    async def _work(self, job: Job[Any], report: Report) -> None:
+        try:
+            result: Any = self._handler(job)
+            if not inspect.isawaitable(result):
+                self._slots.state.fail(WrongArgument("handler must be async: or use sync.Worker"))
+            await result
+        except BaseException as error:  # noqa: BLE001 - the member logs it, and releases the job
+            report((job, error))
+        else:
+            report((job, None))

@@ -1,0 +1,69 @@
+"""What a program sees of a work queue: a job, its rejection, and a worker's options."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from rivven_client.arguments import check, check_each, check_options
+from rivven_client.credentials import Login
+from rivven_client.failures import WrongArgument
+from rivven_client.records import LoadedRecord, Value
+
+if TYPE_CHECKING:
+    from rivven_client.payloads import Payloads
+
+CONCURRENCY_MAX = 1000
+_OWN_SETTINGS = ("group.id", "max.poll.records", "share.acknowledgement.mode")
+
+
+class Job(LoadedRecord[Value]):
+    """A record that a worker has taken."""
+
+    value: Value
+    """The value, deserialized by the worker's format. A record without a value is rejected."""
+
+    @property
+    def deliveries(self) -> int:
+        """How often the group has delivered this job, this time included."""
+        return self._message.delivery_count() or 1
+
+
+class Reject(Exception):
+    """Raised by a handler for a job that can never succeed. It goes to the group's dead-letter topic."""
+
+
+class WorkerOptions(Login, total=False):
+    """The options of a worker, together with those of `Login`."""
+
+    concurrency: int
+    """How many jobs run at once, 1 by default."""
+    retry_after_s: float
+    """The pause after a job's first failure, 1 by default. It doubles with each delivery."""
+    stop_timeout_s: float
+    """How long a stop waits for running jobs before it releases them, 20 by default."""
+    payloads: Payloads
+    """Decrypts values that the producer has encrypted end to end."""
+    settings: Mapping[str, Any]
+    """Further librdkafka settings."""
+
+
+def check_worker_arguments(
+    topics: Sequence[str], group: str, handler: object, options: WorkerOptions
+) -> None:
+    check_options(options, WorkerOptions)
+    check_each("topics", topics, str)
+    check("group", group, str)
+    check("handler", handler, Callable)
+    if not topics or not all(topics):
+        raise WrongArgument("name at least one topic, and no empty one")
+    if not group:
+        raise WrongArgument("group must not be empty")
+    if not 1 <= options.get("concurrency", 1) <= CONCURRENCY_MAX:
+        raise WrongArgument(f"concurrency must be from 1 to {CONCURRENCY_MAX}")
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise WrongArgument("handler must not yield: calling it would not do the job")
+    for name in _OWN_SETTINGS:
+        if name in options.get("settings", {}):
+            raise WrongArgument(f"a worker sets {name} by itself: leave it out")
