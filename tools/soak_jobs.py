@@ -98,6 +98,7 @@ SERIES = [
     ("features/transforms/test_runner_kills.py", "rivven_connect/ rivven_client/", 1, 20),
     ("cluster/test_faults.py", CLUSTER, 1, 10),
     ("cluster/test_kill_transactions.py", f"{CLUSTER} transactions", 2, 50),
+    ("cluster/test_kill_workers.py", f"{GROUPS} api/share rivven_client/", 1, 20),
     ("interop/test_client_model.py", "rivven_client/ client/", 4, 100),
     ("fuzz/test_fuzz_admin_api.py", "http app/routes", 1, 15),
     ("fuzz/test_fuzz_protocol.py", "protocol", 1, 15),

@@ -42,6 +42,7 @@ from benches.scenarios import (
     tls_engines,
     transactions,
     transforms,
+    work_queue,
 )
 from benches.scenarios.command_line import command_line
 from benches.scenarios.encryption import CONFIG, EncryptionBench, cold_reads
@@ -99,6 +100,10 @@ class Scenarios:
     def clients(self) -> None:
         """Python programs on `rivven_client`, confluent-kafka and aiokafka."""
         clients.run(self._report)
+
+    def work_queue(self) -> None:
+        """The SDK's workers, beside a bare loop on their library."""
+        work_queue.measure(self._report)
 
     def transactions(self) -> None:
         """Short and long transactions beside Apache Kafka, and the cost of read_committed."""

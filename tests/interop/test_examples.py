@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from rivven.testing import Broker
+from rivven_client import sync
 from tests.architecture.source import ROOT
 
 pytestmark = pytest.mark.slow
@@ -78,6 +79,14 @@ def test_service(run) -> None:
 def test_diagnoses(run, broker: Broker, tmp_path: Path) -> None:
     assert run("diagnoses.py", str(tmp_path / "keyring")) == ["a broken arm"]
     assert b"broken arm" not in broker.records("diagnoses")[0].value
+
+
+def test_mailer(run, broker: Broker) -> None:
+    with sync.Admin(given=broker.connection().profile) as admin:
+        admin.create_topic("mails")
+    lines = run("mailer.py", "ann@example.com", "bob")
+    assert "mailed ann@example.com" in lines
+    assert sum(line.endswith("is rejected: not an address") for line in lines) == 1
 
 
 def test_none_is_left_out() -> None:
