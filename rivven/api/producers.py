@@ -137,7 +137,7 @@ class ProducerHandlers:
                 producer_id=producer_id,
                 producer_epoch=entry.epoch,
                 last_sequence=entry.batches[-1].last_sequence if entry.batches else NONE,
-                last_timestamp=entry.active_ms,
+                last_timestamp=entry.timestamp,
                 coordinator_epoch=entry.transaction.coordinator_epoch,
                 current_txn_start_offset=entry.transaction.first_offset,
             )

@@ -63,6 +63,8 @@ class ProducerEntry(NamedTuple):
     active_ms: int
     batches: tuple[SentBatch, ...]
     transaction: TransactionState = NO_TRANSACTION
+    timestamp: int = -1
+    """The largest timestamp in its last batch or marker. Unlike `active_ms`, it is equal on all replicas."""
 
     @property
     def in_transaction(self) -> bool:
@@ -153,7 +155,7 @@ class Producers:
         self, header: BatchHeader, base_offset: int, timestamp: int, now_ms: int
     ) -> ProducerEntry | None:
         """Remember an appended batch of an idempotent producer; returns the entry it replaced."""
-        _, _, _, _, _, attributes, delta, _, _, producer_id, epoch, first, _ = header
+        _, _, _, _, _, attributes, delta, _, created, producer_id, epoch, first, _ = header
         entries = self._entries
         # Removing the key moves it to the end, which an only entry does not need.
         old = entries.get(producer_id) if len(entries) == 1 else entries.pop(producer_id, None)
@@ -161,7 +163,7 @@ class Producers:
         if old is None:
             batches, state = (), NO_TRANSACTION
         else:
-            old_epoch, _, batches, state = old
+            old_epoch, _, batches, state, _ = old
             if old_epoch != epoch:
                 batches = ()
         if first >= 0:
@@ -172,7 +174,8 @@ class Producers:
             self.with_transactions().open[producer_id] = base_offset
         if old is None:
             self._make_room()
-        entries[producer_id] = _new(ProducerEntry, (epoch, now_ms, batches, state))
+        latest = created if timestamp < 0 else timestamp
+        entries[producer_id] = _new(ProducerEntry, (epoch, now_ms, batches, state, latest))
         return old
 
     def record_marker(
@@ -187,7 +190,9 @@ class Producers:
             transactions.end(producer_id, offset, segment, commit=marker.commit)
         batches = () if old is None or old.epoch != header.producer_epoch else old.batches
         state = TransactionState(-1, offset, marker.coordinator_epoch)
-        self._entries[producer_id] = ProducerEntry(header.producer_epoch, now_ms, batches, state)
+        self._entries[producer_id] = ProducerEntry(
+            header.producer_epoch, now_ms, batches, state, header.max_timestamp
+        )
         return old
 
     def abort_all(self, offset: int, segment: int) -> None:
@@ -227,6 +232,12 @@ class Producers:
         """The payload of a snapshot file, as docs/formats.md describes it."""
         out = bytearray(self.transactions.encode() if self.transactions else b"")
         for producer_id, entry in self._entries.items():
+            if entry.timestamp != entry.active_ms:
+                # An older node, which may get this snapshot through the bucket, would refuse a new field.
+                # It replaces this extra entry with the next one.
+                out += _entry.pack(producer_id, entry.epoch, entry.timestamp, 0)
+                if self.transactions:
+                    out += _transaction.pack(*NO_TRANSACTION)
             out += _entry.pack(producer_id, entry.epoch, entry.active_ms, len(entry.batches))
             for sent in entry.batches:
                 out += _batch.pack(*sent)
@@ -256,8 +267,10 @@ class Producers:
         if self.transactions:
             state = TransactionState(*_transaction.unpack_from(payload, end))
             end += _transaction.size
+        extra = self._entries.pop(producer_id, None)
+        timestamp = active_ms if extra is None else extra.timestamp
         self._make_room()
-        self._put(producer_id, ProducerEntry(epoch, active_ms, batches, state))
+        self._put(producer_id, ProducerEntry(epoch, active_ms, batches, state, timestamp))
         return int(end)
 
 

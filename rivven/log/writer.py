@@ -193,6 +193,8 @@ class LogWriter:
             if marker is None:
                 old = loaded.producers.record(header, base, stamped, now_ms)
             else:
+                if stamped >= 0:
+                    header = header._replace(max_timestamp=stamped)
                 old = loaded.producers.record_marker(header, marker, base, segment.base_offset, now_ms)
             if attributes & TRANSACTIONAL:
                 self._hold_until_durable(loaded, last + 1)

@@ -218,6 +218,9 @@ def test_segments_and_indexes(data: Path) -> None:
 def test_producer_snapshot(data: Path) -> None:
     newest = max(busiest(data).glob("*.snapshot"))
     _, payload = unframed(newest, b"RVPS")
+    if payload[18] == 0:  # The entry with the last timestamp.
+        assert payload[:10] == payload[19:29]
+        payload = payload[19:]
     producer_id, _epoch, active_ms, count = struct.unpack_from(">qhqB", payload)
     assert producer_id >= 0 and active_ms > 1_600_000_000_000 and 1 <= count <= 5
     assert len(payload) == 19 + 32 * count

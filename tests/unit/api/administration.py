@@ -223,4 +223,4 @@ class World:
 
 def producer(epoch: int, last_sequence: int) -> ProducerEntry:
     """A producer's state after one batch."""
-    return ProducerEntry(epoch, 1_000, (SentBatch(0, last_sequence, 0, last_sequence, -1),))
+    return ProducerEntry(epoch, 2_000, (SentBatch(0, last_sequence, 0, last_sequence, -1),), timestamp=1_000)

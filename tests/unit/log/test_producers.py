@@ -140,7 +140,9 @@ def test_a_cut_snapshot_is_refused(cut: int) -> None:
 def test_the_snapshot_format_is_stable() -> None:
     """Version 1, byte for byte: a file of an earlier release must be read by every later one."""
     producers = Producers(10)
-    producers.record(_header(7, count=2, epoch=3, producer_id=258), 1000, -1, 5000)
+    producers.record(
+        _header(7, count=2, epoch=3, producer_id=258)._replace(max_timestamp=5000), 1000, -1, 5000
+    )
     assert encode_snapshot(producers).hex() == (
         "52565053"  # magic
         "0001" "0000" "00000033"  # version, flags, payload length
