@@ -103,7 +103,7 @@ class ConsumerGroupHandlers:
         await self._coordinator.confirm(self._coordinator.shard_of(group_id))
         group = self._coordinator.consumer_group(group_id)
         if group is None or group.kind != "consumer":
-            raise RivvenError("there is no such group of type consumer", ErrorCode.GROUP_ID_NOT_FOUND)
+            raise self._coordinator.not_found(group_id, "consumer")
         entry = _Describe.DescribedGroup(
             group_id=group_id,
             group_state=group.state,

@@ -59,8 +59,6 @@ PROTOCOLS_MAX = 1_000
 MEMBERS_MAX = 10_000
 """Members one request may name: more than any group has."""
 
-_NOT_FOUND_TEXT = "the group does not exist, or is not classic"
-
 
 # -- who may ------------------------------------------------------------------------------------------------
 
@@ -108,6 +106,10 @@ def _deny_delete(response: m.DeleteGroupsResponse, item: str, _version: int, cod
 
 
 _DESCRIBE_KEY = Each(Operation.DESCRIBE)
+NO_GROUP = "rivven-cli-no-group"
+"""librdkafka looks up a coordinator even to read without a group. Rivven's commands then give it this name.
+The user has attempted nothing, so a refusal of that lookup is not audited."""
+_DESCRIBE_NO_GROUP = Each(Operation.DESCRIBE, audited="grants")
 FIND_COORDINATOR_RULES: tuple[Rule, ...] = (_DESCRIBE_KEY,)
 JOIN_GROUP_RULES = _read_group(_join_failed)
 HEARTBEAT_RULES = _read_group(_heartbeat_failed)
@@ -135,7 +137,9 @@ class FindCoordinatorHandler:
     ) -> m.FindCoordinatorResponse:
         """Returns the coordinator of each group or transactional id. Each key needs Describe."""
         found, turn, topology = [], this_turn(), self._topology
-        for key, refusal in context.names.each(_DESCRIBE_KEY, request):
+        keys = request.coordinator_keys if context.api_version >= 4 else [request.key]
+        rule = _DESCRIBE_NO_GROUP if request.key_type == KEY_GROUP and keys == [NO_GROUP] else _DESCRIBE_KEY
+        for key, refusal in context.names.each(rule, request):
             found.append(await self._find(context, request.key_type, key, refusal))
             if turn.over():
                 await turn.next()
@@ -304,12 +308,13 @@ class GroupAdminHandlers:
     async def _describe(self, group_id: str, version: int) -> _Described:
         try:
             group: GroupDescription | None = await self._coordinator.submit(DescribeGroup(group_id))
+            reason = self._coordinator.not_found(group_id, "classic").message if group is None else None
         except RivvenError as error:
             return _Described(error_code=error.code, group_id=group_id)
         if group is None:
             entry = _Described(group_id=group_id, group_state=GroupState.DEAD)
             if version >= 6:
-                entry.error_code, entry.error_message = ErrorCode.GROUP_ID_NOT_FOUND, _NOT_FOUND_TEXT
+                entry.error_code, entry.error_message = ErrorCode.GROUP_ID_NOT_FOUND, reason
             return entry
         return _Described(
             group_id=group_id,

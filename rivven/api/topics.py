@@ -19,6 +19,9 @@ from rivven.api.rules import DENIED, Each, Split
 from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic_settings, is_operators
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry
+from rivven.cluster.metadata.refusals import (
+    topic_not_found,
+)
 from rivven.cluster.metadata.service import NULL_UUID, MetadataService
 from rivven.cluster.metadata.topic_settings import PROTECTION, UNPROTECTED, WHILE_READ
 from rivven.cluster.metadata.topics import Topic
@@ -347,7 +350,7 @@ class TopicHandlers:
         if not self._metadata.broker_values["delete.topic.enable"]:
             code = ErrorCode.INVALID_REQUEST if context.api_version < 3 else ErrorCode.TOPIC_DELETION_DISABLED
             return RivvenError("topic deletion is disabled", code)
-        return found if isinstance(found, Topic) else UnknownTopicOrPartition("there is no such topic")
+        return found if isinstance(found, Topic) else topic_not_found(item.name or "")
 
     async def delete_records(
         self, context: RequestContext, request: m.DeleteRecordsRequest

@@ -16,7 +16,7 @@ from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import start_groups, start_transactions
 from rivven.app.handlers import serve_kafka
 from rivven.app.identity import open_realms, open_users, start_logins, start_tokens
-from rivven.app.limiting import build_admission
+from rivven.app.limiting import build_admission, follow_connection_limits
 from rivven.app.metadata import follow_metadata, make_metadata, open_metadata
 from rivven.app.process import settle_after_growth
 from rivven.app.processes.role import ProcessRole
@@ -78,6 +78,7 @@ class Broker:
         await s.auditing.connect_topics(s.metadata, s.replicas, s.cluster.audit_relay if s.cluster else None)
         s.authentication.start(s.sessions, s.tasks)
         s.admission = build_admission(s.config)
+        follow_connection_limits(s.config, s.metadata, s.admission)
         start_tokens(s, (f.data_rules.secret, f.transforms.secret, f.bridges.secret), f.tiered_storage.secret)
         f.tiered_storage.start_backup()
         users = s.authentication.users  # The token of a transform can depend on a role.
@@ -93,6 +94,7 @@ class Broker:
         serve_kafka(s, f.data_rules.of, lambda: f.bridges.readers)
         f.tenants.start_metering()
         f.bridges.start()
+        f.dead_letters.start()
         self._await_kept_topics()
         self._administration.open()
         start_compaction(s)

@@ -14,6 +14,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.quotas import QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX, TopicNameRule
+from rivven.config.broker_settings import CONNECTION_LIMITS
 from rivven.config.listeners import ListenerConfig
 from rivven.config.models import Config
 from rivven.config.quotas import RateConfig
@@ -35,10 +36,10 @@ CONNECTIONS_MIN = 16
 _log = logging.getLogger("rivven.app")
 
 
-def connections_max(config: Config, descriptors: int) -> int:
-    """`limits.max_connections`, reduced if the log would run out of descriptors (0 = unknown limit).
+def connections_max(config: Config, descriptors: int, dynamic: int | None = None) -> int:
+    """The limit on connections, reduced if the log would run out of descriptors (0 = unknown limit).
     Otherwise unauthenticated peers could block the writes that clients wait for."""
-    wanted = config.limits.max_connections
+    wanted = dynamic or config.limits.max_connections
     if descriptors == 0:
         return wanted
     # The log may hold three equal sets of files: open, waiting for a sync, and being synced.
@@ -67,6 +68,21 @@ def build_admission(config: Config) -> Admission:
     )
 
 
+def follow_connection_limits(config: Config, metadata: MetadataService, admission: Admission) -> None:
+    """Keep `admission` at the dynamic values of max.connections and max.connections.per.ip."""
+    applied = config.limits.max_connections, config.limits.max_connections_per_ip
+
+    def follow(_events: object = ()) -> None:
+        nonlocal applied
+        total, per_ip = map(metadata.broker_number, CONNECTION_LIMITS)
+        if applied != (total, per_ip):
+            applied = total, per_ip
+            admission.resize(connections_max(config, descriptor_limit(), total), per_ip)
+
+    follow()
+    metadata.on_commit(follow)
+
+
 class Limiting:
     """One broker's limits; the quotas follow the metadata."""
 
@@ -77,11 +93,14 @@ class Limiting:
 
         self.quotas = Quotas(quotas, request_rates(config))
         self.throttling = Throttling(self.quotas, clock, metrics, metadata.partition_count)
-        metadata.on_commit(lambda _events: self.throttling.refresh())
-        rate = config.broker["max.connection.creation.rate"]
-        assert isinstance(rate, int)
         self._config = config
-        self._rate = CreationRate(rate)
+        self._rate = CreationRate(metadata.broker_number("max.connection.creation.rate"))
+
+        def follow(_events: object) -> None:
+            self.throttling.refresh()
+            self._rate.per_second = metadata.broker_number("max.connection.creation.rate")
+
+        metadata.on_commit(follow)
 
     def arrivals(self, listener: ListenerConfig) -> Arrivals:
         """The rules for new connections of a listener."""

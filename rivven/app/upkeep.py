@@ -20,19 +20,21 @@ def start_retention(s: Services) -> None:
     producers_ms = s.metadata.static_broker_values["producer.id.expiration.check.interval.ms"]
     assert isinstance(segments_ms, int)
     assert isinstance(producers_ms, int)
-    assert s.storage.directory is not None
+    directory = s.storage.directory
+    assert directory is not None
+
+    def follow(_events: object = ()) -> None:
+        directory.set_producer_expiration(s.metadata.broker_number("producer.id.expiration.ms"))
+
+    follow()
+    s.metadata.on_commit(follow)
     seconds = min(segments_ms, producers_ms) / 1000
-    s.tasks.spawn(run_retention(s.replicas, s.storage.directory, s.clock, seconds), "retention")
+    s.tasks.spawn(run_retention(s.replicas, directory, s.clock, seconds), "retention")
 
 
 def start_compaction(s: Services) -> None:
     """Compact in the background."""
-
-    def setting(name: str) -> int:
-        value = s.metadata.broker_values[name]
-        assert isinstance(value, int)
-        return value
-
+    setting = s.metadata.broker_number
     directory = s.storage.directory
     assert directory is not None
     examiner = Examiner(
@@ -67,7 +69,12 @@ def start_compaction(s: Services) -> None:
         backoff_ms=setting("log.cleaner.backoff.ms"),
         quick_workers=s.quick_cleaners,
     )
-    s.metadata.on_commit(lambda _events: compactor.set_backoff(setting("log.cleaner.backoff.ms")))
+
+    def follow(_events: object) -> None:
+        compactor.dedupe_buffer_bytes = setting("log.cleaner.dedupe.buffer.size")
+        compactor.set_backoff(setting("log.cleaner.backoff.ms"))
+
+    s.metadata.on_commit(follow)
     totals = compactor.totals
     s.metrics.watch_compaction({name: partial(getattr, totals, name) for name in COMPACTION_TOTALS})
     s.tasks.spawn(compactor.run(), "compaction")

@@ -20,6 +20,22 @@ HAS_BUCKET = "remote.log.storage.system.enable"
 DEAD_LETTER_AUTO_CREATE = "errors.deadletterqueue.auto.create.topics.enable"
 DEAD_LETTER_PREFIX = "errors.deadletterqueue.topic.name.prefix"
 
+ASSIGNMENT_INTERVALS = tuple(f"{kind}.assignment.interval.ms" for kind in ("consumer", "share", "streams"))
+CONNECTION_LIMITS = "max.connections", "max.connections.per.ip"
+
+DYNAMIC_SINCE_DEAD_LETTERS = frozenset(
+    {
+        DEAD_LETTER_AUTO_CREATE,
+        DEAD_LETTER_PREFIX,
+        *(f"group.{name}" for name in ASSIGNMENT_INTERVALS),
+        *CONNECTION_LIMITS,
+        "max.connection.creation.rate",
+        "log.cleaner.dedupe.buffer.size",
+        "producer.id.expiration.ms",
+    }
+)
+"""The settings whose dynamic values a node below `DEAD_LETTERS_LEVEL` would ignore, or fail to parse."""
+
 
 def _fixed(
     name: str,
@@ -31,7 +47,7 @@ def _fixed(
     maximum: float | None = None,
     file_key: str | None = None,
 ) -> Setting:
-    """A setting that needs a restart to change."""
+    """A setting that needs a restart to change, unless `DYNAMIC_SINCE_DEAD_LETTERS` lists it."""
     return Setting(
         name=name,
         type=kind,
@@ -39,13 +55,13 @@ def _fixed(
         doc=doc,
         minimum=minimum,
         maximum=maximum,
-        mutable=False,
+        mutable=name in DYNAMIC_SINCE_DEAD_LETTERS,
         file_key=file_key,
     )
 
 
 def _sessions(kind: str, whose: str) -> list[Setting]:
-    """Returns the session and heartbeat settings of one type of broker-assigned group."""
+    """Returns the session, heartbeat and assignment settings of one type of broker-assigned group."""
     times = (
         (
             "session.timeout.ms",
@@ -58,7 +74,16 @@ def _sessions(kind: str, whose: str) -> list[Setting]:
         ("min.heartbeat.interval.ms", 5_000, f"The least {kind}.heartbeat.interval.ms of a group."),
         ("max.heartbeat.interval.ms", 15_000, f"The greatest {kind}.heartbeat.interval.ms of a group."),
     )
-    return [_fixed(f"group.{kind}.{name}", SettingKind.INT, ms, doc, minimum=1) for name, ms, doc in times]
+    intervals = (
+        ("assignment.interval.ms", 0, f"The least time between assignments of {whose}; 1000 in Kafka."),
+        ("min.assignment.interval.ms", 0, f"The least {kind}.assignment.interval.ms of a group."),
+        ("max.assignment.interval.ms", 15_000, f"The greatest {kind}.assignment.interval.ms of a group."),
+    )
+    return [
+        _fixed(f"group.{kind}.{name}", SettingKind.INT, ms, doc, minimum=minimum)
+        for minimum, rows in ((1, times), (0, intervals))
+        for name, ms, doc in rows
+    ]
 
 
 _TRANSACTIONS = (

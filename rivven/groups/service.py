@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from rivven.clock import Clock
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_kept
 from rivven.core.tasks import Tasks
 from rivven.core.turns import this_turn
@@ -181,6 +182,13 @@ class GroupCoordinator(Coordinator[GroupMachine]):
     def consumer_group(self, group_id: str) -> ConsumerGroup | None:
         """Returns a broker-assigned group's durable state, or None. Raises coordinator errors (14-16)."""
         return self._shard(self.shard_of(group_id)).check().committed.consumer_groups.get(group_id)
+
+    def not_found(self, group_id: str, wanted: str) -> RivvenError:
+        """The refusal for a group that is missing, or not of the wanted type. Raises coordinator errors."""
+        machine = self._shard(self.shard_of(group_id)).check().committed
+        tables = machine.stored, machine.offsets, machine.consumer_groups, machine.share_groups
+        exists = any(group_id in table for table in tables)
+        return wrong_group_type(group_id, wanted) if exists else group_not_found(group_id)
 
     def committed_offsets(self, group_id: str, *, stable: bool = False) -> OffsetTable:
         """Returns a group's durable offsets by topic and partition, empty if unknown. Do not change them.

@@ -84,6 +84,9 @@ class ConnectionShares:
         self._of_peer: dict[str, Ledger] = {}
         self._holders: dict[Hashable, tuple[Principal, str]] = {}
 
+    def resize(self, total_max: int, per_peer_max: int) -> None:
+        self._total_max, self._per_peer_max = total_max, per_peer_max
+
     def take(self, connection: Hashable, principal: Principal, host: str) -> str | None:
         """Count a connection that has logged in. Returns the reason if it is beyond the share instead."""
         if connection in self._holders:
@@ -146,6 +149,11 @@ class Admission:
     def connections(self) -> int:
         """Connections admitted and not yet released."""
         return self._open
+
+    def resize(self, max_connections: int, max_connections_per_ip: int) -> None:
+        """Change the limits for new connections. Open ones stay."""
+        self._max, self._max_per_peer = max_connections, max_connections_per_ip
+        self.shares.resize(max_connections, max_connections_per_ip)
 
     def admit(self, host: str) -> str | None:
         """Count a new connection; returns None, or why it is refused (then it is not counted)."""

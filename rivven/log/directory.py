@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -431,6 +432,10 @@ class LogDirectory:
         _log.error("the data directory is offline until restart: %s", self.failure)
         for log in list(self._logs.values()):
             log.take_offline(self.failure)
+
+    def set_producer_expiration(self, expiration_ms: int) -> None:
+        """Change producer.id.expiration.ms, from the next pass of retention on."""
+        self._context.limits = dataclasses.replace(self._context.limits, producer_expiration_ms=expiration_ms)
 
     async def close(self, clean: bool = True) -> None:
         """Flush, save the state for a fast start, and release the lock. Without `clean`, only stop."""

@@ -13,12 +13,12 @@ class CreationRate:
     """New connections a second over all listeners (``max.connection.creation.rate``, KIP-612)."""
 
     def __init__(self, per_second: int) -> None:
-        self._per_second = per_second
+        self.per_second = per_second
         self._allowances = Allowances()
 
     def use(self, now: float) -> float:
         """Count a connection. Returns the seconds to wait before accepting another."""
-        rate = float(self._per_second)
+        rate = float(self.per_second)
         return self._allowances.use(("all",), rate, rate, 1, now)
 
 

@@ -8,7 +8,9 @@ from typing import Any, get_args, get_origin
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from rivven.cluster.metadata.topic_settings import DEAD_LETTERS, PROTECTING
+from rivven.cluster.metadata.config_changes import REFUSED, TOPIC_SYNONYMS
+from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
+from rivven.cluster.metadata.topic_settings import KNOWN
 from rivven.config.broker_settings import BROKER_SETTINGS, synonyms_of
 from rivven.config.documentation import as_yaml, model_of, with_choices
 from rivven.config.listeners import ListenerConfig
@@ -48,9 +50,13 @@ everything, and the broker warns at every start.
 ## Broker settings
 
 Broker settings go under `broker:`, by their Kafka names. If the column "set by" names a configuration key,
-set that key; the Kafka name only reports the value. Defaults of topic settings can be changed while the
-broker runs (IncrementalAlterConfigs on the broker); all others need a restart. With a `cluster` section, the
-default of `min.insync.replicas` is 2.
+set that key; the Kafka name only reports the value. With a `cluster` section, the default of
+`min.insync.replicas` is 2.
+
+IncrementalAlterConfigs on the broker changes the defaults of topic settings while it runs, and these:
+{dynamic}.
+All others need a restart. A dynamic value overrides the file, also after a restart. A dynamic limit on
+connections is at least 5, and closes no open connection.
 
 | setting | type | default | accepts | set by | meaning |
 |---|---|---|---|---|---|
@@ -64,6 +70,23 @@ Set topic settings with CreateTopics, IncrementalAlterConfigs or
 | setting | type | default | accepts | default from | meaning |
 |---|---|---|---|---|---|
 {topic_settings}
+
+## Group settings
+
+Set group settings with IncrementalAlterConfigs or `rivven group alter NAME --set SETTING=VALUE`, also before
+the group exists. The broker's `group.TYPE.min.*` and `group.TYPE.max.*` settings bound them.
+
+| setting | type | default | accepts | default from | meaning |
+|---|---|---|---|---|---|
+{group_settings}
+
+## Refused settings
+
+The tables above have every public topic and group setting of Kafka 4.4. Its internal ones get INVALID_CONFIG:
+
+| setting | of a | reason |
+|---|---|---|
+{refused}
 
 ## A full disk
 
@@ -93,9 +116,20 @@ def configuration_page() -> str:
     """The text of docs/reference/configuration.md."""
     broker = [_setting_row(setting, setting.file_key or "") for setting in BROKER_SETTINGS.values()]
     topic = [_setting_row(setting, ", ".join(synonyms_of(name))) for name, setting in TOPIC_SETTINGS.items()]
-    topic += [_setting_row(setting, "") for setting in (PROTECTING | DEAD_LETTERS).values()]
+    topic += [_setting_row(setting, "") for name, setting in KNOWN.items() if name not in TOPIC_SETTINGS]
+    group = [
+        _setting_row(setting, f"group.{name}" if f"group.{name}" in BROKER_SETTINGS else "")
+        for name, setting in sorted(GROUP_SETTINGS.items())
+    ]
+    dynamic = [name for name, each in BROKER_SETTINGS.items() if each.mutable and name not in TOPIC_SYNONYMS]
+    refused = [f"| `{name}` | {noun} | {why} |" for noun in REFUSED for name, why in REFUSED[noun].items()]
     return _PAGE.format(
-        keys="\n".join(_key_rows()), broker_settings="\n".join(broker), topic_settings="\n".join(topic)
+        keys="\n".join(_key_rows()),
+        broker_settings="\n".join(broker),
+        topic_settings="\n".join(topic),
+        group_settings="\n".join(group),
+        dynamic=", ".join(f"`{name}`" for name in dynamic),
+        refused="\n".join(refused),
     )
 
 

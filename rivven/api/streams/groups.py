@@ -14,7 +14,7 @@ from rivven.api.streams.internal_topics import InternalTopics
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.cluster.metadata.nodes import STREAMS_GROUPS_LEVEL
 from rivven.core.turns import this_turn
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import RivvenError
 from rivven.groups.commands import DescribeStreams
 from rivven.groups.consumer.assignors import Steps
 from rivven.groups.service import GroupCoordinator
@@ -89,7 +89,7 @@ class StreamsGroupHandlers:
     async def _describe(self, context: RequestContext, group_id: str) -> _Described.DescribedGroup:
         group: Description | None = await self._coordinator.submit(DescribeStreams(group_id))
         if group is None:
-            raise RivvenError("there is no such streams group", ErrorCode.GROUP_ID_NOT_FOUND)
+            raise self._coordinator.not_found(group_id, "streams")
         await this_turn().through(context.names.require_stored(Operation.DESCRIBE, group.topology.names()))
         layout = await this_turn().through(lay_out(group.topology, self._coordinator.image().view().topics))
         return _Described.DescribedGroup(

@@ -15,7 +15,7 @@ from rivven.cluster.metadata.commands import (
     ConfigChange,
     ConfigOperation,
 )
-from rivven.cluster.metadata.nodes import TIERS_LEVEL, Nodes
+from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, TIERS_LEVEL, Nodes
 from rivven.cluster.metadata.topic_settings import (
     DELETE_ON_DISABLE,
     KNOWN,
@@ -24,7 +24,14 @@ from rivven.cluster.metadata.topic_settings import (
     canonical,
     running_config,
 )
-from rivven.config.broker_settings import BROKER_SETTINGS, HAS_BUCKET, synonyms_of, topic_defaults
+from rivven.config.broker_settings import (
+    BROKER_SETTINGS,
+    CONNECTION_LIMITS,
+    DYNAMIC_SINCE_DEAD_LETTERS,
+    HAS_BUCKET,
+    synonyms_of,
+    topic_defaults,
+)
 from rivven.config.settings import Setting, SettingError, SettingKind, SettingValue
 from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS, check_tiered
 from rivven.errors import InvalidConfig, InvalidRequest
@@ -34,6 +41,28 @@ FIXED_OF_INTERNAL = frozenset({"cleanup.policy"})
 
 TOPIC_SYNONYMS = frozenset(name for setting in TOPIC_SETTINGS for name in synonyms_of(setting))
 """The broker settings that give topics their defaults."""
+
+REFUSED = {
+    "topic": {"internal.segment.bytes": "use segment.bytes, which takes small sizes too"},
+    "group": {
+        **dict.fromkeys(
+            (f"{kind}.assignor.offload.enable" for kind in ("consumer", "share", "streams")),
+            "the coordinator has no background threads",
+        ),
+        **dict.fromkeys(
+            (
+                "streams.acceptable.recovery.lag",
+                "streams.num.warmup.replicas",
+                "streams.task.offset.interval.ms",
+            ),
+            "the assignor makes no warm-up tasks",
+        ),
+    },
+}
+"""Kafka's internal settings, each with the reason why this broker refuses it."""
+
+_CONNECTIONS_TO_UNDO = 5
+"""A dynamic limit outlasts a restart, so it must leave room for the admin client that would raise it."""
 
 
 def parsed_topic_value(name: str, text: str) -> str:
@@ -99,7 +128,7 @@ def altered_broker_configs(
         if change.operation == ConfigOperation.DELETE and change.name not in current:
             continue
         if not _setting(DYNAMIC_SETTINGS, change.name, "broker").mutable:
-            raise InvalidRequest(f"{change.name} cannot be changed while the broker runs")
+            raise InvalidRequest(f"Cannot update these configs dynamically: {change.name}")
         if nodes and command.scope != CLUSTER_SCOPE and change.name in TOPIC_SYNONYMS:
             raise InvalidConfig(
                 f"{change.name} must be the same for all replicas: set it for the whole cluster"
@@ -108,6 +137,14 @@ def altered_broker_configs(
     configs = changed_configs(DYNAMIC_SETTINGS, "broker", current, command.changes, command.replace, defaults)
     _check_topics_still_work(topic_configs, {**dynamic, command.scope: configs}, node_id, static)
     return configs
+
+
+def check_dynamic(nodes: Nodes, configs: Mapping[str, str]) -> None:
+    """Refuses dynamic broker configs that a node cannot honour, or that nobody could take back."""
+    for name in sorted(configs.keys() & DYNAMIC_SINCE_DEAD_LETTERS):
+        nodes.require_level(DEAD_LETTERS_LEVEL, f"dynamic values of {name}")
+        if name in CONNECTION_LIMITS and int(configs[name]) < _CONNECTIONS_TO_UNDO:
+            raise InvalidConfig(f"{name}: fewer than {_CONNECTIONS_TO_UNDO} could lock out every admin")
 
 
 def _check_topics_still_work(
@@ -176,7 +213,9 @@ def _edited_list(setting: Setting, present: str, operation: int, text: str) -> s
 def _setting(table: Mapping[str, Setting], name: str, noun: str) -> Setting:
     setting = table.get(name)
     if setting is None:
-        raise InvalidConfig(f"{name} is not a {noun} setting this broker enforces")
+        if reason := REFUSED.get(noun, {}).get(name):
+            raise InvalidConfig(f"{name} is not supported: {reason}")
+        raise InvalidConfig(f"Unknown {noun} config name: {name} is not a {noun} setting of this broker")
     return setting
 
 

@@ -125,6 +125,12 @@ class MetadataService:
         """Every broker setting's value without the dynamic ones."""
         return self._broker.static
 
+    def broker_number(self, name: str) -> int:
+        """The present value of a broker setting that is a whole number."""
+        value = self.broker_values[name]
+        assert isinstance(value, int)
+        return value
+
     def topic_config(self, topic: Topic) -> TopicConfig:
         """Returns a topic's effective config: its overrides on top of the broker's defaults."""
         return running_config(topic.configs, self.topic_defaults)

@@ -31,10 +31,24 @@ def _fixed(name: str, kind: SettingKind, value: SettingValue, doc: str) -> Setti
 
 _NO_RECOMPRESSION: Final = "The level at which the broker recompresses: that of the library."
 
+_NO_COPY_LAG: Final = "Uploads to the bucket are not held back."
+
+_FIXED_OF_KAFKA_4_4: Final = table(
+    _fixed(
+        "max.decompressed.message.bytes",
+        SettingKind.INT,
+        2_147_483_639,
+        "The broker decompresses at most 64 MiB of a batch, in every topic.",
+    ),
+    _fixed("remote.copy.lag.bytes", SettingKind.LONG, -1, _NO_COPY_LAG),
+    _fixed("remote.copy.lag.ms", SettingKind.LONG, 0, _NO_COPY_LAG),
+)
+
 FIXED: Final[dict[str, Setting]] = table(
     _fixed("compression.gzip.level", SettingKind.INT, -1, _NO_RECOMPRESSION),
     _fixed("compression.lz4.level", SettingKind.INT, 9, _NO_RECOMPRESSION),
     _fixed("compression.zstd.level", SettingKind.INT, 3, _NO_RECOMPRESSION),
+    *_FIXED_OF_KAFKA_4_4.values(),
     _fixed("segment.index.bytes", SettingKind.INT, 10_485_760, "Indexes grow as their segment does."),
     _fixed(
         "segment.jitter.ms", SettingKind.LONG, 0, "Segments are closed at their age, not earlier by chance."
@@ -97,7 +111,7 @@ DEAD_LETTERS: Final[dict[str, Setting]] = table(
     )
 )
 
-SINCE_DEAD_LETTERS: Final = frozenset(DEAD_LETTERS)
+SINCE_DEAD_LETTERS: Final = frozenset(DEAD_LETTERS | _FIXED_OF_KAFKA_4_4)
 """The topic settings that nodes below `DEAD_LETTERS_LEVEL` cannot parse, whatever their value."""
 
 KNOWN: Final[Mapping[str, Setting]] = TOPIC_SETTINGS | FIXED | THROTTLED_REPLICAS | PROTECTING | DEAD_LETTERS

@@ -30,6 +30,7 @@ from rivven.cluster.metadata.commands import (
 from rivven.cluster.metadata.config_changes import (
     altered_broker_configs,
     altered_topic_configs,
+    check_dynamic,
     check_tiers,
     checked_topic_configs,
     parsed_topic_value,
@@ -42,6 +43,11 @@ from rivven.cluster.metadata.partition_state import (
     first_row,
     pack_rows,
     unpack_rows,
+)
+from rivven.cluster.metadata.refusals import (
+    shown_name,
+    topic_exists,
+    topic_not_found,
 )
 from rivven.cluster.metadata.topic_names import (
     RESERVED_TOPICS,
@@ -424,6 +430,7 @@ class BrokerConfigs:
             self.by_scope, command, image.broker, topic_configs, image.of(Nodes).by_id
         )
         image.of(Nodes).check_throttle(not configs.keys().isdisjoint(THROTTLE_RATES))
+        check_dynamic(image.of(Nodes), configs)
         if command.validate_only or configs == self.by_scope.get(command.scope, {}):
             return (), None
         return (BrokerConfigsChanged(command.scope, configs),), None
@@ -465,7 +472,7 @@ def _alter_configs(
 ) -> Decided:
     topic = topics.by_name.get(command.name)
     if topic is None:
-        raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        raise topic_not_found(command.name)
     configs = altered_topic_configs(topic.configs, command, defaults, internal=topic.internal)
     if topic.name == TRANSACTION_TOPIC and configs.get("flush.messages") != "1":
         raise InvalidConfig(f"flush.messages of {TRANSACTION_TOPIC} is fixed")
@@ -533,7 +540,7 @@ def _delete_topic(topics: Topics, command: DeleteTopic) -> Decided:
 def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) -> Decided:
     topic = topics.by_name.get(command.name)
     if topic is None:
-        raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        raise topic_not_found(command.name)
     if topic.internal:
         raise RivvenError(
             "the partition count of the broker's own topics is fixed", ErrorCode.INVALID_TOPIC_EXCEPTION
@@ -541,7 +548,10 @@ def _create_partitions(topics: Topics, command: CreatePartitions, image: Image) 
     added = command.count - topic.partitions
     if added <= 0:
         raise RivvenError(
-            f"the topic has {topic.partitions} partitions; {command.count} would not be more",
+            f"The topic {shown_name(topic.name)} currently has {topic.partitions} partition(s);"
+            f" {command.count} would not be an increase."
+            if added
+            else f"Topic already has {topic.partitions} partition(s): {shown_name(topic.name)}",
             ErrorCode.INVALID_PARTITIONS,
         )
     if command.assignments is not None:
@@ -579,17 +589,18 @@ def check_name(topics: Topics, name: str, *, internal: bool = False) -> None:
     problem = name_problem(name)
     if problem is None and local(name) in RESERVED_TOPICS and not internal:
         if name in topics.by_name:
-            raise RivvenError("the topic exists", ErrorCode.TOPIC_ALREADY_EXISTS)
+            raise topic_exists(name)
         problem = "the name is reserved for the broker"
     if problem is not None:
         raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
     existing = topics.name_in_the_way(name)
     if existing == name:
-        raise RivvenError("the topic exists", ErrorCode.TOPIC_ALREADY_EXISTS)
+        raise topic_exists(name)
     if existing is not None:
         # Do not reveal the other name, because the client may not be allowed to see it.
         raise RivvenError(
-            "a topic exists whose name differs only in '.' and '_', which metrics cannot tell apart",
+            f"Topic '{shown_name(name)}' collides with existing topic: its name differs only in '.' and '_',"
+            " which metrics cannot tell apart",
             ErrorCode.INVALID_TOPIC_EXCEPTION,
         )
 

@@ -6,6 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.refusals import (
+    wrong_group_type,
+)
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups import joining
 from rivven.groups.commands import (
@@ -26,7 +29,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.consumer import classic_members, heartbeats, migration
 from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
-from rivven.groups.consumer.planning import Plan, SetTargets, outdated
+from rivven.groups.consumer.planning import Plan, SetTargets, outdated, too_soon
 from rivven.groups.consumer.reconciling import held_since
 from rivven.groups.consumer.transition import ConsumerTransition, MemberSeen, unknown_member
 from rivven.groups.events import ConsumerStored, Key, StreamsStored
@@ -124,7 +127,7 @@ class ConsumerGroups:
                     return _outcome([], ticket, Unprepared(migration.convert(classic, transition.image)))
                 migration.upgrade(transition, classic, request.prepared)
             elif type(group) is not kind:
-                raise RivvenError(f"the group is a {group.kind} group", ErrorCode.GROUP_ID_NOT_FOUND)
+                raise wrong_group_type(group.group_id, kind.kind)
         elif isinstance(command, JoinGroup) and isinstance(group, StreamsGroup) and group.members:
             raise RivvenError("the group is a streams group", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         elif isinstance(command, JoinGroup) and not transition.group.members:
@@ -156,7 +159,7 @@ class ConsumerGroups:
             transition.store(Key.EPOCH, group.epoch + 1)
             transition.volatile.append(command)
             return _outcome([transition], ticket, None)
-        if group is None or not outdated(group, image):
+        if group is None or not outdated(group, image) or too_soon(group, image, now_ms):
             return _outcome([], ticket, None)
         if isinstance(group, StreamsGroup):
             return _outcome([], ticket, TaskPlan(group, image))

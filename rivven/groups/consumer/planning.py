@@ -10,6 +10,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.groups.commands import Partitions
 from rivven.groups.consumer.assignors import ASSIGNORS, Steps, TopicPool
@@ -33,6 +34,17 @@ class SetTargets(Struct, frozen=True):
 
 def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
     return group.basis is None or group.basis[:2] != (group.changes, group.metadata_version(image))
+
+
+def too_soon(group: ConsumerGroup, image: MetadataImage, now_ms: int) -> bool:
+    """Whether the assignment interval defers a plan to a later heartbeat. An idle group never waits."""
+    name, broker = f"{group.kind}.assignment.interval.ms", image.broker.values(image.broker_configs)
+    interval_ms = image.of(GroupConfigs).value(group.group_id, name, broker)
+    return (
+        group.basis is not None
+        and 0 <= now_ms - group.target.since_ms < interval_ms
+        and any(group.targets.values())
+    )
 
 
 class Plan:

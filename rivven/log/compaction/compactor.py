@@ -152,7 +152,7 @@ class Compactor:
         self._keys = keys
         self._claims = claims
         self._clock = clock
-        self._dedupe_buffer_bytes = dedupe_buffer_bytes
+        self.dedupe_buffer_bytes = dedupe_buffer_bytes
         self._backoff_ms = backoff_ms
         # The key is the log object, because a replica that is created again must start afresh.
         self._first_dirty: dict[CleanableLog, int] = {}
@@ -339,7 +339,7 @@ class Compactor:
         settings = (
             self._clock.now_ms(),
             view.config.delete_retention_ms,
-            self._dedupe_buffer_bytes,
+            self.dedupe_buffer_bytes,
             dict(view.producer_last_offsets),
             secrets.token_bytes(32),
             aborted,
