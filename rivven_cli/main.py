@@ -20,6 +20,7 @@ COMMANDS = {
     "topic": CommandPlace("rivven_cli.topic", "topic", "Create, list, describe, alter and delete topics."),
     "produce": CommandPlace("rivven_cli.produce", "produce", "Write records to a topic."),
     "consume": CommandPlace("rivven_cli.consume", "consume", "Read records from topics."),
+    "query": CommandPlace("rivven_cli.query", "query", "Run SQL in which topics are tables."),
     "group": CommandPlace("rivven_cli.group", "group", "List, describe, reset and delete consumer groups."),
     "transaction": CommandPlace(
         "rivven_cli.transaction", "transaction", "List and abort transactions, and delete ids."

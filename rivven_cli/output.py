@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 import click
@@ -92,11 +92,17 @@ def _cell(value: Any) -> str:
 def _print_table(rows: list[list[str]], columns: Sequence[str]) -> None:
     """Prints a table with columns as wide as their widest cell, so that nothing is ever truncated."""
     header = [column.replace("_", " ").upper() for column in columns]
-    widths = [max(_cells(row[place]) for row in [header, *rows]) for place in range(len(columns))]
-    for row in [header, *rows]:
+    for number, line in enumerate(table_lines([header, *rows], [0] * len(header))):
+        click.echo(line if number else click.style(line, bold=True))
+
+
+def table_lines(rows: list[list[str]], widths: list[int]) -> Iterator[str]:
+    """The rows in aligned columns. `widths` grows to the widest cells, and can serve further rows."""
+    for row in rows:
+        widths[:] = map(max, widths, map(_cells, row))
+    for row in rows:
         padded = (cell + " " * (width - _cells(cell)) for cell, width in zip(row, widths, strict=True))
-        line = "  ".join(padded).rstrip()
-        click.echo(click.style(line, bold=True) if row is header else line)
+        yield "  ".join(padded).rstrip()
 
 
 def _cells(text: str) -> int:

@@ -21,14 +21,25 @@ class Progress:
 
     def update(self, done: int, total: int | None = None) -> None:
         """Redraws the progress line, at most once every EVERY_S."""
-        if not self._wanted or (now := time.monotonic()) < self._next:
-            return
-        self._next = now + EVERY_S
-        self._shown = True
-        of = f" of {total:,}" if total else ""
-        rate = done / (now - self._began)
-        sys.stderr.write(f"\r{done:,}{of} {self._what}, {rate:,.0f} a second\x1b[K")
+        if self._wanted and (now := time.monotonic()) >= self._next:
+            of = f" of {total:,}" if total else ""
+            self._draw(now, f"{done:,}{of} {self._what}, {done / (now - self._began):,.0f} a second")
+
+    def bar(self, step: str, done: int, total: int) -> None:
+        """As `update`, with a bar, for one of several steps. The line fits 80 columns."""
+        if self._wanted and (now := time.monotonic()) >= self._next:
+            filled = "#" * (20 * done // total)
+            self._draw(now, f"{step[-24:]} [{filled:<20}] {done / total:.0%} of {total:,} {self._what}")
+
+    def _draw(self, now: float, line: str) -> None:
+        self._next, self._shown = now + EVERY_S, True
+        sys.stderr.write(f"\r{line}\x1b[K")
         sys.stderr.flush()
+
+    def stop(self) -> None:
+        """Erases the progress line for good."""
+        self._wanted = False
+        self.end()
 
     def __enter__(self) -> Progress:
         return self

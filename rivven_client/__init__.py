@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from rivven_client.producer import PipelinedClient, Producer
     from rivven_client.profile import Profile, ProfileError, find_profile
     from rivven_client.protobuf_format import Protobuf
+    from rivven_client.query import Query
     from rivven_client.record_values import BadValue
     from rivven_client.records import Record, Sent
     from rivven_client.resilience import CircuitOpen
@@ -66,6 +67,7 @@ _PLACES = {
     "Profile": "profile",
     "ProfileError": "profile",
     "Protobuf": "protobuf_format",
+    "Query": "query",
     "Record": "records",
     "Refused": "failures",
     "Reject": "jobs",
@@ -108,6 +110,7 @@ __all__ = [
     "Profile",
     "ProfileError",
     "Protobuf",
+    "Query",
     "Record",
     "Refused",
     "Reject",

@@ -47,7 +47,7 @@ class Avro(RegistryFormat[Any]):
         if schema is not None:
             own, root, others = own_document(schema, references or {}, reference_subjects or {})
             try:
-                self._parsed = self._avro.parse_schema(_whole(root, others.values()))
+                self._parsed = self._avro.parse_schema(whole_schema(root, others.values()))
             except Exception as error:  # noqa: BLE001 - fastavro has no common class for them
                 raise WrongArgument(f"this is no Avro schema: {type(error).__name__}: {error}") from None
             name = self._parsed.get("name", "") if isinstance(self._parsed, dict) else ""
@@ -75,7 +75,7 @@ class Avro(RegistryFormat[Any]):
         root = json.loads(text)
         if root in _BYTES and (self._parsed is None or self._is_bytes):
             return bytes
-        writer = self._avro.parse_schema(_whole(root, [json.loads(other) for _, other in references()]))
+        writer = self._avro.parse_schema(whole_schema(root, [json.loads(other) for _, other in references()]))
         read, wanted = self._avro.schemaless_reader, None if writer == self._parsed else self._parsed
 
         def load(payload: bytes) -> Any:
@@ -88,7 +88,7 @@ class Avro(RegistryFormat[Any]):
         return load
 
 
-def _whole(root: Any, others: Iterable[Any]) -> Any:
+def whole_schema(root: Any, others: Iterable[Any]) -> Any:
     """One schema in which each named type is defined where it is first used, as fastavro needs it."""
     known: dict[str, Any] = {}
     defined: set[str] = set()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -16,6 +15,10 @@ from rivven_client.topics import partition_numbers
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
+
+NO_GROUP = "rivven-cli-no-group"
+"""librdkafka demands a group, and looks up its coordinator, even where it neither joins nor commits. The
+broker does not audit a refused lookup of this name."""
 
 QUIET_POLL_S = 0.2
 END_TIMEOUT_S = 30.0  # without a record for this long, reading to the end is given up
@@ -72,8 +75,7 @@ class RecordReader:
         self._consumer = connection.consumer(
             {
                 **no_wait,
-                # librdkafka demands a group even where nothing is committed.
-                "group.id": group or f"rivven-cli-{uuid.uuid4()}",
+                "group.id": group or NO_GROUP,
                 "enable.auto.commit": False,
                 "auto.offset.reset": "earliest" if start is not None and start.at == "earliest" else "latest",
                 # EOF is the only sign of the end if compaction removed the last records.
@@ -171,22 +173,8 @@ class RecordReader:
 
     def _readable_ends(self) -> dict[tuple[str, int], int]:
         """The last stable offsets, unless the profile asks for uncommitted records."""
-        from confluent_kafka import IsolationLevel, TopicPartition
-        from confluent_kafka.admin import OffsetSpec
-
-        connection = self._connection
-        uncommitted = connection.profile.settings.get("isolation.level", "").lower() == "read_uncommitted"
-        wanted = {
-            TopicPartition(topic, number): OffsetSpec.latest()
-            for topic in self._topics
-            for number in partition_numbers(connection, topic)
-        }
-        level = IsolationLevel.READ_UNCOMMITTED if uncommitted else IsolationLevel.READ_COMMITTED
-        futures = connection.read_each(lambda admin: admin.list_offsets(wanted, isolation_level=level))
-        return {
-            (part.topic, part.partition): connection.result(future, part.topic).offset
-            for part, future in futures.items()
-        }
+        level = self._connection.profile.settings.get("isolation.level", "").lower()
+        return readable_ends(self._connection, self._topics, uncommitted=level == "read_uncommitted")
 
     def _irrelevant(self, error: KafkaError) -> bool:
         """Whether the error can be ignored: even without a group librdkafka looks up a group coordinator,
@@ -202,6 +190,26 @@ class RecordReader:
     def _reached(self, topic: str, partition: int, position: int) -> None:
         if self._ends is not None and position >= self._ends.get((topic, partition), 0):
             self._done.add((topic, partition))
+
+
+def readable_ends(
+    connection: Connection, topics: Sequence[str], *, uncommitted: bool = False
+) -> dict[tuple[str, int], int]:
+    """The last stable offset of each partition, or with `uncommitted` its high watermark."""
+    from confluent_kafka import IsolationLevel, TopicPartition
+    from confluent_kafka.admin import OffsetSpec
+
+    wanted = {
+        TopicPartition(topic, number): OffsetSpec.latest()
+        for topic in topics
+        for number in partition_numbers(connection, topic)
+    }
+    level = IsolationLevel.READ_UNCOMMITTED if uncommitted else IsolationLevel.READ_COMMITTED
+    futures = connection.read_each(lambda admin: admin.list_offsets(wanted, isolation_level=level))
+    return {
+        (part.topic, part.partition): connection.result(future, part.topic).offset
+        for part, future in futures.items()
+    }
 
 
 def _bytes(value: bytes | str | None) -> bytes | None:

@@ -87,9 +87,11 @@ class RegistryApi(AdminApi):
     def versions(self, subject: str, *, deleted: bool = False) -> list[int]:
         return list(self.get(registry_path("subjects", subject, "versions"), _flags(deleted=deleted)))
 
-    def version(self, subject: str, version: Version = "latest", *, deleted: bool = False) -> Item:
+    def version(
+        self, subject: str, version: Version = "latest", *, deleted: bool = False, format_: str = ""
+    ) -> Item:
         place = registry_path("subjects", subject, "versions", version)
-        return _typed(self.get(place, _flags(deleted=deleted)))
+        return _typed(self.get(place, _flags(deleted=deleted) | ({"format": format_} if format_ else {})))
 
     def by_id(self, schema_id: int | UUID, subject: str = "", format_: str = "") -> Item:
         """The schema of a number or GUID. `subject` says in which context a number counts."""
@@ -97,7 +99,7 @@ class RegistryApi(AdminApi):
         kind = "guids" if isinstance(schema_id, UUID) else "ids"
         return _typed(self.get(registry_path("schemas", kind, str(schema_id)), query))
 
-    def referenced(self, schema: Item, context: str = "") -> list[tuple[str, str]]:
+    def referenced(self, schema: Item, context: str = "", format_: str = "") -> list[tuple[str, str]]:
         """The name and text of every schema that this one needs, also through others; dependencies first."""
         found: dict[str, str] = {}
         begun: set[str] = set()
@@ -107,7 +109,7 @@ class RegistryApi(AdminApi):
                 if each["name"] not in begun:
                     begun.add(each["name"])
                     subject = in_context(context, each["subject"])
-                    needed = self.version(subject, each["version"], deleted=True)
+                    needed = self.version(subject, each["version"], deleted=True, format_=format_)
                     follow(needed, context_of(subject))
                     found[each["name"]] = needed["schema"]
 

@@ -16,6 +16,7 @@ PACKAGES: Final = {
     "oidc": ("PyJWT", "httpx"),
     "pkcs11": ("python-pkcs11",),
     "postgres": ("psycopg2-binary",),
+    "query": ("duckdb", "fastavro", "googleapis-common-protos", "protobuf", "pyarrow"),
     "registry": ("avro", "fastavro", "googleapis-common-protos", "grpcio-tools", "jsonschema-rs", "protobuf"),
     "tracing": ("opentelemetry-sdk", "opentelemetry-exporter-otlp-proto-http"),
     "uvloop": ("uvloop",),
@@ -30,7 +31,7 @@ CLIENT_PACKAGES: Final = {
     "passphrases": ("argon2-cffi",),
     "protobuf": ("protobuf",),
     "tracing": ("opentelemetry-api",),
-} | {extra: PACKAGES[extra] for extra in ("aws", "gcp", "pkcs11", "vault")}
+} | {extra: PACKAGES[extra] for extra in ("aws", "gcp", "pkcs11", "query", "vault")}
 """What each extra of rivven-client installs."""
 
 

@@ -46,6 +46,7 @@ from benches.scenarios import (
 )
 from benches.scenarios.command_line import command_line
 from benches.scenarios.encryption import CONFIG, EncryptionBench, cold_reads
+from benches.scenarios.query import query
 from tests.shipped.connection import Account
 from tests.shipped.on_disk import statuses
 
@@ -164,6 +165,10 @@ class Scenarios:
     def command_line(self) -> None:
         """`rivven produce` beside `kcat -P`."""
         command_line(self._report, self._directory)
+
+    def query(self) -> None:
+        """`rivven query` beside `rivven consume` piped into DuckDB."""
+        query(self._report, self._directory)
 
     def event_loops(self) -> None:
         """The same broker on uvloop and on asyncio, in interleaved pairs."""

@@ -58,6 +58,7 @@ def run(broker: Broker, tmp_path: Path):
 
 def test_orders_billing_and_invoices(run, broker: Broker) -> None:
     assert len(run("orders.py", "10")) == 10
+    assert run("report.py", "24") == ["tea: 10"]
     billed = run("billing.py", "7") + run("billing.py", "3")
     assert sorted(billed) == sorted(f"billed order {number}: tea" for number in range(10))
     assert run("invoices.py", "7") + run("invoices.py", "3") == []

@@ -171,6 +171,7 @@ def test_a_project_installs_it_into_an_empty_environment(tmp_path: Path, source:
     python, pins = str(tmp_path / "venv/bin/python"), tmp_path / "pins.txt"
     pins.write_text("\n".join(re.findall(r"(?m)^\S+==[^\\]+", (ROOT / "requirements/dev.lock").read_text())))
     packages = [wanted, "pytest-xdist", "pytest-asyncio", "aiokafka", "kafka-python", "trio"]
+    packages += ["duckdb", "pyarrow"]
     subprocess.run([*pip, "--python", python, "install", "--no-compile", "-c", pins, *packages], check=True)
     project = tmp_path / "project"
     shutil.copytree(ROOT / "examples", project / "examples")

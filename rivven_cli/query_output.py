@@ -1,0 +1,109 @@
+"""Writes the batches of a query as they come. JSON and Parquet get their end only after the last row."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from typing import IO, Any
+
+import pyarrow as pa
+
+from rivven.text import cell, csv_line, json_shown, json_text, yaml_text
+from rivven_cli.exits import CommandFailed
+from rivven_cli.output import table_lines
+from rivven_client.tables.engine import QueryEngine
+
+Batches = Iterator[pa.RecordBatch]
+
+ROW_GROUP_BYTES = 16 << 20
+_NUMERIC = re.compile(r"u?((tiny|small|big|huge)int|integer)|float|double|decimal")
+_TEXT_OR_NO_NUMBER = re.compile(r'("(?:[^"\\]|\\.)*+")|(NaN|-?Infinity)')
+
+
+def _rows(batch: pa.RecordBatch) -> Iterator[tuple[Any, ...]]:
+    return zip(*(column.to_pylist() for column in batch.columns), strict=True)
+
+
+def _table(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+    """Each batch has its own widths, which never fall below those of the batches before."""
+    rows, widths = [list(map(cell, engine.schema.names))], [0] * len(engine.schema)
+    for batch in batches:
+        rows += [["-" if text is None else cell(text) for text in row] for row in _rows(batch)]
+        stream.write("".join(f"{line}\n" for line in table_lines(rows, widths)).encode())
+        stream.flush()
+        rows = []
+    stream.write("".join(f"{line}\n" for line in table_lines(rows, widths)).encode())
+
+
+def _csv(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+    """A negative number is no formula, so only other columns are guarded."""
+    numeric = [bool(_NUMERIC.fullmatch(kind)) for kind in engine.types]
+    stream.write(f"{csv_line(engine.schema.names)}\r\n".encode())
+    for batch in batches:
+        lines = (",".join(map(_csv_cell, row, numeric)) or '""' for row in _rows(batch))
+        stream.write("".join(f"{line}\r\n" for line in lines).encode())
+
+
+def _csv_cell(text: str | None, numeric: bool) -> str:
+    return "" if text is None else text if numeric or text.isalnum() else csv_line([text]) or '""'
+
+
+def _objects(batch: pa.RecordBatch) -> str:
+    """The rows as JSON objects between commas. DuckDB writes NaN and Infinity, which JSON has only as text."""
+    names = [f"{json_text(name)}: " for name in batch.schema.names]
+    members = (
+        [name + (text or "null") for name, text in zip(names, row, strict=True)] for row in _rows(batch)
+    )
+    text = ",\n".join("  {" + ", ".join(each) + "}" for each in members)
+    # A JSON value may have these between its tokens, where `json_shown` must not escape them.
+    text = text.replace("\t", " ").replace("\r", " ")
+    if "NaN" in text or "Infinity" in text:
+        return _TEXT_OR_NO_NUMBER.sub(lambda found: found[1] or f'"{found[2]}"', text)
+    return text
+
+
+def _json(_engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+    before = "["
+    for batch in filter(len, batches):
+        stream.write(f"{before}\n{json_shown(_objects(batch))}".encode())
+        before = ","
+    stream.write(b"[]\n" if before == "[" else b"\n]\n")
+
+
+def _yaml(_engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+    written = 0
+    for batch in filter(len, batches):
+        written += stream.write(yaml_text(json.loads(f"[{_objects(batch)}]")).encode())
+    stream.write(b"" if written else b"[]\n")
+
+
+def _parquet(engine: QueryEngine, batches: Batches, stream: IO[bytes]) -> None:
+    from pyarrow.parquet import ParquetWriter
+
+    sink = SimpleNamespace(write=stream.write, closed=False)
+    try:
+        writer = ParquetWriter(pa.PythonFile(sink, "w"), engine.schema, compression="zstd")
+        held, size = [], 0
+        for batch in batches:
+            held.append(batch)
+            if (size := size + batch.nbytes) >= ROW_GROUP_BYTES:
+                writer.write_table(pa.Table.from_batches(held))
+                held, size = [], 0
+        writer.write_table(pa.Table.from_batches(held, engine.schema))
+        writer.close()
+    except pa.ArrowException as error:
+        raise CommandFailed(f"Parquet cannot hold the result: {error}", "cast that column") from None
+    finally:
+        sink.write = len  # A dropped writer adds its footer, with which a part would pass for the whole.
+
+
+WRITERS: dict[str, tuple[str, Callable[[QueryEngine, Batches, IO[bytes]], None]]] = {
+    "table": ("{}::VARCHAR", _table),
+    "csv": ("{}::VARCHAR", _csv),
+    "json": ("to_json({})", _json),
+    "yaml": ("to_json({})", _yaml),
+    "parquet": ("", _parquet),
+}
+"""For each format, the expression by which DuckDB renders a column, and the writer."""

@@ -1,0 +1,178 @@
+"""Finds the Arrow type that holds a set of values, and builds columns of it.
+
+Types only ever widen: an integer to a float, different scalars to text, and anything else to JSON.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import date, datetime
+from itertools import accumulate, chain
+from types import NoneType
+from typing import Any, TypeAlias
+
+import msgspec
+import pyarrow as pa
+from pyarrow import types
+
+Type: TypeAlias = pa.DataType
+
+FIELDS_MAX = 1000
+"""An object with more fields, nested ones included, is JSON. Producers must not decide a reader's memory."""
+DEPTH_MAX = 16
+DIGITS_MAX = 38
+"""The precision of DuckDB's widest decimal."""
+
+UNKNOWN, TEXT, JSON, TIME = pa.null(), pa.string(), pa.json_(), pa.timestamp("us", "UTC")
+MISFITS = (ValueError, TypeError, AttributeError, ArithmeticError, RecursionError)
+"""What `column` raises for a value that its type cannot hold."""
+
+_SCALARS = {str: TEXT, float: pa.float64(), bool: pa.bool_()}
+_encode = msgspec.json.Encoder(decimal_format="number").encode
+
+
+def fields_of(kind: Type) -> dict[str, Type]:
+    return {field.name: field.type for field in kind} if types.is_struct(kind) else {}
+
+
+def struct(fields: Iterable[tuple[str, Type]]) -> Type:
+    """A struct, or JSON as soon as the fields are too many."""
+    kept, width = [], 0
+    for name, kind in fields:
+        kept.append((name, kind))
+        if (width := width + _width(kind)) > FIELDS_MAX:
+            return JSON
+    return pa.struct(kept)
+
+
+def _width(kind: Type) -> int:
+    return sum(_width(kind.field(index).type) for index in range(kind.num_fields)) or 1
+
+
+def decimal(digits: int, scale: int) -> Type:
+    return pa.decimal128(digits, scale) if digits <= DIGITS_MAX else TEXT
+
+
+def merged(one: Type, other: Type) -> Type:
+    """The narrowest type that holds the values of both."""
+    both = one, other
+    if one == other or UNKNOWN in both:
+        return other if one == UNKNOWN else one
+    if all(map(types.is_struct, both)):
+        ones, others = map(fields_of, both)
+        return struct((n, merged(ones.get(n, UNKNOWN), others.get(n, UNKNOWN))) for n in ones | others)
+    if all(map(types.is_list, both)):
+        return pa.list_(merged(one.value_type, other.value_type))
+    if all(map(types.is_map, both)):
+        return pa.map_(merged(one.key_type, other.key_type), merged(one.item_type, other.item_type))
+    if JSON in both or any(map(types.is_nested, both)):
+        return JSON
+    if all(types.is_integer(each) and each != pa.uint64() for each in both):
+        return pa.int64()
+    if all(types.is_integer(each) or types.is_decimal(each) for each in both):
+        sizes = [(each.precision, each.scale) if types.is_decimal(each) else (20, 0) for each in both]
+        scale = max(after for _, after in sizes)
+        return decimal(max(digits - after for digits, after in sizes) + scale, scale)
+    if all(types.is_integer(each) or types.is_decimal(each) or types.is_floating(each) for each in both):
+        return pa.float64()
+    return TEXT
+
+
+def widened(kind: Type, values: list[Any], depth: int = 0) -> Type:
+    """`kind`, widened so that it also holds these values of JSON."""
+    classes = set(map(type, values))
+    for found in classes - {NoneType}:
+        if kind == JSON or depth > DEPTH_MAX:
+            return JSON
+        some = values if len(classes) == 1 else [value for value in values if type(value) is found]
+        kind = merged(kind, _type_of(some, kind, depth))
+    return kind
+
+
+def _type_of(values: list[Any], expected: Type, depth: int) -> Type:
+    """The type of values of one class."""
+    found = type(values[0])
+    if found is dict:
+        names, known = dict.fromkeys(chain.from_iterable(values)), fields_of(expected)
+        return struct(
+            (name, widened(known.get(name, UNKNOWN), [each.get(name) for each in values], depth + 1))
+            for name in names
+        )
+    if found is list:
+        item = expected.value_type if types.is_list(expected) else UNKNOWN
+        return pa.list_(widened(item, list(chain.from_iterable(values)), depth + 1))
+    if found is int:
+        largest = max(max(values), ~min(values))
+        return pa.int64() if largest < 1 << 63 else decimal(len(str(largest + 1)), 0)
+    if found is str and types.is_temporal(expected):
+        with suppress(*MISFITS):  # A mask may have replaced a date by asterisks.
+            return column(values, expected).type
+    return _SCALARS[found]
+
+
+def settled(kind: Type) -> Type:
+    """The type as DuckDB takes it: a struct needs fields, whose names differ in more than case."""
+    if types.is_struct(kind):
+        fields = fields_of(kind)
+        if not fields or distinct(fields) != list(fields):
+            return JSON
+        return pa.struct([(name, settled(inner)) for name, inner in fields.items()])
+    if types.is_map(kind):
+        return pa.map_(kind.key_type, settled(kind.item_type))
+    if types.is_list(kind):
+        return pa.list_(settled(kind.value_type))
+    return TEXT if kind == UNKNOWN else kind
+
+
+def distinct(names: Iterable[str], reserved: Iterable[str] = ()) -> list[str]:
+    """The names, with a number after each that is empty, reserved, or a repetition but for its case."""
+    wanted = [name.replace("\0", "_") for name in names]
+    used, others, found = {"", *reserved}, {name.lower() for name in wanted}, []
+    for name in wanted:
+        free, number = name, 0
+        while free.lower() in used or (number and free.lower() in others):
+            number += 1
+            free = f"{name}_{number}"
+        used.add(free.lower())
+        found.append(free)
+    return found
+
+
+def column(values: list[Any], kind: Type) -> pa.Array:
+    """The values as an array of a settled type. Raises one of MISFITS."""
+    if types.is_nested(kind):
+        return _nested(values, kind)
+    if kind == JSON:
+        return kind.wrap_array(pa.array([None if each is None else _encode(each) for each in values], TEXT))
+    try:
+        return pa.array(values, kind)
+    except MISFITS:
+        return pa.array([None if each is None else _converted(each, kind) for each in values], kind)
+
+
+def _nested(values: list[Any], kind: Type) -> pa.Array:
+    nulls = pa.array([each is None for each in values], pa.bool_())
+    values = [{} if each is None else each for each in values]
+    if types.is_struct(kind):
+        inner = [column([each.get(name) for each in values], of) for name, of in fields_of(kind).items()]
+        return pa.StructArray.from_arrays(inner, fields=list(kind), mask=nulls)
+    offsets = pa.array(list(accumulate(map(len, values), initial=0)), pa.int32())
+    flat = list(chain.from_iterable(values))
+    if types.is_list(kind):
+        return pa.ListArray.from_arrays(offsets, column(flat, kind.value_type), mask=nulls)
+    items = column(list(chain.from_iterable(map(dict.values, values))), kind.item_type)
+    return pa.MapArray.from_arrays(offsets, column(flat, kind.key_type), items, mask=nulls)
+
+
+def _converted(value: Any, kind: Type) -> Any:
+    if types.is_floating(kind):
+        return float(value)
+    if isinstance(value, str):
+        if types.is_temporal(kind):
+            return (date if types.is_date(kind) else datetime).fromisoformat(value)
+    elif kind == TEXT:
+        if isinstance(value, bytes):
+            return value.decode(errors="backslashreplace")
+        return str(value).lower() if isinstance(value, bool) else str(value)
+    return value

@@ -1,0 +1,130 @@
+"""The types and decoders of the Protobuf schemas of one topic, without generated classes."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode
+from collections.abc import Callable
+from datetime import UTC
+from decimal import Decimal
+from functools import partial
+from importlib import import_module
+from operator import attrgetter
+from typing import Any
+
+import pyarrow as pa
+from google.protobuf.descriptor import FieldDescriptor as Field
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.json_format import MessageToDict
+from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.text_format import Parse
+
+from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, Type, struct
+
+Reading = tuple[Type, Callable[[Any], Any]]
+"""A type, and the function that makes a value of it."""
+
+_SCALARS = {
+    Field.CPPTYPE_BOOL: pa.bool_(),
+    Field.CPPTYPE_INT32: pa.int32(),
+    Field.CPPTYPE_INT64: pa.int64(),
+    Field.CPPTYPE_UINT32: pa.uint32(),
+    Field.CPPTYPE_UINT64: pa.uint64(),
+    Field.CPPTYPE_FLOAT: pa.float32(),
+    Field.CPPTYPE_DOUBLE: pa.float64(),
+    Field.CPPTYPE_STRING: TEXT,
+}
+_AS_JSON: Reading = JSON, partial(MessageToDict, preserving_proto_field_name=True)
+_WELL_KNOWN: dict[str, Reading] = {
+    "google.protobuf.Timestamp": (TIME, lambda time: time.ToDatetime(UTC)),
+    "google.protobuf.Duration": (pa.duration("us"), lambda span: span.ToTimedelta()),
+    "google.protobuf.Struct": _AS_JSON,
+    "google.protobuf.Value": _AS_JSON,
+    "google.protobuf.ListValue": _AS_JSON,
+    # Each value has its own scale, so no decimal type holds them all.
+    "confluent.type.Decimal": (TEXT, lambda n: Decimal(f"{int.from_bytes(n.value, signed=True)}e{-n.scale}")),
+}
+_CONFLUENT = {
+    "confluent/meta.proto": "",  # It only declares options.
+    "confluent/types/decimal.proto": 'dependency: "confluent/type/decimal.proto" public_dependency: 0',
+    "confluent/type/decimal.proto": """message_type {name: "Decimal" field: [
+        {name: "value" number: 1 type: TYPE_BYTES}, {name: "scale" number: 3 type: TYPE_INT32}]}""",
+    "confluent/type/variant.proto": """message_type {name: "Variant" field: [
+        {name: "metadata" number: 1 type: TYPE_BYTES}, {name: "value" number: 2 type: TYPE_BYTES}]}""",
+}
+
+
+class ProtobufVersions:
+    """Takes schemas from the newest to the oldest. A field has the newest name of its number."""
+
+    def __init__(self) -> None:
+        self._names: dict[tuple[str, int], str] = {}
+        self._read: dict[str, Reading] = {}
+
+    def add(self, text: str, references: list[tuple[str, str]], indexes: tuple[int, ...]) -> Reading:
+        """The texts are serialized descriptors in base64, and `indexes` lead to the message."""
+        pool, self._read = DescriptorPool(), dict(_WELL_KNOWN)
+        file = _add_file(pool, "<schema>", {**dict(references), "<schema>": text}, set())
+        name, messages = file.package, file.message_type
+        for index in indexes:
+            name, messages = f"{name}.{messages[index].name}", messages[index].nested_type
+        described = pool.FindMessageTypeByName(name.lstrip("."))
+        (kind, convert), parse = self._message(described, 0), GetMessageClass(described).FromString
+        return kind, lambda payload: convert(parse(payload))
+
+    def _message(self, described: Any, depth: int) -> Reading:
+        own = described.full_name
+        if own in self._read or depth > DEPTH_MAX:
+            return self._read.get(own, _AS_JSON)
+        if described.file.name == "google/protobuf/wrappers.proto":
+            return self._single(described.fields[0], depth)[0], attrgetter("value")
+        self._read[own] = _AS_JSON  # for a message that contains itself
+        kinds, steps = {}, []
+        for field in described.fields:
+            name = self._names.setdefault((own, field.number), field.name)
+            name = field.name if name in described.fields_by_name or name in kinds else name
+            kinds[name], make = self._field(field, depth + 1)
+            steps.append((name, field.name, make, field.has_presence and not field.has_default_value))
+
+        def convert(message: Any) -> dict[str, Any]:
+            return {
+                name: None if optional and not message.HasField(written) else make(getattr(message, written))
+                for name, written, make, optional in steps
+            }
+
+        self._read[own] = struct(kinds.items()), convert
+        return self._read[own]
+
+    def _field(self, field: Any, depth: int) -> Reading:
+        if field.message_type is not None and field.message_type.GetOptions().map_entry:
+            (key, _), (item, make) = (self._single(each, depth) for each in field.message_type.fields)
+            return pa.map_(key, item), lambda entries: {name: make(entries[name]) for name in sorted(entries)}
+        kind, make = self._single(field, depth)
+        return (pa.list_(kind), lambda items: list(map(make, items))) if field.is_repeated else (kind, make)
+
+    def _single(self, field: Any, depth: int) -> Reading:
+        if field.message_type is not None:
+            return self._message(field.message_type, depth)
+        if field.enum_type is not None:
+            names = {value.number: value.name for value in field.enum_type.values}
+            return TEXT, lambda number: names.get(number, number)
+        return pa.binary() if field.type == Field.TYPE_BYTES else _SCALARS[field.cpp_type], lambda same: same
+
+
+def _add_file(pool: Any, name: str, texts: dict[str, str], added: set[str]) -> FileDescriptorProto:
+    """Adds a file after those that it imports. Clients import some files without registering them."""
+    if name in texts:
+        file = FileDescriptorProto.FromString(b64decode(texts[name]))
+    elif found := re.fullmatch(r"google/(protobuf|type)/([a-z_]+)\.proto", name):
+        module = import_module(f"google.{found[1]}.{found[2]}_pb2")
+        file = FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
+    else:
+        file = Parse(_CONFLUENT[name], FileDescriptorProto(package="confluent.type", syntax="proto3"))
+    file.name = name
+    added.add(name)
+    for needed in file.dependency:
+        if needed not in added:
+            _add_file(pool, needed, texts, added)
+    pool.Add(file)
+    return file

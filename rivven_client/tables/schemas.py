@@ -1,0 +1,145 @@
+"""The registered schemas that the keys, or the values, of one topic name."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import msgspec
+
+from rivven_client.connection import Connection
+from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.registry import RegistryApi, context_of
+from rivven_client.schema_formats import library
+from rivven_client.schema_ids import SchemaId
+from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, merged, widened
+from rivven_client.tables.json_schema import declared_type
+
+SCHEMAS_MAX = 1000
+"""How many schema ids of a topic are looked up, and how many Protobuf messages are told apart."""
+
+_LASTING = (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.INVALID)
+_Writer = tuple[SchemaId, tuple[int, ...]]
+"""A schema, and in Protobuf the indexes of a message in it."""
+
+
+class Undecodable(ValueError):
+    """A record cannot be decoded. The text never quotes it."""
+
+
+class _Registered(NamedTuple):
+    format: str
+    text: str
+    references: list[tuple[str, str]]
+
+
+class TopicSchemas:
+    """`note` takes all payloads, and `settle` then prepares `load`. An outage raises ClientFailed."""
+
+    def __init__(self, connection: Connection, subject: str) -> None:
+        self._connection, self._subject = connection, subject
+        self._schemas: dict[SchemaId, _Registered | str] = {}
+        """Each schema, or why it is missing."""
+        self._writers: dict[_Writer, _Registered] = {}
+        self._loaders: dict[_Writer, Callable[[bytes], Any]] = {}
+        self._latest: SchemaId | None = None
+        self.type: Type = UNKNOWN
+
+    @cached_property
+    def _registry(self) -> RegistryApi:
+        return RegistryApi(self._connection.profile, self._connection.timeout_s)
+
+    def note(self, payloads: list[tuple[SchemaId, bytes]]) -> bool:
+        """Returns whether each has a schema."""
+        documents, complete = [], True
+        for schema_id, content in payloads:
+            try:
+                schema, writer, payload = self._split(schema_id, content)
+                if writer not in self._writers and len(self._writers) < SCHEMAS_MAX:
+                    self._writers[writer] = schema
+                    if schema.format == "JSON":
+                        self.type = merged(self.type, declared_type(schema.text, schema.references))
+                if schema.format == "JSON":
+                    documents.append(msgspec.json.decode(payload))
+            except ClientFailed:
+                raise
+            except (*MISFITS, msgspec.DecodeError):
+                complete = False
+        self.type = widened(self.type, documents)
+        return complete
+
+    def note_latest(self) -> None:
+        """Adds the subject's latest version, which perhaps no record has yet."""
+        try:
+            self._latest = latest = self._registry.version(self._subject)["id"]
+        except ClientFailed as failure:
+            if failure.kind not in (*_LASTING, FailureKind.SETTINGS):
+                raise
+            return
+        if all(indexes in ((), (0,)) for _, indexes in self._writers):
+            self.note([(latest, b"\0")])  # In Protobuf this is the first message.
+
+    def settle(self) -> None:
+        if not self._writers:
+            return
+        avro = library("rivven_client.tables.avro", "query").AvroVersions()
+        protobuf = library("rivven_client.tables.protobuf", "query").ProtobufVersions()
+        by_age = sorted(self._writers, key=lambda w: (w[0] == self._latest, isinstance(w[0], int) and w[0]))
+        for writer in reversed(by_age):
+            format_, text, references = self._writers[writer]
+            kind, load = UNKNOWN, msgspec.json.decode
+            try:
+                if format_ == "AVRO":
+                    kind, load = avro.add(text, references)
+                elif format_ == "PROTOBUF":
+                    kind, load = protobuf.add(text, references, writer[1])
+            except ClientFailed:
+                raise
+            except Exception:  # noqa: BLE001, S112 - the libraries have no common class; `load` reports it
+                continue
+            self.type, self._loaders[writer] = merged(self.type, kind), load
+
+    def load(self, schema_id: SchemaId, content: bytes) -> Any:
+        """Raises Undecodable."""
+        _, writer, payload = self._split(schema_id, content)
+        try:
+            return self._loaders[writer](payload)
+        except Exception:  # noqa: BLE001 - the libraries raise many kinds, whose texts may quote the record
+            raise Undecodable(f"it cannot be read with schema {schema_id}") from None
+
+    def _split(self, schema_id: SchemaId, content: bytes) -> tuple[_Registered, _Writer, bytes]:
+        if schema_id not in self._schemas:
+            if len(self._schemas) >= SCHEMAS_MAX:
+                raise Undecodable(f"the topic names more than {SCHEMAS_MAX} schemas")
+            self._schemas[schema_id] = self._fetch(schema_id)
+        schema = self._schemas[schema_id]
+        if isinstance(schema, str):
+            raise Undecodable(schema)
+        indexes, payload = _split_indexes(content) if schema.format == "PROTOBUF" else ((), content)
+        return schema, (schema_id, indexes), payload
+
+    def _fetch(self, schema_id: SchemaId) -> _Registered | str:
+        try:
+            found = self._registry.by_id(schema_id, self._subject, "serialized")
+            references = self._registry.referenced(found, context_of(self._subject), "serialized")
+        except ClientFailed as failure:
+            reason = f"schema {schema_id} of {self._subject}: {failure.reason}"
+            if failure.kind not in _LASTING:
+                raise ClientFailed(reason, failure.kind) from None
+            return reason
+        return _Registered(found["schemaType"], found["schema"], references)
+
+
+def _split_indexes(content: bytes) -> tuple[tuple[int, ...], bytes]:
+    """Protobuf's message indexes are a count and that many numbers, all of them zigzag varints."""
+    numbers: list[int] = []
+    number = shift = 0
+    for size, byte in enumerate(content[:64], 1):
+        number, shift = number | (byte & 0x7F) << shift, shift + 7
+        if byte < 0x80:
+            numbers.append(number >> 1)
+            number = shift = 0
+            if len(numbers) > numbers[0]:
+                return tuple(numbers[1:]) or (0,), content[size:]
+    raise Undecodable("it names no message of its schema")

@@ -1,0 +1,288 @@
+"""One topic as a stream of Arrow batches.
+
+A stream must declare its columns first, and any record may bring a new field or type. So a survey reads the
+records once for their columns, and each scan reads the same offsets again. Neither keeps records.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+from collections.abc import Generator, Iterable
+from contextlib import closing, suppress
+from itertools import chain
+from typing import Any, NamedTuple
+
+import msgspec
+import pyarrow as pa
+from confluent_kafka import Message
+
+from rivven_client.consuming import readable_ends
+from rivven_client.groups import target_offsets
+from rivven_client.payload_format import HEADER as SEALED_HEADER
+from rivven_client.registry import in_context
+from rivven_client.schema_ids import SchemaId, id_header, split_id
+from rivven_client.tables import columns
+from rivven_client.tables.columns import MISFITS, TEXT, UNKNOWN, column
+from rivven_client.tables.left_out import LeftOut
+from rivven_client.tables.ranges import RangeReader, Ranges
+from rivven_client.tables.schemas import TopicSchemas, Undecodable
+from rivven_client.tables.statement import Peek
+
+MARKED_READER, WITHHELD_HEADER = "rivven-transform-", "rivven.withheld"
+"""A client id of this prefix and a random mark gets a placeholder with that mark for each withheld record."""
+SAMPLE = 1000
+"""How many records give the columns when a query needs few of them, or none."""
+
+_OWN = ("_key", "_partition", "_offset", "_time", "_headers", "_rivven_gone")
+_ID_HEADERS = {id_header("key"), id_header("value")}
+_UNREADABLE = [("", None)]
+_TIME_MAX_MS = 253_402_300_800_000  # Python's dates end at the year 10000.
+_NOT_JSON = (*MISFITS, msgspec.DecodeError)
+_object = msgspec.json.Decoder(dict).decode
+
+
+class Selection(NamedTuple):
+    """Which records are rows, and how they are decoded."""
+
+    since_ms: int | None = None
+    until_ms: int | None = None
+    latest_per_key: bool = False
+    raw: bool = False
+    context: str = ""
+
+
+class TopicTable:
+    """The records that are stable when it is made. Its calls raise ClientFailed."""
+
+    def __init__(self, reader: RangeReader, topic: str, selection: Selection) -> None:
+        self._reader, self._topic, self._selection = reader, topic, selection
+        self._keys, self._values = (
+            TopicSchemas(reader.connection, in_context(selection.context, f"{topic}-{part}"))
+            for part in ("key", "value")
+        )
+        self._ends = readable_ends(reader.connection, [topic])
+        self._ranges: Ranges = {}
+        self._count = 0
+        self._json = UNKNOWN
+        self._binary: set[str] = set()
+        """Which of key, value and headers have been something other than UTF-8."""
+        self._has_values = self._has_ids = self._has_sealed = False
+        self._plain_keys = selection.raw or not reader.connection.profile.admin_url
+        self._scans: list[Generator[pa.RecordBatch, None, None]] = []
+        self.left_out = LeftOut(topic)
+        self.failure: Exception | None = None
+        """What ended a scan. DuckDB passes on only its text."""
+
+    def survey(self, peek: Peek | None) -> None:
+        """Finds the columns and the offsets to scan, and counts the withheld records."""
+        mark, ranges = secrets.token_hex(8), self._from(self._selection.since_ms)
+        placeholder, doing = [(WITHHELD_HEADER, mark.encode())], f"{self._topic} (columns)"
+        with closing(self._reader.read(self._topic, ranges, doing, MARKED_READER + mark)) as batches:
+            for chosen in map(self._in_time, batches):
+                messages = [each for each in chosen if each.value() or _headers(each) != placeholder]
+                self.left_out.withheld += len(chosen) - len(messages)
+                self._count += len(messages)
+                self._note(messages)
+                for number, last in {each.partition(): each for each in messages}.items():
+                    self._ranges[number] = range(ranges[number].start, last.offset() + 1)
+                if peek is not None and self._count >= peek.rows + SAMPLE:
+                    if self._answers(peek):
+                        return
+                    peek = None
+        if not self._count:  # A query of a quiet hour has no rows, but it needs its columns.
+            newest = {number: offsets[-SAMPLE:] for number, offsets in self._from(None).items()}
+            for messages in self._reader.read(self._topic, newest, doing):
+                self._note(messages)
+        self._settle()
+
+    def _answers(self, peek: Peek) -> bool:
+        """Whether the records so far have the columns that a peek names, and enough decodable rows."""
+        self._settle()
+        named = peek.columns <= {name.lower() for name in self.schema.names}
+        return named and sum(map(len, self._scan())) >= peek.rows
+
+    def _from(self, since_ms: int | None) -> Ranges:
+        to = "time" if since_ms is not None and since_ms > 0 else "earliest"
+        starts = target_offsets(self._reader.connection, [self._topic], to=to, value=since_ms)
+        return {place[1]: range(starts.get(place, 0), end) for place, end in self._ends.items()}
+
+    def _in_time(self, messages: list[Any]) -> list[Any]:
+        """Each record is tested, because producers choose timestamps, in any order."""
+        since, until = self._selection.since_ms, self._selection.until_ms
+        if since is None and until is None:
+            return messages
+        first, end = -math.inf if since is None else since, math.inf if until is None else until
+        return [each for each in messages if first <= each.timestamp()[1] < end]
+
+    def _note(self, messages: list[Any]) -> None:
+        keys, values, headers = _parts(messages)
+        shown = chain.from_iterable(_shown(each).values() for each in headers if each)
+        for part, contents in (("key", keys), ("value", values), ("headers", shown)):
+            if not _is_text(contents):
+                self._binary.add(part)
+        if not self._plain_keys:
+            found = [_id_of(k, h, "key") for k, h in zip(keys, headers, strict=True) if k is not None]
+            # A binary key may look as if it named a schema, so one key is tried before all are looked up.
+            marked = list(filter(None, found))
+            self._plain_keys = marked != found or not all(map(self._keys.note, (marked[:1], marked)))
+        if self._selection.raw:
+            return
+        self._has_values |= any(values)
+        objects, marked = _objects(values, headers), []
+        if objects is None:
+            objects = []
+            for value, pairs in zip(values, headers, strict=True):
+                sealed = _is_sealed(pairs)
+                self._has_sealed |= sealed
+                if value is not None and not sealed and (payload := _id_of(value, pairs, "value")):
+                    marked.append(payload)
+                else:
+                    with suppress(*_NOT_JSON):
+                        objects.append(_object(value))
+        self._has_ids |= bool(marked)
+        self._values.note(marked)
+        self._json = columns.widened(self._json, objects)
+
+    def _settle(self) -> None:
+        asks = self._reader.connection.profile.admin_url and not self._selection.raw
+        if asks and (self._has_ids or not self._has_values):
+            self._values.note_latest()
+        self._keys.settle()
+        self._values.settle()
+        key, value, header = (pa.binary() if p in self._binary else TEXT for p in ("key", "value", "headers"))
+        kind = columns.merged(self._values.type, self._json)
+        self._raw = kind == UNKNOWN and not (self._has_ids or self._has_sealed)
+        self._fields = columns.fields_of(kind)
+        named = self._fields or {"value": value if self._raw else kind}
+        key = key if self._plain_keys else self._keys.type
+        own = key, pa.int32(), pa.int64(), pa.timestamp("ms", "UTC"), pa.map_(TEXT, header), pa.bool_()
+        names, kinds = [*columns.distinct(named, _OWN), *_OWN], map(columns.settled, [*named.values(), *own])
+        self.schema = pa.schema(list(zip(names, kinds, strict=True)))
+
+    def __arrow_c_schema__(self) -> object:
+        return self.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        """Each call starts a scan, so a topic can be joined with itself."""
+        self._scans.append(scan := self._scan())
+        return pa.RecordBatchReader.from_batches(self.schema, scan).__arrow_c_stream__(requested_schema)
+
+    def close(self) -> None:
+        """Closes the consumers of scans that a LIMIT or an error has ended early."""
+        for scan in self._scans:
+            scan.close()
+
+    def _scan(self) -> Generator[pa.RecordBatch, None, None]:
+        count, own, total = 0, LeftOut(self._topic), self.left_out
+        try:
+            with closing(self._reader.read(self._topic, self._ranges, self._topic)) as batches:
+                for messages in filter(None, map(self._in_time, batches)):
+                    count += len(messages)
+                    batch = self._batch(messages, own)
+                    if own.undecodable > total.undecodable:  # Scans meet the same records.
+                        total.undecodable, total.first = own.undecodable, own.first
+                    yield batch
+        except Exception as error:
+            self.failure = error
+            raise
+        total.vanished = max(total.vanished, self._count - count)
+
+    def _batch(self, messages: list[Any], left_out: LeftOut) -> pa.RecordBatch:
+        keys, contents, headers = _parts(messages)
+        values = contents if self._raw else _objects(contents, headers)
+        bad = {at: "a header's name is not UTF-8" for at, each in enumerate(headers) if each is _UNREADABLE}
+        if not self._plain_keys:
+            keys = _decoded(self._keys, keys, headers, "key", bad)
+        if values is None:
+            values = _decoded(self._values, contents, headers, "value", bad)
+        rows = [each or {} for each in values] if self._fields else []
+        cells = [[row.get(name) for row in rows] for name in self._fields] or [values]
+        cells += [
+            keys,
+            list(map(Message.partition, messages)),
+            list(map(Message.offset, messages)),
+            [time if 0 <= time < _TIME_MAX_MS else None for _, time in map(Message.timestamp, messages)],
+            [each and _shown(each) for each in headers],
+        ]
+        arrays = [_fitted(each, kind, bad) for each, kind in zip(cells, self.schema.types, strict=False)]
+        # The latest record of a key hides the earlier ones even if it is a tombstone or undecodable.
+        latest = self._selection.latest_per_key
+        gone = [latest and each is None for each in contents]
+        for index in sorted(bad):
+            gone[index] = True
+            left_out.add_undecodable(messages[index].partition(), messages[index].offset(), bad[index])
+        batch = pa.record_batch([*arrays, pa.array(gone, pa.bool_())], schema=self.schema)
+        return batch.filter([not each for each in gone]) if bad and not latest else batch
+
+
+def _parts(messages: list[Any]) -> tuple[list[Any], list[Any], list[Any]]:
+    return list(map(Message.key, messages)), list(map(Message.value, messages)), list(map(_headers, messages))
+
+
+def _headers(message: Any) -> Any:
+    try:
+        return message.headers()
+    except (UnicodeDecodeError, SystemError):  # confluent-kafka fails so at a name that is not UTF-8.
+        message.set_headers(_UNREADABLE)
+        return _UNREADABLE
+
+
+def _shown(headers: list[tuple[str, bytes | None]]) -> dict[str, bytes | None]:
+    return {name: value for name, value in headers if name not in _ID_HEADERS}
+
+
+def _is_sealed(headers: Any) -> bool:
+    return bool(headers) and SEALED_HEADER in dict(headers)
+
+
+def _is_text(contents: Iterable[bytes | None]) -> bool:
+    try:
+        b"\n".join(filter(None, contents)).decode()
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def _id_of(content: bytes, headers: Any, part: str) -> tuple[SchemaId, bytes] | None:
+    found = split_id(content, headers or (), part)
+    return found if found and found[0] else None  # Small 8-byte integers look like schema id 0.
+
+
+def _objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
+    """The fast path: all values, if each is a JSON object without a schema."""
+    if _ID_HEADERS.isdisjoint(name for pairs in filter(None, headers) for name, _ in pairs):
+        with suppress(*_NOT_JSON):
+            return list(map(_object, contents))
+    return None
+
+
+def _decoded(
+    schemas: TopicSchemas, contents: list[Any], headers: list[Any], part: str, bad: dict[int, str]
+) -> list[Any]:
+    """The keys or values. One that cannot be decoded is None, and has its reason in `bad`."""
+    found: list[Any] = [None] * len(contents)
+    for index, (content, pairs) in enumerate(zip(contents, headers, strict=True)):
+        if content is None:
+            continue
+        sealed = part == "value" and _is_sealed(pairs)
+        marked = None if sealed else _id_of(content, pairs, part)
+        try:
+            found[index] = schemas.load(*marked) if marked else _object(content)
+        except Undecodable as error:
+            bad[index] = f"the {part}: {error}"
+        except _NOT_JSON:
+            bad[index] = "its producer has encrypted it" if sealed else f"the {part} is no JSON object"
+    return found
+
+
+def _fitted(values: list[Any], kind: columns.Type, bad: dict[int, str], start: int = 0) -> pa.Array:
+    """A column. A value that it cannot hold is found by halving, becomes null, and is noted in `bad`."""
+    try:
+        return column(values, kind)
+    except MISFITS:
+        if half := len(values) // 2:
+            halves = _fitted(values[:half], kind, bad, start), _fitted(values[half:], kind, bad, start + half)
+            return pa.concat_arrays(halves)
+        bad[start] = "a field is beyond the range of its column"
+        return column([None], kind)
