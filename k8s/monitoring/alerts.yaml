@@ -178,6 +178,12 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: The backup lacks records or changes that are older than twice its interval.
+        - alert: RivvenDeadLettersBlocked
+          expr: rivven_dead_letters_blocked > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A share group cannot write its dead letters, and stops when too many wait.
         - alert: RivvenWorkerCannotStart
           # The first failure may come before the first scrape, and increase() would miss it.
           expr: rivven_worker_start_failures_total > 0 unless rivven_worker_start_failures_total == rivven_worker_start_failures_total offset 15m

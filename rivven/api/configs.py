@@ -45,7 +45,13 @@ from rivven.cluster.metadata.config_entries import (
     subscription_entries,
     topic_entries,
 )
-from rivven.cluster.metadata.group_configs import GROUPS_MAX, AlterGroupConfigs, GroupConfigs
+from rivven.cluster.metadata.group_configs import (
+    DEAD_LETTER_COPY,
+    DEAD_LETTER_TOPIC,
+    GROUPS_MAX,
+    AlterGroupConfigs,
+    GroupConfigs,
+)
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
@@ -145,6 +151,8 @@ class ConfigHandlers:
     """
 
     bridges: Callable[[], BridgeAdmission]
+    with_writer: Callable[[RequestContext, AlterGroupConfigs], AlterGroupConfigs]
+    """Checks a change of dead-letter settings, and adds the caller to it. Raises RivvenError."""
 
     def __init__(
         self,
@@ -406,6 +414,8 @@ class ConfigHandlers:
                     raise RivvenError(
                         "this user has its share of the groups with settings", ErrorCode.POLICY_VIOLATION
                     )
+            if any(change.name in (DEAD_LETTER_TOPIC, DEAD_LETTER_COPY) for change in command.changes):
+                command = self.with_writer(context, command)
             await self._metadata.submit(command)
         finally:
             altering.add(who, -1)

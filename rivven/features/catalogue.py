@@ -6,6 +6,7 @@ from rivven.app.services import Services
 from rivven.features.bridges.start import BridgesFeature
 from rivven.features.caches.start import CachesFeature
 from rivven.features.data_rules.start import DataRulesFeature
+from rivven.features.dead_letters.start import DeadLettersFeature
 from rivven.features.registry.start import RegistryFeature
 from rivven.features.tenants.start import TenantsFeature
 from rivven.features.tiered_storage.start import TieredStorageFeature
@@ -22,4 +23,5 @@ class Features:
         self.tiered_storage = TieredStorageFeature(s)
         self.transforms = TransformsFeature(s)
         self.bridges = BridgesFeature(s, self.data_rules)
+        self.dead_letters = DeadLettersFeature(s)
         self.caches = CachesFeature(s, self.data_rules)

@@ -494,8 +494,11 @@ class GroupMachine:
             return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
         if group.state is not GroupState.EMPTY and not command.with_members:
             return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
-        if group_id in self.share_groups and (surplus := self.share_groups[group_id].surplus()):
-            return _answer(ticket, None, events=tuple(surplus))
+        if share := self.share_groups.get(group_id):
+            if not command.with_members and share.owes_letters(self._image(), share.windows, now_ms):
+                return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
+            if surplus := share.surplus():
+                return _answer(ticket, None, events=tuple(surplus))
         events: list[DurableEvent] = [
             OffsetRemoved(group_id, topic, partition)
             for topic, partitions in self.offsets_of(group_id).items()

@@ -188,6 +188,12 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         self.fetched_bytes = self._counter(
             "rivven_fetched_bytes_total", "Bytes of batches fetched."
         ).labelled()
+        self.dead_letters = self._counter(
+            "rivven_dead_letters_total", "Dead letters written for the share groups of this coordinator."
+        ).labelled()
+        self.dead_letters_blocked = self._read_gauge(
+            "rivven_dead_letters_blocked", "Dead letters of groups whose last attempt to write them failed."
+        )
         self._throttled = self._counter(
             "rivven_requests_throttled_total",
             "Requests whose clients had to be silent, by quota.",

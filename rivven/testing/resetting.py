@@ -204,7 +204,7 @@ class Resetting:
             members = [*(group.members if group else ()), *(classic.pending if classic else ())]
             leaving = [LeaveGroup(name, tuple((member, None) for member in members))] if members else []
         # Submitted together, so that no member can rejoin before the deletion.
-        await asyncio.gather(*map(self._groups.submit, [*leaving, DeleteGroup(name)]))
+        await asyncio.gather(*map(self._groups.submit, [*leaving, DeleteGroup(name, with_members=True)]))
         return len(members)
 
 

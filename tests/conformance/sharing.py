@@ -10,6 +10,7 @@ from tests.conformance.transactional import settled, worst
 from tests.shipped.waiting import until
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
+TAKES_LETTERS = {"errors_deadletterqueue_group_enable": "true"}
 
 
 def ask(client, request):
@@ -25,6 +26,12 @@ def configure(client, group, prefix="share", **settings):
     ]
     resource = kind.AlterConfigsResource(resource_type=32, resource_name=group, configs=configs)
     return worst(ask(client, kind(resources=[resource])))
+
+
+def send_dead_letters(client, group, topic, copy="true"):
+    """The group also begins at the earliest offset."""
+    assert configure(client, group, auto_offset_reset="earliest") == 0
+    return configure(client, group, "errors.deadletterqueue", topic_name=topic, copy_record_enable=copy)
 
 
 def beat(names, **fields):

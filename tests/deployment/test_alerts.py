@@ -51,6 +51,7 @@ CAUSES = [
     ("RemoteFault", "rivven_remote_faults", "0+0", "1+0"),
     ("BackupIsOld", "rivven_remote_backup_age_seconds", "600+0", "1300+0"),
     ("BackupIsOld", "rivven_remote_backup_interval_seconds", "600+0", "200+0"),
+    ("DeadLettersBlocked", "rivven_dead_letters_blocked", "0+0", "1+0"),
     ("WorkerCannotStart", "rivven_worker_start_failures_total", "1+0", "0+1"),
     ("RuleMatchesLess", "rivven_rule_matches_total", "0+100", "0+100x7 700+0"),
     ("RuleMatchesLess", "rivven_rule_seen_records_total", "0+100", "0+100x7 800+1000"),

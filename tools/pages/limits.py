@@ -1103,6 +1103,13 @@ POOLS: Final[dict[str, tuple[Pool, ...]]] = {
             kept_in="api.fetch_sessions",
         ),
         Pool(
+            "share groups that write dead letters at once on a broker",
+            "features.dead_letters.service:SENDING_MAX",
+            "the others take turns",
+            share="four for each writer or tenant",
+            kept_in="features.dead_letters.service",
+        ),
+        Pool(
             "share sessions of a broker",
             "group.share.max.share.sessions",
             "`SHARE_SESSION_LIMIT_REACHED` (133)",

@@ -61,12 +61,12 @@ class Answer:
     def fail(self, place: Place, code: ErrorCode) -> None:
         self.entry(place).error_code, self.due = code, True
 
-    def acknowledged(self, place: Place, code: ErrorCode) -> None:
+    def acknowledged(self, place: Place, code: ErrorCode, message: str | None = None) -> None:
         entry = self.entry(place)
         if isinstance(entry, ShareFetchResponse.Partition):
-            entry.acknowledge_error_code = code
+            entry.acknowledge_error_code, entry.acknowledge_error_message = code, message
         else:
-            entry.error_code = code
+            entry.error_code, entry.error_message = code, message
 
     async def authorise(self, topic_ids: Iterable[UUID]) -> None:
         """Fill `names` and `refused`. A repetition is audited only if it finds a permission revoked."""

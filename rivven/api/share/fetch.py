@@ -16,7 +16,7 @@ from rivven.api.share.relay import Relay
 from rivven.api.share.sessions import CLOSE, OPEN, PARTITIONS_MAX, ShareSession, ShareSessions
 from rivven.api.topic_handle import TopicHandles
 from rivven.api.topology import LEADER_MOVED, Topology
-from rivven.cluster.metadata.group_configs import check_level
+from rivven.cluster.metadata.group_configs import RENEW, GroupConfigs, check_level
 from rivven.config.broker_settings import SHARE_LOCKS_MAX
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
@@ -128,13 +128,18 @@ class ShareFetchHandler:
         closing, turn = request.share_session_epoch == CLOSE, this_turn()
         group_id, member_id = request.group_id or "", request.member_id or ""
         valid: dict[Place, list[Span]] = {place: [] for place in session.served} if closing else {}
+        no_renewal = (
+            request.is_renew_ack and self._relay.image().of(GroupConfigs).text(group_id, RENEW) == "false"
+        )
         for place, batches in named.items():
             answer.entry(place)
             if batches:
-                if place[0] not in answer.refused and (spans := _spans(batches, request.is_renew_ack)):
-                    valid[place] = spans
-                else:
+                if place[0] in answer.refused or not (spans := _spans(batches, request.is_renew_ack)):
                     answer.acknowledged(place, answer.refused.get(place[0], ErrorCode.INVALID_REQUEST))
+                elif no_renewal and any(span.verdict is AcknowledgeType.RENEW for span in spans):
+                    answer.acknowledged(place, ErrorCode.INVALID_RECORD_STATE, f"the group has {RENEW}=false")
+                else:
+                    valid[place] = spans
             if turn.over():
                 await turn.next()
         deadline = asyncio.get_running_loop().time() + ACKNOWLEDGE_SECONDS

@@ -50,6 +50,20 @@ class SetWindows(Struct, frozen=True):
     windows: dict[Place, Window | None]
 
 
+class FindArchiving(Struct, frozen=True):
+    """Asks which records wait for their dead letters. Answered with a `Window` of only those runs."""
+
+    place: Place
+
+
+class FinishArchiving(Struct, frozen=True):
+    """Finishes records whose dead letters are committed. Answered with None."""
+
+    place: Place
+    leader_epoch: int
+    spans: list[Span]
+
+
 class SharePosition(NamedTuple):
     """Where a partition's leader should read for a share group. Both are None if there is no window yet."""
 

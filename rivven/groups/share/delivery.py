@@ -29,14 +29,18 @@ class Span(NamedTuple):
     """The acknowledgement type. It is ignored in spans that describe batches."""
 
 
+REJECTED, GIVEN_UP = -1, -2
+
+
 class Run(NamedTuple):
-    """Neighbouring records with the same state. They are available if they have no `holder`."""
+    """Neighbouring records with the same state: available, locked for a `holder`, or archiving."""
 
     first: int
     end: int
     deliveries: int
     holder: str = ""
     until_ms: int = 0
+    """The end of the lock. It is REJECTED or GIVEN_UP while the records wait for their dead letters."""
 
 
 class Window(NamedTuple):
@@ -77,20 +81,26 @@ class Terms(NamedTuple):
     lock_ms: int
     deliveries_max: int
     unfinished_max: int
+    dead_letters: bool = False
 
 
 def current(window: Window, terms: Terms) -> Window:
-    """Returns the window without expired locks, and without records that reached the delivery limit."""
+    """Returns the window without expired locks. Failed records stay only to await their dead letters."""
     runs = (run if not run.holder or run.until_ms > terms.now_ms else Run(*run[:3]) for run in window.runs)
-    return window._replace(runs=_joined(run for run in runs if not exhausted(run, terms)))
+    runs = (run._replace(until_ms=GIVEN_UP) if exhausted(run, terms) else run for run in runs)
+    return window._replace(runs=_joined(run for run in runs if terms.dead_letters or not archiving(run)))
 
 
 def exhausted(run: Run, terms: Terms) -> bool:
-    return not run.holder and run.deliveries >= terms.deliveries_max
+    return run.deliveries >= terms.deliveries_max and not (run.holder or archiving(run))
+
+
+def archiving(run: Run) -> bool:
+    return run.until_ms < 0
 
 
 def available(run: Run) -> bool:
-    return not run.holder
+    return not (run.holder or archiving(run))
 
 
 def holds(run: Run, terms: Terms) -> bool:
@@ -164,7 +174,7 @@ def _surviving(window: Window, offer: Offer) -> tuple[list[Run], int]:
     """Returns the window's runs and end, without records lost to retention or to an unclean election."""
     end = window.end if offer.epoch_end is None else min(window.end, offer.epoch_end)
     runs = [
-        run._replace(first=max(run.first, 0 if run.holder else offer.log_start), end=min(run.end, end))
+        run._replace(first=max(run.first, offer.log_start if available(run) else 0), end=min(run.end, end))
         for run in window.runs
     ]
     return runs, max(end, offer.log_start)
@@ -180,9 +190,19 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> Window |
             missing -= run.end - run.first
             if span.verdict is AcknowledgeType.RELEASE:
                 runs.append(Run(run.first, run.end, run.deliveries))
+            elif span.verdict is AcknowledgeType.REJECT:
+                runs.append(Run(*run[:3], until_ms=REJECTED))
             elif span.verdict is AcknowledgeType.RENEW:
                 runs.append(Run(*run[:4], terms.now_ms + terms.lock_ms))
     return None if missing else current(window._replace(runs=tuple(runs)), terms)
+
+
+def archive(window: Window, leader_epoch: int, spans: Sequence[Span]) -> Window:
+    """Finish the archiving records in `spans`. After an election, others may have taken their offsets."""
+    if leader_epoch != window.leader_epoch:
+        return window
+    parts = _cut(window.runs, spans)
+    return window._replace(runs=_joined(run for run, written in parts if not (written and archiving(run))))
 
 
 def release_all(window: Window, terms: Terms) -> Window:

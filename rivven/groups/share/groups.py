@@ -23,7 +23,9 @@ from rivven.groups.share.commands import (
     Acquire,
     Beat,
     Describe,
+    FindArchiving,
     FindPositions,
+    FinishArchiving,
     Place,
     SetWindows,
     ShareMember,
@@ -67,6 +69,17 @@ class ShareGroup(Struct):
             if (topic := image.topics_by_id.get(topic_id)) and not topic.kept:
                 yield topic.name, {index: delivery.current(each, terms) for index, each in windows.items()}
 
+    def archiving(self, image: MetadataImage, place: Place, terms: Terms) -> Window:
+        """The window with only the runs that wait for dead letters. A deleted topic has none."""
+        window, topic = self.windows.get(place), image.topics_by_id.get(place[0])
+        if window is None or not window.runs or topic is None or topic.kept:
+            return Window(0)
+        return window._replace(runs=tuple(filter(delivery.archiving, delivery.current(window, terms).runs)))
+
+    def owes_letters(self, image: MetadataImage, places: Iterable[Place], now_ms: int) -> bool:
+        terms = terms_of(image, self.group_id, "", now_ms)
+        return terms.dead_letters and any(self.archiving(image, place, terms).runs for place in places)
+
     def events(self) -> list[ShareStored]:
         items: list[tuple[Any, Any]] = [(None, self.epoch), *self.members.items(), *self.windows.items()]
         return [ShareStored(self.group_id, *item) for item in items]
@@ -100,7 +113,8 @@ def setting(image: MetadataImage, group_id: str, name: str) -> int:
 
 def terms_of(image: MetadataImage, group_id: str, member_id: str, now_ms: int) -> Terms:
     names = "share.record.lock.duration.ms", "share.delivery.count.limit", "share.partition.max.record.locks"
-    return Terms(member_id, now_ms, *(setting(image, group_id, name) for name in names))
+    lock_ms, deliveries, locks = (setting(image, group_id, name) for name in names)
+    return Terms(member_id, now_ms, lock_ms, deliveries, locks, group_id in image.of(GroupConfigs).writers)
 
 
 class ShareGroups:
@@ -175,10 +189,20 @@ class ShareGroups:
             case SetWindows(windows):
                 if group.members:
                     raise RivvenError("the group has members", ErrorCode.NON_EMPTY_GROUP)
+                if group.owes_letters(self._image(), windows, now_ms):
+                    raise RivvenError("the group has unwritten dead letters", ErrorCode.NON_EMPTY_GROUP)
                 if windows:
                     changes[None] = group.epoch + 1
                     changes.update(self._around(group, windows).items())
                     changes.update(windows.items())
+                return None
+            case FindArchiving(place):
+                image = self._image()
+                return group.archiving(image, place, terms_of(image, group.group_id, "", now_ms))
+            case FinishArchiving(place, leader_epoch, spans):
+                if old := group.windows.get(place):
+                    window = delivery.current(old, terms_of(self._image(), group.group_id, "", now_ms))
+                    changes[place] = delivery.archive(window, leader_epoch, spans)
                 return None
         terms = terms_of(self._image(), group.group_id, command.member_id, now_ms)
         if isinstance(command, Acknowledge):  # A member that has just left may still finish its records.

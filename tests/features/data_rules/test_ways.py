@@ -124,6 +124,19 @@ class Place:
 
         return self.read(topics, is_whole=is_settled)
 
+    def reject(self, sources, targets):
+        """The analyst rejects all records. The writer of the letters is an administrator, who lifts masks."""
+        with Client(self.connection()) as admin, Client(self.connection(self.analyst)) as client:
+            members = []
+            for source, target in zip(sources, targets, strict=True):
+                assert sharing.send_dead_letters(admin, source, target) == 0
+                members.append(member := sharing.Sharer(client, source))
+                assert member.acknowledge((0, len(member.wait()) - 1, sharing.REJECT)) == 0
+            self.broker.until(lambda: not any(member.progress()[1] for member in members))
+            letters = [client.values(target) for target in targets]
+        assert all(letters)
+        return [b"".join(filter(None, values)) for values in letters]
+
     def bridge(self, source, topics):
         name = f"bridge-{topics[0]}"
         with source.admin() as giver, self.admin() as admin:
@@ -251,6 +264,12 @@ def source(w):
         return w.home.arrived(topics)
 
 
+def dead_letter_in(w):
+    w.home.create(sources := named("to-reject-{}"))
+    w.home.produce((topic, ORDER) for topic in sources)
+    return w.home.reject(sources, empty_topics(w.home, "dlq.in-{}", **sharing.TAKES_LETTERS))
+
+
 def bridge_in(w, pattern="bridge-in-{}", *, same_rule=False):
     w.away.create(topics := named(pattern))
     with w.away.admin() as admin:
@@ -293,6 +312,12 @@ def share_group(w):
 
         until(has_all)
     return list(found.values())
+
+
+def dead_letter_out(w):
+    w.home.fill(sources := named("rejected-{}"))
+    w.home.create(targets := named("dlq.out-{}"), **sharing.TAKES_LETTERS)
+    return w.home.reject(sources, targets)
 
 
 def console_search(w):

@@ -55,11 +55,13 @@ WAYS = {
         " rivven.features.bridges.fetcher"
     ),
     "bridge in, with the same rule at the source": Way(limits=((ON_WRITE, "stored before that rule"),)),
+    "dead letter in": Way(),
     "fetch": Way("FETCH, rivven.api.fetch, rivven.api.fetch_sessions, rivven.api.idle_fetch"),
     "share group": Way(
         "SHARE_FETCH, rivven.api.share.acquiring, rivven.api.share.fetch, rivven.api.share.partition_reader,"
         " rivven.api.share.rows"
     ),
+    "dead letter out": Way("rivven.features.dead_letters.sender"),
     "console search": Way("rivven.http.console.messages, POST /console/api/topics/{topic}/search"),
     "cache get": Way(
         "rivven.features.caches.service, rivven.features.caches.index, GET /v1/caches/{cache}/{key}"

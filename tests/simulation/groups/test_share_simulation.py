@@ -1,6 +1,7 @@
 """The group machine beside a model that knows each record, through crashes, late offers and a changing log.
 
-No record is lost, held twice at once, delivered after its acknowledgement, or delivered too often.
+No record is lost, held twice at once, delivered after its acknowledgement, or delivered too often. With odd
+seeds the group has a dead-letter topic, which must get exactly the rejected and the given-up records.
 """
 
 import random
@@ -9,13 +10,20 @@ from uuid import UUID
 
 import pytest
 
-from rivven.cluster.metadata.group_configs import GroupConfigsChanged
+from rivven.cluster.metadata.group_configs import DeadLetterWriter, GroupConfigsChanged
 from rivven.cluster.metadata.topics import TopicCreated
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.groups.share import delivery
-from rivven.groups.share.commands import Acknowledge, Acquire, Beat, FindPositions
+from rivven.groups.share.commands import (
+    Acknowledge,
+    Acquire,
+    Beat,
+    FindArchiving,
+    FindPositions,
+    FinishArchiving,
+)
 from rivven.groups.share.delivery import AcknowledgeType, Offer, Span
 from rivven.machine.state_machine import Wake
 from tests.seeds import seeds
@@ -30,7 +38,9 @@ class World:
         self.random, self.image, self.now = random.Random(seed), new_image(), 1
         self.image.apply(TopicCreated("t", PLACE[0], 1, {}, False))
         settings = {"share.delivery.count.limit": DELIVERIES, "share.partition.max.record.locks": UNFINISHED}
-        self.image.apply(GroupConfigsChanged("g", settings))
+        self.writer = DeadLetterWriter("User:a") if seed % 2 else None
+        self.image.apply(GroupConfigsChanged("g", settings, self.writer))
+        self.rejected, self.letters, self.archives = set(), set(), []
         self.journal, self.offers, self.batches = [], [], []
         self.start = self.end = self.epoch = 0
         self.locks, self.counts, self.finished, self.records = {}, Counter(), set(), set()
@@ -86,6 +96,8 @@ class World:
         for offset in range(end, end + 8):
             self.records.discard(offset)
             self.finished.discard(offset)
+            self.rejected.discard(offset)
+            self.letters.discard(offset)
             self.locks.pop(offset, None)
             del self.counts[offset]
         self.epoch += 1
@@ -126,10 +138,10 @@ class World:
                 self.locks[offset] = member, self.now + LOCK_MS
         assert sum(self.holder(offset) is not None for offset in self.locks) <= UNFINISHED
 
-    def acknowledge(self, member):
+    def acknowledge(self, member, verdicts=tuple(AcknowledgeType)):
         odds = {offset: 0.7 if self.holder(offset) == member else 0.01 for offset in sorted(self.counts)}
         chosen = [offset for offset in odds if self.random.random() < odds[offset]]
-        spans = [Span(offset, offset + 1, self.random.choice(list(AcknowledgeType))) for offset in chosen]
+        spans = [Span(offset, offset + 1, self.random.choice(verdicts)) for offset in chosen]
         closing = self.random.random() < 0.2
         for code in self.ask(Acknowledge(member, [(PLACE, spans)], closing), may_crash=True) or ():
             assert (code == 0) == all(self.holder(offset) == member for offset in chosen), "wrong answer"
@@ -137,11 +149,39 @@ class World:
                 self.locks[offset] = member, self.now + LOCK_MS * (verdict is AcknowledgeType.RENEW)
                 if verdict not in (AcknowledgeType.RENEW, AcknowledgeType.RELEASE):
                     self.finished.add(offset)
+                if verdict is AcknowledgeType.REJECT:
+                    self.rejected.add(offset)
             if closing:
                 self.locks = {offset: lock for offset, lock in self.locks.items() if lock[0] != member}
 
+    def reject(self, member):
+        self.join(member)
+        self.acquire(member)
+        self.acknowledge(member, [AcknowledgeType.REJECT])
+
+    def failed(self):
+        used_up = {at for at, count in self.counts.items() if count == DELIVERIES and not self.holder(at)}
+        return self.rejected | (used_up - self.finished)
+
+    def write_letters(self, _member):
+        window = self.ask(FindArchiving(PLACE))
+        spans = []
+        for run in window.runs[: self.random.randrange(4)]:
+            for offset in range(run.first, run.end):
+                assert offset in self.failed(), "a needless letter"
+                assert (run.until_ms == delivery.REJECTED) == (offset in self.rejected), "wrong cause"
+                self.letters.add(offset)
+            spans.append(Span(run.first, run.end))
+        self.archives.append(FinishArchiving(PLACE, window.leader_epoch, spans))
+
+    def archive(self, _member):
+        """The command may come late, twice, or never."""
+        for command in self.random.sample(self.archives, len(self.archives) // 2):
+            self.ask(command, may_crash=True)
+
     def run(self):
         rare = [self.crash, self.wait, self.wait, self.clean, self.elect, self.read, self.read_ahead]
+        rare += [self.reject, self.reject, self.write_letters, self.archive] * 4 if self.writer else []
         for _ in range(150):
             step = self.random.choice(rare + [self.join, self.produce, self.acknowledge, self.acquire] * 4)
             step(self.random.choice("abc"))
@@ -152,6 +192,10 @@ class World:
             self.now += LOCK_MS
             self.acquire("a")
             self.acknowledge("a")
+            self.archive("a")
+            self.write_letters("a")
+            self.ask(self.archives.pop())
+        assert self.letters == (self.failed() if self.writer else set()), "a letter was lost"
         for batch in self.batches:
             for offset in range(max(batch.first, self.start), batch.end):
                 assert offset in self.finished or self.counts[offset] == DELIVERIES, "lost"
@@ -171,6 +215,14 @@ def forgetful(window, spans, terms, acknowledge=delivery.acknowledge):
     return acknowledge(window, spans, terms)
 
 
+def in_any_epoch(window, _epoch, spans, archive=delivery.archive):
+    return archive(window, window.leader_epoch, spans)
+
+
+def all_at_once(window, epoch, _spans, archive=delivery.archive):
+    return archive(window, epoch, [Span(0, window.end)])
+
+
 @pytest.mark.parametrize(
     ("rule", "broken", "harm"),
     [
@@ -178,6 +230,8 @@ def forgetful(window, spans, terms, acknowledge=delivery.acknowledge):
         ("holds", lambda run, terms: True, "wrong answer|held twice"),
         ("acknowledge", forgetful, "after its acknowledgement"),
         ("exhausted", lambda run, terms: False, "wrong count"),
+        ("archive", in_any_epoch, "a letter was lost"),
+        ("archive", all_at_once, "a letter was lost"),
         ("continues", lambda offer, end: True, "lost"),
         ("_surviving", lambda window, offer: (window.runs, max(window.end, offer.log_start)), "lost|wrong"),
     ],

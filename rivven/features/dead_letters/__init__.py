@@ -1,0 +1,1 @@
+"""Dead letters of share groups (KIP-1191)."""

@@ -1,0 +1,64 @@
+"""Builds a batch of dead letters, with Kafka's headers. Pure; copying runs in a worker process."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from contextlib import suppress
+
+from rivven.records.batch import build_batch, iterate_batches, read_records
+from rivven.records.record import Record, write_record
+from rivven.records.search import STEP_BYTES
+from rivven.records.unreadable import RecordsUnreadable
+
+OMITTED = "rivven.dlq.omitted"
+"""The header that says why a letter lacks the copy that its group asks for."""
+
+_HEADERS = [
+    f"__dlq.errors.{name}" for name in ["topic", "partition", "offset", "group", "delivery.count", "message"]
+]
+_MESSAGES = {True: "Offset rejected by client.", False: "Offset delivery count exceeded the threshold."}
+_BATCH_HEADER_BYTES = 61
+
+Failed = tuple[int, int, bool]
+"""A record's offset, its delivery count, and whether it was rejected."""
+
+
+def dead_letters(
+    origin: tuple[str, int, str], failed: list[Failed], data: bytes, omitted: str, bytes_max: int, now_ms: int
+) -> tuple[bytes, int]:
+    """Returns a batch of letters for the first of `failed`, at least one, and their number.
+
+    `origin` is the topic, partition and group. `data` is empty, or the fetch of the first offset.
+    """
+    (topic, partition, group), letters, body = origin, list[Record](), bytearray()
+    offsets = [offset for offset, _, _ in failed]
+    originals = _records(data, offsets) if data else (None for _ in failed)
+    for (offset, deliveries, rejected), record in zip(failed, originals, strict=False):
+        texts = topic, partition, offset, group, deliveries, _MESSAGES[rejected]
+        headers = [(name, str(text).encode()) for name, text in zip(_HEADERS, texts, strict=True)]
+        if record is None and (data or omitted):
+            headers.append((OMITTED, (omitted or "gone").encode()))
+        key, value = (None, None) if record is None else (record.key, record.value)
+        write_record(body, letter := Record(len(letters), now_ms, key, value, headers), 0, now_ms)
+        if letters and _BATCH_HEADER_BYTES + len(body) > bytes_max:
+            break
+        letters.append(letter)
+    return bytes(build_batch(letters)), len(letters)
+
+
+def _records(data: bytes, offsets: list[int]) -> Iterator[Record | None]:
+    """Yield the record at each offset, or None if it is gone, as far as `data` and a step's work reach."""
+    done = inflated = 0
+    for position, header in iterate_batches(data):
+        if wanted := offsets[done : bisect_left(offsets, header.last_offset + 1)]:
+            found: dict[int, Record | None] = dict.fromkeys(wanted)
+            with suppress(RecordsUnreadable):  # Such a record is a likely reason for a dead letter.
+                for record in () if header.is_control else read_records(data, position, header):
+                    inflated += 100 + len(record.key or b"") + len(record.value or b"")
+                    if record.offset in found:
+                        found[record.offset] = record
+            yield from found.values()
+            done += len(wanted)
+        if inflated >= STEP_BYTES:
+            return

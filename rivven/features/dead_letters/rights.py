@@ -1,0 +1,106 @@
+"""Decides whose rights dead letters take, which topics may get them, and which records may be copied."""
+
+from __future__ import annotations
+
+import logging
+
+from msgspec.structs import replace
+
+from rivven.api.context import RequestContext
+from rivven.api.rules import Filter
+from rivven.app.services import Services
+from rivven.cluster.metadata.config_changes import changed_configs
+from rivven.cluster.metadata.group_configs import (
+    DEAD_LETTER_TOPIC,
+    GROUP_SETTINGS,
+    AlterGroupConfigs,
+    DeadLetterWriter,
+    GroupConfigs,
+)
+from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS, running_config
+from rivven.cluster.metadata.topics import Topic
+from rivven.config.broker_settings import DEAD_LETTER_AUTO_CREATE, DEAD_LETTER_PREFIX
+from rivven.config.topic_settings import TopicConfig
+from rivven.errors import ErrorCode, InvalidConfig, RivvenError
+from rivven.identity.users import User
+from rivven.protocol.namespaces import local, realm_of
+from rivven.rights.access import Access
+from rivven.rights.authorizer import Subject
+from rivven.types import Operation, Principal, ResourceType
+
+_log = logging.getLogger("rivven.coordinator")
+
+CLIENT_ID = "rivven-dead-letters"
+
+
+def with_writer(s: Services, context: RequestContext, command: AlterGroupConfigs) -> AlterGroupConfigs:
+    """Makes the caller the group's writer. Raises RivvenError if it may not write to the topic."""
+    current = s.metadata.image.of(GroupConfigs).by_group.get(command.group_id, {})
+    after = changed_configs(GROUP_SETTINGS, "group", current, command.changes, command.replace, {})
+    if (name := after.get(DEAD_LETTER_TOPIC)) and not name.startswith("__"):  # The metadata refuses those.
+        stored = name if context.translation is None else context.translation.stored(name)
+        if problem := context.names.problem(stored):
+            raise InvalidConfig(f"{DEAD_LETTER_TOPIC}: {problem}")
+        if not context.access.allowed(Operation.WRITE, ResourceType.TOPIC, stored):
+            reason = f"dead letters are written with your rights, and you may not produce to {name}"
+            raise RivvenError(reason, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        if problem := unusable(s, stored):  # Kafka accepts this, so scripts may create the topic later.
+            _log.warning("dead letters of the group %r will wait: %s", command.group_id, problem)
+    who = context.subject
+    assert who is not None
+    user = _local_user(s, who.principal)
+    groups = None if user and user.enabled and set(who.groups) <= set(user.groups) else who.groups
+    if context.session.credential.kind in ("jwt", "certificate"):
+        groups = who.groups  # Such a login must not gain the groups of a local user with its name.
+    login = who.host, who.listener, who.mechanism, who.tls, who.scope
+    return replace(command, writer=DeadLetterWriter(str(who.principal), *login, groups))
+
+
+def access_of(s: Services, group_id: str, writer: DeadLetterWriter) -> Access:
+    """The writer's present rights in the group's namespace. Raises RivvenError if it has none at all."""
+    plain, groups = Principal.parse(writer.principal), writer.groups
+    principal = Principal(plain.kind, plain.name, realm_of(group_id))
+    realm = s.realms.of(principal.realm)
+    if principal.realm and not (realm and realm.active and group_id.startswith(realm.prefix)):
+        raise InvalidConfig("the namespace is suspended or deleted")
+    if groups is None:
+        if (user := _local_user(s, principal)) is None or not user.enabled:
+            raise InvalidConfig(f"{plain} is disabled or deleted; let another user set {DEAD_LETTER_TOPIC}")
+        groups = user.groups
+    login = writer.mechanism, writer.tls, CLIENT_ID, writer.scope
+    subject = Subject(principal, writer.host, writer.listener, groups, *login)
+    return Access(subject, s.chain) if realm is None else realm.gate.access(Filter(), subject, CLIENT_ID)
+
+
+def _local_user(s: Services, principal: Principal) -> User | None:
+    users = (s.realms.of(principal.realm) or s.authentication).users
+    return users.find(principal.name) if principal.kind == "User" else None
+
+
+def unusable(s: Services, stored: str) -> str | None:
+    """Why a topic can take no dead letters, or None if it can or would be created."""
+    image, name = s.metadata.image, local(stored)
+    broker, topic = image.broker.values(image.broker_configs), image.topics.get(stored)
+    if not name.startswith(prefix := str(broker[DEAD_LETTER_PREFIX])):
+        return f"the name {name} does not begin with {prefix!r} ({DEAD_LETTER_PREFIX})"
+    if topic is None:
+        return None if broker[DEAD_LETTER_AUTO_CREATE] else f"the topic {name} does not exist"
+    if topic.configs.get(TAKES_DEAD_LETTERS) != "true":
+        return f"the topic {name} lacks {TAKES_DEAD_LETTERS}=true"
+    return None
+
+
+def config_of(s: Services, topic: Topic) -> TopicConfig:
+    return running_config(topic.configs, s.metadata.topic_defaults)
+
+
+def protection(s: Services, source: Topic, target: Topic) -> str:
+    """Names the protection that a record would lose in a copy, or returns "".
+
+    A mask belongs to its topic and that topic's schemas, so even the writer's `unmask` allows no copy.
+    """
+    if (rules := s.handles.rules_of(source.name)) is not None and rules.masks:
+        return "masked"
+    if config_of(s, source).encryption_enabled and not config_of(s, target).encryption_enabled:
+        return "encrypted"
+    return ""

@@ -1,0 +1,118 @@
+"""Writes a share partition's dead letters, by Kafka requests in the name of the group's writer."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven.app.services import Services
+from rivven.audit.requests import CURRENT
+from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
+from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
+from rivven.cluster.metadata.topics import Topic
+from rivven.errors import ErrorCode, InvalidConfig, RivvenError
+from rivven.features.dead_letters import rights
+from rivven.features.dead_letters.letters import Failed, dead_letters
+from rivven.http.relay.kafka import OnBehalf, checked
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.protocol.namespaces import local, prefix_of
+from rivven.records.cache_entries import SMALL_RECORDS, is_small
+from rivven.types import Operation, ResourceType
+
+TIMEOUT_MS = 8_000
+BATCH_BYTES = 1 << 20
+
+_BAD_CONTENT = ErrorCode.INVALID_RECORD, ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE
+
+
+class LetterSender:
+    """One attempt, with the settings and rights of its moment. Every method may raise RivvenError."""
+
+    def __init__(self, s: Services, group_id: str, source: Topic, index: int) -> None:
+        image, prefix = s.metadata.image, prefix_of(group_id)
+        configs = image.of(GroupConfigs)
+        self._s, self._kafka, self._source, self._index = s, s.kafka_relay, source, index
+        self._copies = configs.text(group_id, DEAD_LETTER_COPY) == "true"
+        self._target = prefix + configs.text(group_id, DEAD_LETTER_TOPIC)
+        access = rights.access_of(s, group_id, configs.writers[group_id])
+        assert access.subject is not None
+        self._writer = OnBehalf(access.subject, "dead-letters")
+        CURRENT.set(self._writer)
+        reading = Operation.READ if self._copies else Operation.DESCRIBE
+        for operation, name in (reading, source.name), (Operation.WRITE, self._target):
+            if not access.allowed(operation, ResourceType.TOPIC, name):
+                who = access.subject.principal
+                raise InvalidConfig(f"{who} lacks {operation.name.title()} on the topic {local(name)}")
+        name = image.translation_for(prefix).local_topic(source.name) if prefix else source.name
+        self._origin = name, index, local(group_id)
+
+    async def send(self, failed: list[Failed]) -> int:
+        """Commit letters for the first of these records, and return their number."""
+        s, target = self._s, await self._topic()
+        data, omitted = b"", ""
+        if self._copies and not (omitted := rights.protection(s, self._source, target)):
+            data, first_kept = await self._fetch(failed[0][0])
+            if s.metadata.image.topics.get(self._source.name) is not self._source:
+                raise RivvenError("the topic has changed during the read", ErrorCode.LEADER_NOT_AVAILABLE)
+            if omitted := rights.protection(s, self._source, target):  # A mask may have come meanwhile.
+                data = b""
+            elif not data:
+                failed, omitted = [each for each in failed if each[0] < first_kept], "gone"
+        # A record that the topic refuses must neither block the others nor cost them their copies.
+        for some in (failed, failed[:1])[: len(failed) if data else 0]:
+            try:
+                return await self._produce(target, some, data, "")
+            except RivvenError as error:
+                if error.code not in _BAD_CONTENT:
+                    raise
+                failed, omitted = failed[:1], "refused"
+        return await self._produce(target, failed, b"", omitted)
+
+    async def _topic(self) -> Topic:
+        metadata = self._s.metadata
+        if not rights.unusable(self._s, self._target) and self._target not in metadata.image.topics:
+            kind = m.CreateTopicsRequest
+            topic = kind.CreatableTopic(name=local(self._target), num_partitions=-1, replication_factor=-1)
+            for name, value in (TAKES_DEAD_LETTERS, "true"), ("message.timestamp.type", "CreateTime"):
+                topic.configs.append(kind.CreatableTopicConfig(name=name, value=value))
+            request = kind(topics=[topic], timeout_ms=TIMEOUT_MS)
+            (created,) = (await self._kafka.send(self._writer, ApiKey.CREATE_TOPICS, request)).topics
+            if created.error_code and created.error_code != ErrorCode.TOPIC_ALREADY_EXISTS:
+                raise InvalidConfig(f"the topic {topic.name} cannot be created: {created.error_message}")
+        if (problem := rights.unusable(self._s, self._target)) or self._target not in metadata.image.topics:
+            raise InvalidConfig(problem or "the topic is being created")
+        return metadata.image.topics[self._target]
+
+    async def _fetch(self, offset: int) -> tuple[bytes, int]:
+        """Returns batches from `offset` on, or none and an offset below which the records are gone."""
+        kind = m.FetchRequest
+        asked = kind.FetchPartition(
+            partition=self._index, fetch_offset=offset, partition_max_bytes=BATCH_BYTES
+        )
+        request = kind(topics=[kind.FetchTopic(topic=self._origin[0], partitions=[asked])])
+        response = checked(await self._ask(ApiKey.FETCH, request, self._source, self._index))
+        entry = response.responses[0].partitions[0]
+        if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            return b"", max(offset + 1, entry.log_start_offset)
+        if not checked(entry).records:
+            raise RivvenError(
+                "the leader is catching up, or a quota is used up", ErrorCode.LEADER_NOT_AVAILABLE
+            )
+        return bytes(entry.records), offset
+
+    async def _produce(self, target: Topic, failed: list[Failed], data: bytes, omitted: str) -> int:
+        s, kind, index = self._s, m.ProduceRequest, self._index % target.partitions
+        bytes_max = min(BATCH_BYTES, rights.config_of(s, target).max_message_bytes)
+        job = self._origin, failed, data, omitted, bytes_max, s.clock.now_ms()
+        if len(failed) <= SMALL_RECORDS and is_small(data):
+            batch, count = dead_letters(*job)
+        else:
+            batch, count = await s.client_workers.run("dead_letters", *job)
+        partitions = [kind.PartitionProduceData(index=index, records=batch)]
+        topics = [kind.TopicProduceData(name=local(target.name), partition_data=partitions)]
+        request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
+        checked((await self._ask(ApiKey.PRODUCE, request, target, index)).responses[0].partition_responses[0])
+        return count
+
+    async def _ask(self, key: ApiKey, request: Any, topic: Topic, index: int) -> Any:
+        return await self._kafka.send(self._writer, key, request, self._kafka.leader(topic.name, index))

@@ -1,0 +1,132 @@
+"""Finds the archiving records of this node's share groups, and finishes each once its letter is committed."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass
+from itertools import islice
+
+from rivven.api.share.relay import Relay
+from rivven.app.services import Services
+from rivven.cluster.metadata.group_configs import GroupConfigs
+from rivven.core.tasks import Tasks
+from rivven.core.turns import Scheduler, pausing
+from rivven.errors import RivvenError
+from rivven.features.dead_letters.sender import LetterSender
+from rivven.groups.share.commands import FindArchiving, FinishArchiving, Place
+from rivven.groups.share.delivery import REJECTED, Span, size
+from rivven.groups.share.groups import terms_of
+from rivven.protocol.namespaces import realm_of, tenant_of
+from rivven.shards.service import CoordinatorUnavailable
+
+_log = logging.getLogger("rivven.coordinator")
+
+LOOK_SECONDS = 0.25
+"""Locks expire without an event, so the service looks at the groups periodically."""
+
+SENDING_MAX = 32
+SENDING_PER_OWNER = 4
+"""The groups that send at once on a node, and those among them of one writer or tenant."""
+
+LETTERS_AT_ONCE = 500
+TURN_SECONDS = 1.0
+LONGEST_PAUSE_SECONDS = 5.0
+
+
+@dataclass
+class _LetterBacklog:
+    """A group with archiving records."""
+
+    due_at: float
+    pause_s: float = 0.0
+    problem: str = ""
+    attempts: int = 0
+
+
+class DeadLetterService:
+    def __init__(self, s: Services, tasks: Tasks) -> None:
+        self._s, self._tasks = s, tasks
+        self._coordinator = Relay(s.config.node.id, s.groups, s.replicas, None)
+        self._turns = Scheduler()
+        self._sending: dict[str, str] = {}
+        """The tenant or writer of each group that is sending."""
+
+    async def run(self) -> None:
+        s, backlogs = self._s, dict[str, _LetterBacklog]()
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            waiting, now = await self._waiting(), s.clock.monotonic()
+            backlogs = {group_id: backlogs.get(group_id) or _LetterBacklog(now) for group_id in waiting}
+            s.metrics.dead_letters_blocked.set(
+                sum(sum(waiting[group_id].values()) for group_id, each in backlogs.items() if each.problem)
+            )
+            for group_id, backlog in sorted(backlogs.items(), key=lambda item: item[1].due_at):
+                if backlog.due_at > now or len(self._sending) >= SENDING_MAX:
+                    break
+                writer = s.metadata.image.of(GroupConfigs).writers.get(group_id)
+                if writer is None or group_id in self._sending or not s.ready():
+                    continue
+                owner = tenant_of(realm_of(group_id)) or writer.principal
+                if list(self._sending.values()).count(owner) < SENDING_PER_OWNER:
+                    self._sending[group_id] = owner
+                    self._tasks.spawn(self._turn(group_id, list(waiting[group_id]), backlog), "dead letters")
+
+    async def _waiting(self) -> dict[str, dict[Place, int]]:
+        """The number of archiving records, by group and partition."""
+        s, found = self._s, dict[str, dict[Place, int]]()
+        turn, writers = self._turns.begin(), s.metadata.image.of(GroupConfigs).writers
+        shares = [machine.share_groups for machine in s.groups.committed()]
+        async for group in pausing([each[name] for each in shares for name in each.keys() & writers.keys()]):
+            terms = terms_of(s.metadata.image, group.group_id, "", s.clock.now_ms())
+            for place in [place for place, window in group.windows.items() if window.runs]:
+                if runs := group.archiving(s.metadata.image, place, terms).runs:
+                    found.setdefault(group.group_id, {})[place] = size(runs)
+                if turn.over():
+                    await turn.next()
+        return found
+
+    async def _turn(self, group_id: str, places: list[Place], backlog: _LetterBacklog) -> None:
+        """Send for a while. The partitions rotate, so that one that fails holds up no other."""
+        now, problem, sent = self._s.clock.monotonic, "", 0
+        self._turns.begin(self._sending[group_id])
+        end = now() + TURN_SECONDS
+        try:
+            while places and now() < end:
+                backlog.attempts += 1
+                place, count = places[backlog.attempts % len(places)], 0
+                try:
+                    sent += (count := await self._send(group_id, place))
+                except RivvenError as error:
+                    problem = error.message or error.code.name
+                if not count:
+                    places.remove(place)
+        finally:
+            del self._sending[group_id]
+            backlog.pause_s = 0 if sent else min(2 * backlog.pause_s + LOOK_SECONDS, LONGEST_PAUSE_SECONDS)
+            backlog.due_at = now() + backlog.pause_s
+        if problem not in ("", backlog.problem):
+            _log.warning("dead letters of the group %r wait: %s", group_id, problem)
+        backlog.problem = problem
+
+    async def _send(self, group_id: str, place: Place) -> int:
+        """Send one batch, and return the number of its letters. Raises RivvenError."""
+        # The committed state may lack an acknowledgement that came just in time, so the machine decides.
+        window = await self._coordinator.ask_here(group_id, FindArchiving(place))
+        s, image = self._s, self._s.metadata.image
+        source = image.topics_by_id.get(place[0])
+        if not window.runs or source is None or source.kept or group_id not in image.of(GroupConfigs).writers:
+            return 0
+        if not s.groups.writable(s.groups.shard_of(group_id)):  # Each retry would repeat the letters.
+            raise CoordinatorUnavailable("the coordinator cannot write")
+        records = (
+            (offset, run.deliveries, run.until_ms == REJECTED)
+            for run in window.runs
+            for offset in range(run.first, run.end)
+        )
+        failed = list(islice(records, LETTERS_AT_ONCE))
+        count = await LetterSender(s, group_id, source, place[1]).send(failed)
+        s.metrics.dead_letters.value += count
+        spans = [Span(offset, offset + 1) for offset, _, _ in failed[:count]]
+        await self._coordinator.ask_here(group_id, FinishArchiving(place, window.leader_epoch, spans))
+        return count

@@ -1,0 +1,37 @@
+"""Share groups with dead letters, over the raw wire. A group is named like its topic."""
+
+from tests.conformance.client import read_all
+from tests.conformance.sharing import REJECT, TAKES_LETTERS, Sharer, send_dead_letters
+from tests.shipped.waiting import until
+
+
+def queue(client, *values, copy="true", target=TAKES_LETTERS, **source):
+    """A topic with one batch. Its dead-letter topic has the settings `target`, or with None is missing."""
+    name = client.create_topic(**source)
+    if target is not None:
+        client.create_topic(f"dlq.{name}", **target)
+    assert send_dead_letters(client, name, f"dlq.{name}", copy) == 0
+    client.produced(name, *values)
+    return name
+
+
+def reject_all(client, name):
+    member = Sharer(client, name)
+    assert member.acknowledge((0, len(member.wait(max_records=2000)) - 1, REJECT)) == 0
+    return member
+
+
+def letters(client, name):
+    """Each letter's value, and its headers by the last word of their names."""
+    return [
+        {"value": record.value} | {key.split(".")[-1]: text.decode() for key, text in record.headers}
+        for record in read_all(client.fetch(f"dlq.{name}", 0).records)
+    ]
+
+
+def copies(member, client=None):
+    """The value of each letter, or why it has none, once the group has finished all records."""
+    until(lambda: member.progress(client)[1] == 0)
+    return [
+        each.get("omitted", each["value"]) for each in letters(client or member.client, member.names.group)
+    ]

@@ -1,0 +1,33 @@
+"""A dead letter outlives its coordinator, and waits for its topic's leader."""
+
+import pytest
+
+from tests.cluster.served import coordinator, in_racks, write
+from tests.conformance.client import fresh
+from tests.conformance.sharing import REJECT, Sharer, send_dead_letters
+from tests.features.dead_letters.queues import letters
+from tests.shipped.tenants import admin_of
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def test_the_next_coordinator_writes_the_letter(tmp_path):
+    with in_racks(tmp_path) as cluster:
+        own = coordinator(cluster, name := fresh())
+        leader, third = {1, 2, 3} - {own}
+        cluster.create_topic(name=name, replicas=[(leader, third, own)])
+        cluster.create_topic(name=f"dlq.{name}", replicas=[(third,)])
+        with admin_of(cluster[own]) as admin:
+            admin.alter_topic(f"dlq.{name}", {"errors.deadletterqueue.group.enable": "true"})
+        write(cluster, name, b"a")
+        with cluster.client(own) as home, cluster.client(leader) as client:
+            assert send_dead_letters(client, name, f"dlq.{name}") == 0
+            member = Sharer(home, name)
+            cluster[third].stop()
+            member.connect(client)
+            assert (member.wait(), member.acknowledge((0, 0, REJECT))) == ([(b"a", 1)], 0)
+        cluster.until(lambda: cluster[own].metric("rivven_dead_letters_blocked") == 1)
+        cluster[own].kill()
+        cluster[third].start()
+        with cluster.client(third) as client:
+            assert {each["value"] for each in cluster.until(lambda: letters(client, name))} == {b"a"}
