@@ -78,7 +78,7 @@ async def _listing(consumers: Consumers, call: AdminRequest) -> Listing[ListedGr
         call.query,
     )
     busy = {row.group: groups[row.group] for row in found.items if row.state != "Empty"}
-    members, committed = await consumers.members(call, busy), await consumers.committed(call, busy)
+    members, committed = await consumers.members(call, busy), await consumers.positions(call, busy)
     for row in found.items:
         own = this_turn().slices(members.get(row.group, ()), 1)
         topics = {topic async for (member,) in own for topic, _ in member.places}
@@ -90,7 +90,7 @@ async def _listing(consumers: Consumers, call: AdminRequest) -> Listing[ListedGr
 async def _describe(consumers: Consumers, call: AdminRequest) -> GroupDetails:
     name = call.path["id"]
     group = await consumers.existing(call, name)
-    committed = await consumers.committed_by(call, name, group)
+    committed = await consumers.positions_of(call, name, group)
     lags, ends = await consumers.lags(call, {name: committed})
     members = []
     for member in (await consumers.members(call, {name: group})).get(name, ()):

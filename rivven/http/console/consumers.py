@@ -90,13 +90,13 @@ class Consumers:
         await asyncio.gather(*map(ask, silent))
         return groups, bool(silent)
 
-    async def committed(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, Offsets]:
+    async def positions(self, call: AdminRequest, groups: Mapping[str, Any]) -> dict[str, Offsets]:
         """Returns each group's committed offsets, or its start offsets if it is a share group."""
         shares = {name async for name in pausing(groups) if is_share(groups[name])}
-        return await self._commits(call, groups.keys() - shares) | await self._starts(call, shares)
+        return await self.committed(call, groups.keys() - shares) | await self._starts(call, shares)
 
-    async def committed_by(self, call: AdminRequest, name: str, group: Any) -> Offsets:
-        if (committed := (await self.committed(call, {name: group})).get(name)) is None:
+    async def positions_of(self, call: AdminRequest, name: str, group: Any) -> Offsets:
+        if (committed := (await self.positions(call, {name: group})).get(name)) is None:
             raise Problem(503, "the group's coordinator does not answer")
         return committed
 
@@ -121,7 +121,7 @@ class Consumers:
                         found[group.group_id] = await _share_offsets(group)
         return found
 
-    async def _commits(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
+    async def committed(self, call: AdminRequest, names: Iterable[str]) -> dict[str, Offsets]:
         kind, found = m.OffsetFetchRequest, dict[str, Offsets]()
         for node, led in (await self._by_coordinator(call, names)).items():
             with suppress(RivvenError):

@@ -85,7 +85,7 @@ class GroupRoutes:
         else:
             names, position = await paged(groups, str, query)
         groups = {name: groups[name] for name in names}
-        committed, readers = await consumers.committed(call, groups), dict[str, int]()
+        committed, readers = await consumers.positions(call, groups), dict[str, int]()
         if query.topic:
             readers = await self._readers(call, groups)
             async for (offsets,) in turn.slices(committed.values(), 1):
@@ -108,7 +108,7 @@ class GroupRoutes:
         name, consumers, turn = call.query.group, self._consumers, this_turn()
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name))
         group, node = await consumers.existing(call, name), consumers.coordinator(call, name)
-        committed = await consumers.committed_by(call, name, group)
+        committed = await consumers.positions_of(call, name, group)
         members = (await consumers.members(call, {name: group})).get(name)
         owners = {at: member async for (member,) in turn.slices(members or (), 1) for at in member.places}
         lags, ends = await consumers.lags(call, {name: committed})
@@ -142,7 +142,7 @@ class GroupRoutes:
         query, kafka = call.query, self._kafka
         call.require(Operation.DESCRIBE, ResourceType.GROUP, call.stored(query.group))
         group = await self._consumers.find(call, query.group)
-        committed = await self._consumers.committed_by(call, query.group, group)
+        committed = await self._consumers.positions_of(call, query.group, group)
         call.require(Operation.DESCRIBE, ResourceType.TOPIC, stored_topic(call, query.topic))
         places = places_of(kafka.topic(call, query.topic))
         _, targets = await kafka.targets(call, places, query.to, query.value, committed)
