@@ -12,6 +12,7 @@ from rivven.api.context import RequestContext
 from rivven.api.rules import Require
 from rivven.cluster.metadata.nodes import (
     CONSUMER_GROUPS_LEVEL,
+    DEAD_LETTERS_LEVEL,
     LEVELS,
     STREAMS_GROUPS_LEVEL,
     TRANSACTIONS_LEVEL,
@@ -145,6 +146,8 @@ def _fixed_features(level: int) -> dict[str, int]:
         features["group.version"] = features["share.version"] = 1
     if not level or level >= STREAMS_GROUPS_LEVEL:
         features["streams.version"] = 1
+    if not level or level >= DEAD_LETTERS_LEVEL:
+        features["share.version"] = 2
     return features
 
 

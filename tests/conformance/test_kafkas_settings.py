@@ -88,7 +88,7 @@ def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) ->
         "streams.version",
     ]
     feature, *others = answer.finalized_features
-    assert [each.max_version_level for each in others] == [2, 1, 1, 1]
+    assert [each.max_version_level for each in others] == [2, 1, 2, 1]
     assert feature.name == "metadata.version" and feature.max_version_level >= 7  # 3.3, the first with one
 
 

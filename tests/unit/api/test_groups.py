@@ -205,7 +205,7 @@ async def test_describe_an_unknown_group(world: Coordination) -> None:
     assert (old.error_code, old.group_state, old.members) == (0, "Dead", [])
     (new,) = (await world.call(6, m.DescribeGroupsRequest(groups=["none"]))).groups
     assert (new.error_code, new.group_state) == (ErrorCode.GROUP_ID_NOT_FOUND, "Dead")
-    assert "does not exist" in new.error_message
+    assert new.error_message == "Group none not found."
 
 
 @pytest.mark.parametrize("version", [0, 3, 4, 5])

@@ -161,3 +161,14 @@ def test_the_snapshot_of_a_tiered_log_outlasts_a_power_cut() -> None:
         save_snapshot(files, "/log", 7, content, keep_from=0)
         files.crash(Random(seed))
         assert files.content(segment_path("/log", 7, "snapshot")) == content
+
+
+@pytest.mark.parametrize("transactions", [False, True])
+def test_a_full_snapshot_keeps_timestamps_and_times_of_activity_apart(transactions: bool) -> None:
+    producers = _producers(*(_header(0, producer_id=n)._replace(max_timestamp=n) for n in (7, 1000, 9)))
+    if transactions:
+        producers.with_transactions()
+    flags, payload = decode("x", encode_snapshot(producers), SNAPSHOT_MAGIC, SNAPSHOT_VERSION)
+    restored = Producers(3)
+    restored.restore(payload, flags)
+    assert [(each.timestamp, each.active_ms) for _, each in restored] == [(7, 1000), (1000, 1000), (9, 1000)]

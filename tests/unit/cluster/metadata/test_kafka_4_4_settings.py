@@ -1,0 +1,61 @@
+"""The settings that came with Kafka 4.4 wait for their cluster level, and refusals name their subject."""
+
+import pytest
+
+from rivven.cluster.metadata.commands import AlterBrokerConfigs, ConfigChange, ConfigOperation
+from rivven.cluster.metadata.group_configs import AlterGroupConfigs
+from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, UpgradeCluster
+from rivven.cluster.metadata.refusals import topic_not_found
+from rivven.errors import InvalidConfig, RivvenError
+from tests.unit.cluster.metadata.controller import Controller
+
+
+def alter(noun, name, value, level=DEAD_LETTERS_LEVEL):
+    cluster, changes = Controller(1), (ConfigChange(name=name, operation=ConfigOperation.SET, value=value),)
+    cluster.register(1, levels=(1, level))
+    cluster.do(UpgradeCluster())
+    if noun == "topic":
+        cluster.partition(1, **{name: value})
+    else:
+        cluster.do(AlterGroupConfigs("g", changes) if noun == "group" else AlterBrokerConfigs("", changes))
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        ("topic", "errors.deadletterqueue.group.enable", "false"),
+        ("topic", "remote.copy.lag.ms", "0"),
+        ("group", "errors.deadletterqueue.topic.name", "dlq.jobs"),
+        ("group", "share.renew.acknowledge.enable", "false"),
+        ("group", "streams.assignment.interval.ms", "2500"),
+        ("group", "streams.assignor.name", "sticky"),
+        ("broker", "errors.deadletterqueue.topic.name.prefix", ""),
+        ("broker", "producer.id.expiration.ms", "1000"),
+    ],
+)
+def test_what_an_older_node_would_misread_needs_the_level(change):
+    alter(*change)
+    with pytest.raises(RivvenError, match=f"{change[1]} need cluster level 8"):
+        alter(*change, level=DEAD_LETTERS_LEVEL - 1)
+
+
+@pytest.mark.parametrize(
+    ("noun", "name", "value", "reason"),
+    [
+        ("topic", "internal.segment.bytes", "100", "use segment.bytes"),
+        ("topic", "max.decompressed.message.bytes", "100", "not supported"),
+        ("group", "errors.deadletterqueue.topic.name", "__consumer_offsets", "must not start with"),
+        ("group", "consumer.assignment.interval.ms", "15001", "range 0 to 15000"),
+        ("group", "streams.num.warmup.replicas", "1", "no warm-up tasks"),
+        ("group", "streams.rack.aware.assignment.tags", "zone", "does not use client tags"),
+        ("group", "streams.assignor.name", "other", "sticky"),
+        ("broker", "max.connections", "1", "lock out"),
+    ],
+)
+def test_a_refusal_has_the_name_and_a_reason(noun, name, value, reason):
+    with pytest.raises(InvalidConfig, match=f"{name}.*{reason}"):
+        alter(noun, name, value)
+
+
+def test_a_refusal_fits_into_a_response_whatever_the_name():
+    assert len(topic_not_found("x" * 32_767).message) < 300
