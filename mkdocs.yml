@@ -57,6 +57,7 @@ nav:
       - use/postgres.md
       - use/caches.md
       - use/client.md
+      - use/query.md
       - use/testing.md
       - use/ecosystem.md
       - use/kafka-connect.md
