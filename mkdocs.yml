@@ -48,6 +48,7 @@ nav:
       - use/topics.md
       - use/consumer-groups.md
       - use/transactions.md
+      - use/work-queue.md
       - use/share-groups.md
       - use/dead-letters.md
       - use/streams-groups.md

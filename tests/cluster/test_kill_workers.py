@@ -98,7 +98,5 @@ def test_every_job_is_done_or_a_dead_letter(tmp_path, seed):
             cluster.wait_whole()
             workers[victim] = start(victim)
         until(lambda: not missing(), 180, missing)
-        print(
-            f"seed {seed}: {len(done())} done in {done().total()} runs, {len(dead())} in {dead().total()} letters"
-        )
+        print(f"{len(done())} done in {done().total()} runs, {len(dead())} in {dead().total()} letters")
         assert set(dead()) == {job for job in jobs if job.startswith((b"rejected", b"failing"))}
