@@ -19,6 +19,7 @@ from rivven.records.batch import Record, build_batch
 from tests.architecture.source import ROOT
 from tests.conformance.client import Client, now_ms, read_all
 from tests.conformance.encrypted import encryption
+from tests.conformance.sharing import ACCEPT, Sharer, configure
 from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
 from tests.console.shop import PASSWORD, open_shop
@@ -452,6 +453,34 @@ def test_a_topic_from_creation_to_deletion(console, kafka):
     console.click("Delete topic")
     console.submit("Delete", name="returns")
     assert kafka.describe_topic("returns").error_code
+
+
+def test_a_share_group_is_shown_reset_and_deleted(console, kafka):
+    name = kafka.create_topic("thumbnails")
+    assert configure(kafka, name, auto_offset_reset="earliest") == 0
+    kafka.produced(name, *[b"job"] * 40)
+    members = [Sharer(kafka, name), Sharer(kafka, name)]
+    assert members[0].wait() and members[0].acknowledge((0, 9, ACCEPT), (20, 24, ACCEPT)) == 0
+    console.go("groups")
+    console.sees("thumbnails Share Stable thumbnails 25")
+    console.go(f"group?name={name}")
+    console.sees("thumbnails 0 10 40 25 Shared", members[1].names.member)
+    console.picture("share-group")
+    assert not any(member.beat().error_code for member in members)
+    console.go(f"topic?name={name}")
+    console.click("Delete topic")
+    console.sees("It is being read by thumbnails.")
+    console.submit("Cancel")
+    assert not any(member.beat(member_epoch=-1).error_code for member in members)
+    console.go(f"group?name={name}")
+    console.click("Reset offsets")
+    console.submit("Preview", to="shift", value=-4)
+    console.sees("reads 4 again", "also finished ones")
+    console.submit("Reset")
+    assert members[0].progress() == (6, 34)
+    console.click("Delete group")
+    console.submit("Delete")
+    assert (members[0].progress(), kafka.delete_topic(name)) == ((-1, -1), 0)
 
 
 def test_offsets_are_reset_only_without_members(console, kafka, broker):

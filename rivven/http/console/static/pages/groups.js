@@ -14,7 +14,7 @@ export function groupList(page, topic) {
   }
   const rows = list(load, [
     ["Group", ({ name }) => link(name, "group", { name }), "", ""],
-    ["Kind", ({ type }) => type],
+    !topic && ["Kind", ({ type }) => type],
     ["State", ({ state }) => badge(state, { Stable: "good", Empty: "" }[state] ?? "warn")],
     topic
       ? ["Members that read it", ({ readers }) => count(readers), "number"]
