@@ -90,7 +90,7 @@ def query(
         with importing("query"):
             from rivven_cli.query_output import WRITERS
             from rivven_client.tables.engine import QueryEngine
-            from rivven_client.tables.topic import Selection
+            from rivven_client.tables.topic import TableOptions
     except MissingExtra as missing:
         raise CommandFailed(str(missing), code=Exit.CONFIG) from None
     each, write = WRITERS[output]
@@ -98,7 +98,7 @@ def query(
     engine = QueryEngine(session.connection, memory_limit, progress.bar)
     try:
         with _ending_cleanly(), progress, _destination(file) as stream, closing(engine):
-            engine.start(sql, (), Selection(since_ms, until_ms, latest_per_key, raw, context), each)
+            engine.start(sql, (), TableOptions(since_ms, until_ms, latest_per_key, raw, context), each)
             write(engine, _batches(engine, progress if stream.isatty() else None), stream)
     except WrongArgument as wrong:
         raise click.UsageError(wrong.reason) from None

@@ -51,7 +51,7 @@ def _csv_cell(text: str | None, numeric: bool) -> str:
 
 
 def _objects(batch: pa.RecordBatch) -> str:
-    """The rows as JSON objects between commas. DuckDB writes NaN and Infinity, which JSON has only as text."""
+    """The rows as JSON objects, with commas. DuckDB writes NaN and Infinity, which JSON has only as text."""
     names = [f"{json_text(name)}: " for name in batch.schema.names]
     members = (
         [name + (text or "null") for name, text in zip(names, row, strict=True)] for row in _rows(batch)

@@ -47,7 +47,7 @@ class Query:
     """A statement in which topics are tables, and each `?` is one of `parameters`.
 
     Its result can be read once: by iterating over its batches, by `read_all`, or by any library that takes an
-    Arrow stream. Every call blocks, and raises ClientFailed.
+    Arrow stream. The constructor blocks until the first rows are ready. All calls raise ClientFailed.
     """
 
     def __init__(self, sql: str, parameters: Sequence[Any] = (), **options: Unpack[QueryOptions]) -> None:
@@ -57,7 +57,7 @@ class Query:
         if (memory_limit := options.get("memory_limit", MEMORY_LIMIT)) < MEMORY_LIMIT_MIN:
             raise WrongArgument(f"memory_limit must be at least {MEMORY_LIMIT_MIN} bytes")
         engine = library("rivven_client.tables.engine", "query")
-        selection = engine.Selection(
+        selection = engine.TableOptions(
             _ms(options.get("since")),
             _ms(options.get("until")),
             options.get("latest_per_key", False),

@@ -19,7 +19,7 @@ from rivven_client.tables.columns import distinct
 from rivven_client.tables.left_out import LeftOut
 from rivven_client.tables.ranges import OnProgress, RangeReader
 from rivven_client.tables.statement import reads
-from rivven_client.tables.topic import Selection, TopicTable
+from rivven_client.tables.topic import TableOptions, TopicTable
 
 Result = TypeVar("Result")
 
@@ -43,7 +43,8 @@ _LATEST = """
     SELECT * EXCLUDE (_rivven_gone) FROM (
         FROM (
             FROM "topic {}"
-            QUALIFY _key IS NULL OR row_number() OVER (PARTITION BY _key, _partition ORDER BY _offset DESC) = 1
+            QUALIFY _key IS NULL
+                OR row_number() OVER (PARTITION BY _key, _partition ORDER BY _offset DESC) = 1
         )
         QUALIFY _key IS NULL OR row_number() OVER (PARTITION BY _key ORDER BY _time DESC, _partition DESC) = 1
     ) WHERE NOT _rivven_gone
@@ -71,13 +72,13 @@ class QueryEngine:
     def left_out(self) -> list[LeftOut]:
         return [table.left_out for table in self._tables if table.left_out]
 
-    def start(self, sql: str, parameters: Sequence[Any], selection: Selection, each: str = "") -> None:
+    def start(self, sql: str, parameters: Sequence[Any], options: TableOptions, each: str = "") -> None:
         """`each` is an expression for every column of the result, such as `{}::VARCHAR`."""
         topics, peek = self._call(self._open, sql)
-        self._tables = [TopicTable(self._reader, topic, selection) for topic in topics]
+        self._tables = [TopicTable(self._reader, topic, options) for topic in topics]
         for table in self._tables:
-            table.survey(None if selection.latest_per_key else peek)
-        self._call(self._register, topics, _LATEST if selection.latest_per_key else _ALL)
+            table.survey(None if options.latest_per_key else peek)
+        self._call(self._register, topics, _LATEST if options.latest_per_key else _ALL)
         self._call(self._execute, sql, parameters, each)
 
     def next_batch(self) -> pa.RecordBatch | None:

@@ -33,7 +33,7 @@ def declared_type(text: str, references: list[tuple[str, str]]) -> Type:
     def walk(node: Any, document: str, depth: int) -> Type:
         if not isinstance(node, dict) or depth > DEPTH_MAX:
             return UNKNOWN
-        names = node["type"] if isinstance(node.get("type"), list) else [node.get("type")]
+        names = node["type"] if isinstance(node.get("type"), list) else [node.get("type", "")]
         types = _TYPES | {"string": _FORMATS.get(node.get("format", ""), TEXT)}
         found = [types.get(name, UNKNOWN) for name in names]
         if "$ref" in node:

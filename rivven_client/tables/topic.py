@@ -42,7 +42,7 @@ _NOT_JSON = (*MISFITS, msgspec.DecodeError)
 _object = msgspec.json.Decoder(dict).decode
 
 
-class Selection(NamedTuple):
+class TableOptions(NamedTuple):
     """Which records are rows, and how they are decoded."""
 
     since_ms: int | None = None
@@ -55,10 +55,10 @@ class Selection(NamedTuple):
 class TopicTable:
     """The records that are stable when it is made. Its calls raise ClientFailed."""
 
-    def __init__(self, reader: RangeReader, topic: str, selection: Selection) -> None:
-        self._reader, self._topic, self._selection = reader, topic, selection
+    def __init__(self, reader: RangeReader, topic: str, options: TableOptions) -> None:
+        self._reader, self._topic, self._options = reader, topic, options
         self._keys, self._values = (
-            TopicSchemas(reader.connection, in_context(selection.context, f"{topic}-{part}"))
+            TopicSchemas(reader.connection, in_context(options.context, f"{topic}-{part}"))
             for part in ("key", "value")
         )
         self._ends = readable_ends(reader.connection, [topic])
@@ -68,7 +68,7 @@ class TopicTable:
         self._binary: set[str] = set()
         """Which of key, value and headers have been something other than UTF-8."""
         self._has_values = self._has_ids = self._has_sealed = False
-        self._plain_keys = selection.raw or not reader.connection.profile.admin_url
+        self._plain_keys = options.raw or not reader.connection.profile.admin_url
         self._scans: list[Generator[pa.RecordBatch, None, None]] = []
         self.left_out = LeftOut(topic)
         self.failure: Exception | None = None
@@ -76,7 +76,7 @@ class TopicTable:
 
     def survey(self, peek: Peek | None) -> None:
         """Finds the columns and the offsets to scan, and counts the withheld records."""
-        mark, ranges = secrets.token_hex(8), self._from(self._selection.since_ms)
+        mark, ranges = secrets.token_hex(8), self._from(self._options.since_ms)
         placeholder, doing = [(WITHHELD_HEADER, mark.encode())], f"{self._topic} (columns)"
         with closing(self._reader.read(self._topic, ranges, doing, MARKED_READER + mark)) as batches:
             for chosen in map(self._in_time, batches):
@@ -109,7 +109,7 @@ class TopicTable:
 
     def _in_time(self, messages: list[Any]) -> list[Any]:
         """Each record is tested, because producers choose timestamps, in any order."""
-        since, until = self._selection.since_ms, self._selection.until_ms
+        since, until = self._options.since_ms, self._options.until_ms
         if since is None and until is None:
             return messages
         first, end = -math.inf if since is None else since, math.inf if until is None else until
@@ -126,7 +126,7 @@ class TopicTable:
             # A binary key may look as if it named a schema, so one key is tried before all are looked up.
             marked = list(filter(None, found))
             self._plain_keys = marked != found or not all(map(self._keys.note, (marked[:1], marked)))
-        if self._selection.raw:
+        if self._options.raw:
             return
         self._has_values |= any(values)
         objects, marked = _objects(values, headers), []
@@ -145,7 +145,7 @@ class TopicTable:
         self._json = columns.widened(self._json, objects)
 
     def _settle(self) -> None:
-        asks = self._reader.connection.profile.admin_url and not self._selection.raw
+        asks = self._reader.connection.profile.admin_url and not self._options.raw
         if asks and (self._has_ids or not self._has_values):
             self._values.note_latest()
         self._keys.settle()
@@ -207,7 +207,7 @@ class TopicTable:
         ]
         arrays = [_fitted(each, kind, bad) for each, kind in zip(cells, self.schema.types, strict=False)]
         # The latest record of a key hides the earlier ones even if it is a tombstone or undecodable.
-        latest = self._selection.latest_per_key
+        latest = self._options.latest_per_key
         gone = [latest and each is None for each in contents]
         for index in sorted(bad):
             gone[index] = True

@@ -5,6 +5,7 @@ import io
 import json
 import os
 import pty
+import shutil
 import signal
 import subprocess
 import sys
@@ -139,14 +140,22 @@ def test_names_of_fields_are_never_sql(site):
 
 def test_undecodable_records_are_counted_once(site, caplog):
     site.topic("broken", {"n": 1}, b"{secret", b"\0\0\0\x7f\x7fx", b"", b"[" * 100_000, None)
-    site.send("broken", {"n": 2}, headers=[(b"\xff", b"")])
     query = site.query("SELECT n FROM broken UNION ALL SELECT n + 1 FROM broken")
     assert rows_of(query) == [(1,), (None,), (2,), (None,)]
-    assert "5 could not be decoded (first at partition 0, offset 1: the value is no JSON" in caplog.text
-    assert query.left_out[0].undecodable == 5 and "secret" not in caplog.text
+    assert "4 could not be decoded (first at partition 0, offset 1: the value is no JSON" in caplog.text
+    assert query.left_out[0].undecodable == 4 and "secret" not in caplog.text
     with pytest.raises(Refused, match="once"):
         query.read_all()
     assert site.rows("SELECT value FROM broken WHERE _offset = 1", raw=True) == [("{secret",)]
+
+
+@pytest.mark.skipif(not shutil.which("kcat"), reason="kcat is not installed")
+def test_a_header_name_that_is_no_text(site, tmp_path):
+    site.topic("headers", {"n": 1})
+    settings = site.broker.connection().librdkafka_file(tmp_path / "kcat.properties")
+    subprocess.run(["kcat", "-F", settings, "-Pt", "headers", "-H", b"\xff=1"], input=b"{}\n", check=True)
+    query = site.query("SELECT n FROM headers")
+    assert (rows_of(query), query.left_out[0].undecodable) == ([(1,)], 1)
 
 
 def test_text_binary_keys_headers_and_too_many_fields(site):
@@ -300,6 +309,19 @@ def test_a_mask_that_comes_during_a_query_is_reported(site):
     reader = user_with(site.broker, {"topic:racing": ["consume"]})
     query = site.query("SELECT card FROM racing", account=reader, progress=mask)
     assert (rows_of(query), query.left_out[0].vanished) == ([("****",)], 1)
+
+
+@pytest.mark.nightly
+def test_a_topic_that_is_deleted_during_a_query_is_an_error(site):
+    site.topic("doomed", {"n": 1})
+    topics = ["doomed"]
+
+    def delete(_, done, total):
+        if done == total and topics:
+            site.admin.delete_topic(topics.pop())
+
+    with pytest.raises(ClientFailed, match="doomed"):
+        site.rows("SELECT count(*) FROM doomed", progress=delete, timeout_s=15)
 
 
 def test_a_tenant_has_its_own_tables(site):
