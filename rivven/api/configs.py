@@ -52,6 +52,7 @@ from rivven.cluster.metadata.group_configs import (
     AlterGroupConfigs,
     GroupConfigs,
 )
+from rivven.cluster.metadata.refusals import topic_not_found
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas
@@ -254,7 +255,7 @@ class ConfigHandlers:
                 raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
             topic = topics.get(name)
             if topic is None:
-                raise RivvenError("there is no such topic", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                raise topic_not_found(name)
             return self.entries_of(topic, wanted)
         if kind == ConfigResource.BROKER:
             if name == CLUSTER_SCOPE:

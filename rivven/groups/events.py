@@ -149,6 +149,7 @@ class ShareMemberSeen(Struct, frozen=True):
     group_id: str
     member_id: str
     deadline: int
+    assigned_ms: int | None = None
 
 
 class MemberCharged(Struct, frozen=True):

@@ -23,6 +23,10 @@ from rivven.protocol import messages as m
 RECORD_LIMIT = 1
 """The acquire mode in which max_records is exact (KIP-1206)."""
 
+USUAL_RECORDS = 500
+"""The clients' default of max.poll.records. Version 1, which librdkafka speaks, has no acquire mode and no
+renewal. A lower limit is exact there, or the locks of a whole batch would expire behind a few slow jobs."""
+
 PLACES_PER_LOOK = 64
 PLACES_PER_COMMAND = 16
 """The most partitions in one command. Their largest windows fit the 16 MiB that a group writes at once."""
@@ -199,9 +203,10 @@ class Acquisition:
             return
         request, answer, session = self._request, self._answer, self._session
         offers = [(place, found.offer) for place, found in finds.items()]
-        command = Acquire(
-            self._member_id, offers, request.max_records, request.share_acquire_mode == RECORD_LIMIT
+        exact = request.share_acquire_mode == RECORD_LIMIT or (
+            answer.context.api_version < 2 and request.max_records < USUAL_RECORDS
         )
+        command = Acquire(self._member_id, offers, request.max_records, exact)
         for place, runs in zip(finds, await self._relay.ask(self._group_id, command), strict=True):
             if runs and self._is_masked_enough(place, finds[place]):
                 entry, name, answer.due = answer.entry(place), answer.names[place[0]], True

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.commands import MemberRefused, ShareRequest
 from rivven.groups.events import ShareMemberSeen, ShareStored
@@ -108,7 +109,7 @@ def windows_at_once(group_id: str) -> int:
 
 
 def setting(image: MetadataImage, group_id: str, name: str) -> int:
-    return image.of(GroupConfigs).value(group_id, name, image.broker.static)
+    return image.of(GroupConfigs).value(group_id, name, image.broker.values(image.broker_configs))
 
 
 def terms_of(image: MetadataImage, group_id: str, member_id: str, now_ms: int) -> Terms:
@@ -125,15 +126,19 @@ class ShareGroups:
         self._size_max = size_max
         self._image = image
         self._timers = Timers[tuple[str, str]]()
+        self._assigned_ms: dict[tuple[str, str], int] = {}
 
     def apply(self, event: ShareStored | ShareMemberSeen) -> None:
         if isinstance(event, ShareMemberSeen):
             self._timers.set((event.group_id, event.member_id), event.deadline)
+            if event.assigned_ms is not None:
+                self._assigned_ms[event.group_id, event.member_id] = event.assigned_ms
             return
         group = self._groups.setdefault(event.group_id, ShareGroup(event.group_id))
         table: dict[Any, Any] = group.windows
         if isinstance(event.key, str):
             table = group.members
+            self._assigned_ms.pop((event.group_id, event.key), None)
             self._timers.set((event.group_id, event.key), None if event.value is None else _LOADED)
         if event.key is None:
             group.epoch = event.value or 0
@@ -162,7 +167,7 @@ class ShareGroups:
         changes: _Changes = {}
         try:
             if name_taken:
-                raise RivvenError("the group is not a share group", ErrorCode.GROUP_ID_NOT_FOUND)
+                raise wrong_group_type(group_id, "share")
             reply = self._reply(self._groups.get(group_id) or ShareGroup(group_id), command, changes, now_ms)
             if changes and not request.writable:
                 raise RivvenError("the coordinator cannot write", ErrorCode.COORDINATOR_NOT_AVAILABLE)
@@ -170,21 +175,27 @@ class ShareGroups:
             return Outcome(replies=((ticket, MemberRefused(error.message, error.code)),))
         events = tuple(ShareStored(group_id, *change) for change in changes.items())
         if isinstance(reply, ShareMember):
-            seen = self._seen(group_id, command.member_id, now_ms)
+            seen = self._seen(group_id, command.member_id, now_ms, assigned=command.member_id in changes)
             return Outcome(events, (seen,), ((ticket, reply),), seen.deadline)
         return Outcome(events, (), ((ticket, reply),))
 
-    def _seen(self, group_id: str, member_id: str, now_ms: int) -> ShareMemberSeen:
+    def _seen(self, group_id: str, member_id: str, now_ms: int, *, assigned: bool = False) -> ShareMemberSeen:
         timeout_ms = setting(self._image(), group_id, "share.session.timeout.ms")
-        return ShareMemberSeen(group_id, member_id, now_ms + timeout_ms)
+        return ShareMemberSeen(group_id, member_id, now_ms + timeout_ms, now_ms if assigned else None)
+
+    def _too_soon(self, group_id: str, member_id: str, now_ms: int) -> bool:
+        """Whether new topics and partitions wait for the end of the member's assignment interval."""
+        last_ms = self._assigned_ms.get((group_id, member_id))
+        interval_ms = setting(self._image(), group_id, "share.assignment.interval.ms")
+        return last_ms is not None and 0 <= now_ms - last_ms < interval_ms
 
     def _reply(self, group: ShareGroup, command: Any, changes: _Changes, now_ms: int) -> Any:
         match command:
             case Beat():
-                return self._beat(group, command, changes)
+                return self._beat(group, command, changes, now_ms)
             case Describe():
                 if not group.epoch:
-                    raise RivvenError("there is no such share group", ErrorCode.GROUP_ID_NOT_FOUND)
+                    raise group_not_found(group.group_id)
                 return ShareGroup(group.group_id, group.epoch, group.members.copy(), group.windows.copy())
             case SetWindows(windows):
                 if group.members:
@@ -224,7 +235,7 @@ class ShareGroups:
         new = [(topic_id, topics[topic_id].partitions) for topic_id in sizes.keys() - known]
         return added | dict.fromkeys(growth.boundaries(new, after), growth.ADDED)
 
-    def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes) -> ShareMember | None:
+    def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes, now_ms: int) -> ShareMember | None:
         names, rack_id, old = beat.names or (), beat.rack_id, None
         if beat.epoch != JOIN:
             old = _member(group, beat.member_id)
@@ -241,7 +252,11 @@ class ShareGroups:
             )
         topics = filter(None, map(self._image().topics.get, names))
         assigned = tuple((topic.topic_id, topic.partitions) for topic in topics)
-        if old is not None and (old.names, old.rack_id, old.assigned) == (names, rack_id, assigned):
+        if (
+            old is not None
+            and (old.names, old.rack_id) == (names, rack_id)
+            and (old.assigned == assigned or self._too_soon(group.group_id, beat.member_id, now_ms))
+        ):
             return old
         assigned = _reassign(group, beat.member_id, dict(assigned), changes)
         new = ShareMember(
