@@ -88,6 +88,8 @@ class WorkerState:
         value: Any = message.value()
         if value is None:
             raise Reject("it has no value")
+        if self._load is None and self._payloads is None:
+            return value
         headers: Any = message.headers() or ()
         with self._decoding:  # Formats are written for consumers, which have one thread.
             if self._payloads is not None:
@@ -157,7 +159,7 @@ class JobMember:
         return []
 
     def _failed(self, error: KafkaError) -> None:
-        failure = from_kafka_error(error, f"group {self.state.group}")
+        failure = from_kafka_error(error, f"{error.name()} in group {self.state.group}")
         if error.name() == "GROUP_MAX_SIZE_REACHED":
             self.refused = True
             self.state.warn("the group is full, so slots stay idle", "raise group.share.max.size")

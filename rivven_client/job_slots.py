@@ -7,6 +7,7 @@ quick. When slow or pausing jobs hold it, a member that fits the free slots fetc
 
 from __future__ import annotations
 
+import itertools
 import logging
 import math
 import os
@@ -27,8 +28,8 @@ from rivven_client.jobs import WorkerOptions, check_worker_arguments
 from rivven_client.process import inherited, tell_of_fork
 
 MEMBERS_MAX = 64
-FULL_GROUP_S = 5.0
-"""How long no member is added after the group has refused one."""
+REFUSED_S = 5.0
+"""How long no member is added after one was refused."""
 CLOSE_S = 10.0
 """How long a stop waits for brokers. Locks that it could not release expire by themselves."""
 
@@ -56,8 +57,10 @@ class JobSlots:
         self._members_max = min(2 * self.concurrency + 6, MEMBERS_MAX)
         self._lock = threading.Lock()
         self._fetched_at = self._add_at = 0.0
+        self._began = False
         self._pid: int | None = None
         self._handlers: dict[int, Any] = {}
+        self._signals = itertools.count()
         tell_of_fork(self)
 
     @contextmanager
@@ -78,7 +81,7 @@ class JobSlots:
             self._restore_signals()
 
     def _signalled(self, *_: object) -> None:
-        self.state.stop(at_once=self.state.stopping)
+        self.state.stop(at_once=next(self._signals) > 0)
 
     def _restore_signals(self) -> None:
         for number, handler in self._handlers.items():
@@ -123,7 +126,7 @@ class JobSlots:
         free = self._free
         if not free or self.state.stopping or any(each.fetching and each.used for each in self._members):
             return
-        idle = [each for each in self._members if each.idle]
+        idle = [each for each in self._members if each.idle and not each.retired]
         best = max((each for each in idle if each.size <= free), key=lambda each: each.size, default=None)
         size = free if free == self.concurrency else 2 ** int(math.log2(free))  # Few sizes, for reuse.
         if best is None or best.size < size:
@@ -133,6 +136,8 @@ class JobSlots:
                 self._members.append(best)
             elif idle and best is None:
                 idle[0].retired = True  # It makes room for one that fits.
+            elif best is not None and 8 * best.size <= size and len(self._members) >= self._members_max:
+                best.retired, best = True, None  # Small members alone could never fill the slots.
         if best is not None:
             self._free -= best.size
             best.idle, best.fetching = False, True
@@ -142,6 +147,7 @@ class JobSlots:
         """The thread of one member."""
         try:
             with member:
+                self._began = True
                 while self._await_turn(member) and (messages := member.fetch()):
                     slots = min(len(messages), member.size)
                     with self._lock:
@@ -157,13 +163,17 @@ class JobSlots:
                         member.idle = True
                         self._hand_out()
         except BaseException as error:  # noqa: BLE001 - `run` raises it
-            self.state.fail(error)
+            if self._began and isinstance(error, Refused) and error.kind is FailureKind.SETTINGS:
+                member.refused = True  # A certificate may have been replaced before its key.
+                self.state.warn("no member can be added", error)
+            else:
+                self.state.fail(error)
         finally:
             with self._lock:
                 self._members.remove(member)
                 self._free += member.size if member.fetching else 0
                 if member.refused:
-                    self._add_at = _now() + FULL_GROUP_S
+                    self._add_at = _now() + REFUSED_S
 
     def _await_turn(self, member: JobMember) -> bool:
         if not member.turn.is_set():

@@ -55,12 +55,17 @@ class Worker(Generic[Value]):
     ) -> None:
         self._slots = JobSlots(topics, group, handler, values, options)
         self._handler = handler
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        """By the `id` of their jobs. Each job has its own, so that none sees another's context variables."""
 
     async def run(self) -> None:
         """Works until `stop` or SIGTERM. Cancelling it cancels and releases the jobs. Raises ClientFailed."""
         loop, state = asyncio.get_running_loop(), self._slots.state
-        start = partial(loop.call_soon_threadsafe, self._start, context=contextvars.copy_context())
+        context = contextvars.copy_context()
+
+        def start(jobs: list[Job[Any]], report: Report) -> None:
+            loop.call_soon_threadsafe(self._start, jobs, report, context=context)
+
         with self._slots.running(signal.SIGTERM):
             ended = asyncio.wrap_future(in_thread(partial(self._slots.run, start)))
             ended.add_done_callback(asyncio.Future.exception)  # Nobody asks for it after a cancellation.
@@ -69,9 +74,9 @@ class Worker(Generic[Value]):
                     await asyncio.wait([ended], timeout=POLL_S)
             finally:
                 state.stop(at_once=True)
-                for task in self._tasks:
+                for task in self._tasks.values():
                     task.cancel()
-                await asyncio.wait([ended, *self._tasks], timeout=CLOSE_S)
+                await asyncio.wait([ended, *self._tasks.values()], timeout=CLOSE_S)
             await asyncio.shield(ended)
 
     def stop(self) -> None:
@@ -80,10 +85,10 @@ class Worker(Generic[Value]):
 
     def _start(self, jobs: list[Job[Any]], report: Report) -> None:
         if not self._slots.state.abandoned:
+            loop = asyncio.get_running_loop()
             for job in jobs:
-                task = asyncio.create_task(self._work(job, report))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+                if not (task := loop.create_task(self._work(job, report))).done():  # Tasks may be eager.
+                    self._tasks[id(job)] = task
 
     async def _work(self, job: Job[Any], report: Report) -> None:
         try:
@@ -95,3 +100,4 @@ class Worker(Generic[Value]):
             report((job, error))
         else:
             report((job, None))
+        self._tasks.pop(id(job), None)

@@ -40,6 +40,7 @@ RULES = (
         {
             "rivven.core.tasks": "is the place",
             "rivven.features.tiered_storage.backup.survey": "a TaskGroup holds them",
+            "rivven_client.job_worker": "holds each job's task, which reports its own error",
         },
         within="rivven*",
     ),
@@ -132,6 +133,8 @@ RULES = (
         "the broker is one thread and few I/O threads, each with a bounded queue",
         {
             "rivven.log.threads": "the I/O threads",
+            "rivven_client.job_slots": "one for each share consumer of a worker, 64 at most",
+            "rivven_client.sync": "one for each slot of a worker",
             "rivven_client.nodes": "asks all nodes at once, so that the dead ones do not add up",
             "rivven.remote.s3_worker": "one for each call, of which the broker makes few at once",
             "rivven.log.worker": "watches for the end of its parent",
@@ -314,6 +317,10 @@ BROAD_CLAUSES = {
     "rivven.peers.calls": "a handler's failure goes to its caller, and the other calls go on",
     "rivven.rights.chain": "an engine, ours or theirs, that fails has denied",
     "rivven.server.connection": "the outermost frame of a connection: it closes, the others live",
+    "rivven_client.job_member": "a program's format that fails on one job must not end the worker",
+    "rivven_client.job_slots": "the outermost frame of a member's thread: the worker raises the error",
+    "rivven_client.job_worker": "whatever a handler raises is its job's outcome",
+    "rivven_client.sync": "whatever a handler raises is its job's outcome",
     "rivven_client.worker": "hands the error to who waits for the result",
     "rivven.core.watched_files": "a change that cannot be taken over must not end the watch",
     "rivven.telemetry.logs": "a log line that cannot be formatted must not take the writer down",
