@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, get_args
 
@@ -132,6 +132,8 @@ def alter(
     if not changes and not removed:
         raise click.UsageError("Nothing to change: give --set or --unset.")
     alter_group(session.connection, name, changes, removed, validate_only=dry_run)
+    if topic := changes.get(DEAD_LETTER_TOPIC):
+        _warn_if_unusable(session, topic)
     if dry_run:
         _, now = group_settings(session.connection, name)
         rows = [
@@ -141,6 +143,27 @@ def alter(
         show_rows(output, rows, ("setting", "before", "after"))
         return
     done(output, f"group {name} changed", {"group": name, "set": changes, "unset": list(removed)})
+
+
+def _warn_if_unusable(session: CliSession, topic: str) -> None:
+    """The broker accepts any dead-letter topic, as Kafka does. Settings that are denied count as defaults."""
+    from confluent_kafka.admin import ConfigResource
+
+    from rivven_client.topics import cluster_info, topic_settings
+
+    connection, stem, broker = session.connection, "errors.deadletterqueue.", {}
+    with suppress(ClientFailed):
+        node = ConfigResource(ConfigResource.Type.BROKER, str(cluster_info(connection).controller))
+        entries = connection.read(lambda admin: admin.describe_configs([node])[node])
+        broker = {key: entry.value for key, entry in entries.items()}
+    if not topic.startswith(prefix := broker.get(f"{stem}topic.name.prefix", "dlq.") or ""):
+        warn(f"warning: dead letters wait while the broker requires their topic to begin with {prefix!r}")
+    try:
+        if topic_settings(connection, topic)[1].get(f"{stem}group.enable") != "true":
+            warn(f"warning: dead letters wait until {topic} has {stem}group.enable=true")
+    except ClientFailed as failure:
+        if failure.kind is FailureKind.NOT_FOUND and broker.get(f"{stem}auto.create.topics.enable") != "true":
+            warn(f"warning: dead letters wait until {topic} is created with {stem}group.enable=true")
 
 
 @group.command("reset-offsets")

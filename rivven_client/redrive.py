@@ -49,7 +49,7 @@ class Stuck(Refused):
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class LetterOutcome:
     """What became of the letter at this partition and offset of the dead-letter topic."""
 
     partition: int
@@ -95,7 +95,7 @@ class Redrive:
         self.waiting = sum(map(len, self._todo.values()))
         """An upper bound of the number of letters."""
 
-    def run(self, *, dry_run: bool = False) -> Generator[Outcome]:
+    def run(self, *, dry_run: bool = False) -> Generator[LetterOutcome]:
         """Handles each letter. Close the generator, which stores the position. Raises ClientFailed."""
         connection = self._connection
         patience = {"message.timeout.ms": round(connection.timeout_s * 1000)}
@@ -120,16 +120,18 @@ class Redrive:
                         if not dry_run:
                             self._store(partition, position)
 
-    def _handle(self, producer: Any, letter: Any, originals: dict[_Place, Any]) -> Outcome:
+    def _handle(self, producer: Any, letter: Any, originals: dict[_Place, Any]) -> LetterOutcome:
         at, place = (letter.partition(), letter.offset()), self._place(letter)
-        if isinstance(place, Outcome):
+        if isinstance(place, LetterOutcome):
             return place
         if place in self._sent:  # The broker writes a letter at least once.
-            return Outcome(*at, "duplicate")
+            return LetterOutcome(*at, "duplicate")
         try:
             record, doubt = self._choose(letter, place, originals.get(place))
             if record is None:
-                return Outcome(*at, "gone", f"{self._topic}-{place[0]} has no record at offset {place[1]}")
+                return LetterOutcome(
+                    *at, "gone", f"{self._topic}-{place[0]} has no record at offset {place[1]}"
+                )
             if doubt and not self._force:
                 raise Stuck(doubt)
             if (headers := _headers(record)) is None:
@@ -140,24 +142,24 @@ class Redrive:
                 self._send(producer, record, headers, place[0] if place[0] in self._held else -1)
         except Stuck as stuck:
             if self._skip:
-                return Outcome(*at, "skipped", stuck.reason)
+                return LetterOutcome(*at, "skipped", stuck.reason)
             reason = f"stopped at offset {at[1]} of {self._source}-{at[0]}: {stuck.reason}"
             raise Stuck(reason, FailureKind.INVALID) from None
         if len(self._sent) == REMEMBERED_MAX:
             self._sent.clear()
         self._sent.add(place)
-        return Outcome(*at, "sent")
+        return LetterOutcome(*at, "sent")
 
-    def _place(self, letter: Any) -> _Place | Outcome:
+    def _place(self, letter: Any) -> _Place | LetterOutcome:
         """Returns where the letter's record is in the topic, or why the letter is left alone."""
         headers, at = dict(_headers(letter) or ()), (letter.partition(), letter.offset())
         group, topic, *numbers = (
             headers.get(HEADER_PREFIX + name) or b"" for name in ("group", "topic", "partition", "offset")
         )
         if not (group and topic and all(number.isdigit() and len(number) < 20 for number in numbers)):
-            return Outcome(*at, "invalid", "it lacks the headers of a dead letter")
+            return LetterOutcome(*at, "invalid", "it lacks the headers of a dead letter")
         if (group, topic) != (self._group.encode(), self._topic.encode()):
-            return Outcome(*at, "other")
+            return LetterOutcome(*at, "other")
         return int(numbers[0]), int(numbers[1])
 
     def _choose(self, letter: Any, place: _Place, original: Any) -> tuple[Any, str]:

@@ -1,6 +1,7 @@
 """`rivven group` for share and streams groups, their settings, and their dead letters."""
 
 import json
+import signal
 from contextlib import closing
 
 import pytest
@@ -16,6 +17,7 @@ from tests.conformance.streaming import Thread, part
 from tests.conformance.transactional import Transactional
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN, spawn
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 
@@ -48,7 +50,7 @@ class Queue:
     def begin(self):
         return Redrive(self.admin.connection, self.name, self.name, self.dead)
 
-    def letters(self, *offsets, copy=None, age_ms=0, **forged):
+    def letters(self, *offsets, copy=None, age_ms=0, into=0, **forged):
         def headers(offset):
             facts = {"topic": self.name, "partition": 0, "offset": offset, "group": self.name} | forged
             return [(f"__dlq.errors.{key}", str(value).encode()) for key, value in facts.items()]
@@ -56,7 +58,7 @@ class Queue:
         made = [
             Record(n, now_ms() - age_ms, copy and b"k", copy, headers(at)) for n, at in enumerate(offsets)
         ]
-        assert self.kafka.produce(self.dead, bytes(build_batch(made))).error_code == 0
+        assert self.kafka.produce(self.dead, bytes(build_batch(made)), partition=into).error_code == 0
 
     def values(self, offset):
         return self.kafka.values(self.name, offset)
@@ -109,6 +111,12 @@ def test_a_share_group_from_its_settings_to_its_deletion(queue):
     queue.run("group", "reset-offsets", odd, "--share", "--topic", name, "--to-latest", "-y")
     assert queue.admin.group(odd).kind == "share"
     assert odd in [each.group for each in queue.admin.groups(all_kinds=True)]
+
+
+def test_an_unusable_dead_letter_topic_gets_a_warning(queue):
+    for topic, words in [(queue.dead, []), ("dlq.none", ["is created"]), (queue.name, ["'dlq.'", " has "])]:
+        queue.group("alter", "--set", f"errors.deadletterqueue.topic.name={topic}")
+        assert all(word in line for word, line in zip(words, queue.said.splitlines(), strict=True))
 
 
 def test_a_streams_group_needs_no_flag(queue):
@@ -184,6 +192,30 @@ def test_a_run_goes_on_where_the_last_one_stopped(queue, monkeypatch):
     assert queue.redrive(code=16) == {"sent": 1} and "refuses its record" in queue.said
     queue.admin.alter_topic(queue.name, removed=["max.message.bytes"])
     assert (queue.redrive(), queue.values(6)) == ({"sent": 2}, values)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("number", "repeated"), [(signal.SIGINT, 1), (signal.SIGTERM, 1), (signal.SIGKILL, 200)]
+)
+def test_a_signal_loses_nothing(queue, server, tmp_path, number, repeated):
+    name, kafka, values = queue.name, queue.kafka, [b"%d" % n for n in range(700)]
+    for topic in (name, queue.dead):
+        queue.admin.add_partitions(topic, 3)
+    for index in range(3):
+        kafka.produced(name, *values, partition=index)
+        queue.letters(*range(700), partition=index, into=2 - index)
+    file = server.connection().librdkafka_file(tmp_path / "client.properties")
+    command = [RIVVEN, "--command-config", file, "--admin-url", server.admin_url(), "group", "redrive", name]
+    with (tmp_path / "log").open("w") as log:
+        process = spawn([*command, "--topic", name, "--from", queue.dead, "-y"], log)
+        until(lambda: kafka.fetch(name, 700, partition=2).high_watermark > 950)
+        process.send_signal(number)
+        assert process.wait(60) in (130, -signal.SIGKILL)
+    assert queue.redrive()["sent"] and queue.redrive() == {}
+    for index in range(3):
+        sent = kafka.values(name, 700, partition=index)
+        assert set(sent) == set(values) and len(sent) <= 700 + repeated
 
 
 def test_only_committed_records_are_sent(queue):
