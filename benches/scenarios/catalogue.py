@@ -46,7 +46,7 @@ from benches.scenarios import (
 )
 from benches.scenarios.command_line import command_line
 from benches.scenarios.encryption import CONFIG, EncryptionBench, cold_reads
-from benches.scenarios.query import query
+from benches.scenarios.query import query, query_memory
 from tests.shipped.connection import Account
 from tests.shipped.on_disk import statuses
 
@@ -169,6 +169,10 @@ class Scenarios:
     def query(self) -> None:
         """`rivven query` beside `rivven consume` piped into DuckDB."""
         query(self._report, self._directory)
+
+    def query_memory(self) -> None:
+        """The memory of `rivven query` at a million records and at ten million."""
+        query_memory(self._report, self._directory)
 
     def event_loops(self) -> None:
         """The same broker on uvloop and on asyncio, in interleaved pairs."""

@@ -8,6 +8,8 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from benches.harness.brokers import RELAXED, Rivven
@@ -18,34 +20,49 @@ from tests.shipped.broker import RIVVEN
 RECORDS = 1_000_000
 ROUNDS = 3
 SQL = "SELECT count(*), count(DISTINCT item), sum(price * quantity), max(customer) FROM {}"
+STDIN = (
+    "read_ndjson('/dev/stdin', columns={item: 'TEXT', quantity: 'INT8', price: 'DOUBLE', customer: 'TEXT'})"
+)
+"""The peer is told its columns, because DuckDB fails when it detects them in a long pipe."""
 PIPED = "import duckdb, sys; print(duckdb.sql(sys.argv[1]).fetchall())"
 ORDER = b'{"id":%d,"item":"item-%d","quantity":%d,"price":%d.5,"customer":"customer-%d","paid":true}\n'
 
 
 def query(report: Report, directory: Path) -> None:
     """Each side is timed from the start of its processes to their end."""
-    lines = directory / "lines"
-    with lines.open("wb") as stream:
+    with _filled(directory, small=1) as command:
+        duckdb = shlex.join([sys.executable, "-c", PIPED, SQL.format(STDIN)])
+        pipe = f"{command} consume small --from-beginning --exit-at-end | {duckdb}"
+        ours = f"{command} query '{SQL.format('small')}'"
+        pair = in_turns(ROUNDS, lambda: _run(pipe, RECORDS)[0], lambda: _run(ours, RECORDS)[0])
+    report.add("query", "Rivven", "rivven consume piped into DuckDB", statistics.median(pair.first), "/s")
+    report.add("query", "Rivven", "rivven query", statistics.median(pair.second), "/s")
+    report.add("query", "Rivven", "the second to the first", pair.ratio(), "x", ">= 1")
+
+
+def query_memory(report: Report, directory: Path) -> None:
+    with _filled(directory, small=1, large=10) as command:
+        _, few = _run(f"{command} query '{SQL.format('small')}'", RECORDS)
+        _, many = _run(f"{command} query '{SQL.format('large')}'", 10 * RECORDS)
+    report.add("query", "Rivven", "peak memory at a million records", few, "MB")
+    report.add("query", "Rivven", "peak memory at ten million to that", many / few, "x", "<= 1.1")
+
+
+@contextmanager
+def _filled(directory: Path, **millions: int) -> Iterator[str]:
+    """The command line for a broker that has these topics."""
+    with (directory / "lines").open("wb") as stream:
         stream.writelines(ORDER % (n, n % 100, n % 7, n % 90, n % 5000) for n in range(RECORDS))
     rivven = Rivven(directory / "broker").start()
     try:
         command = shlex.join([str(RIVVEN), "--bootstrap-server", rivven.connection("plaintext").bootstrap])
-        for topic, copies in (("small", 1), ("large", 10)):
+        for topic, copies in millions.items():
             rivven.make_topic(topic, 3, RELAXED)
             fill = f"cat {'lines ' * copies} | {command} produce {topic}"
             subprocess.run(fill, shell=True, check=True, capture_output=True, cwd=directory)
-        duckdb = shlex.join([sys.executable, "-c", PIPED, SQL.format("read_ndjson('/dev/stdin')")])
-        pipe = f"{command} consume small --from-beginning --exit-at-end | {duckdb}"
-        small, large = (f"{command} query '{SQL.format(topic)}'" for topic in ("small", "large"))
-        pair = in_turns(ROUNDS, lambda: _run(pipe, RECORDS)[0], lambda: _run(small, RECORDS)[0])
-        few, many = _run(small, RECORDS)[1], _run(large, 10 * RECORDS)[1]
+        yield command
     finally:
         rivven.stop()
-    report.add("query", "Rivven", "rivven consume piped into DuckDB", statistics.median(pair.first), "/s")
-    report.add("query", "Rivven", "rivven query", statistics.median(pair.second), "/s")
-    report.add("query", "Rivven", "the second to the first", pair.ratio(), "x", ">= 1")
-    report.add("query", "Rivven", "peak memory at a million records", few, "MB")
-    report.add("query", "Rivven", "peak memory at ten million to that", many / few, "x", "<= 1.1")
 
 
 def _run(command: str, records: int) -> tuple[float, float]:

@@ -11,6 +11,7 @@ import secrets
 from collections.abc import Generator, Iterable
 from contextlib import closing, suppress
 from itertools import chain
+from operator import methodcaller
 from typing import Any, NamedTuple
 
 import msgspec
@@ -39,6 +40,8 @@ _ID_HEADERS = {id_header("key"), id_header("value")}
 _UNREADABLE = [("", None)]
 _TIME_MAX_MS = 253_402_300_800_000  # Python's dates end at the year 10000.
 _NOT_JSON = (*MISFITS, msgspec.DecodeError)
+_headers_of = methodcaller("headers")
+"""confluent-kafka can return with an exception set. A direct call, once optimised, would raise it later."""
 _object = msgspec.json.Decoder(dict).decode
 
 
@@ -222,7 +225,7 @@ def _parts(messages: list[Any]) -> tuple[list[Any], list[Any], list[Any]]:
 
 def _headers(message: Any) -> Any:
     try:
-        return message.headers()
+        return _headers_of(message)
     except (UnicodeDecodeError, SystemError):  # confluent-kafka fails so at a name that is not UTF-8.
         message.set_headers(_UNREADABLE)
         return _UNREADABLE
