@@ -498,13 +498,22 @@ broker:
   # delete.topic.enable: true
   # How long a deleted topic can be restored; 0 deletes it at once. Accepts: 0 to 31536000000.
   # delete.topic.grace.ms: 0
+  # Whether a share group's missing dead-letter topic is created for its first dead letter.
+  # errors.deadletterqueue.auto.create.topics.enable: false
+  # The prefix that the name of a dead-letter topic must have; empty allows any name. Accepts: at most
+  # 249 characters.
+  # errors.deadletterqueue.topic.name.prefix: dlq.
   # The largest Fetch response. Accepts: at least 1024.
   # fetch.max.bytes: 57671680
+  # The least time between assignments of a KIP-848 group; 1000 in Kafka. Accepts: at least 0.
+  # group.consumer.assignment.interval.ms: 0
   # The assignors that KIP-848 consumers may ask for. The first is the default. Accepts: any of uniform,
   # range.
   # group.consumer.assignors: uniform,range
   # The time between the heartbeats of a member of a KIP-848 group. Accepts: at least 1.
   # group.consumer.heartbeat.interval.ms: 5000
+  # The greatest consumer.assignment.interval.ms of a group. Accepts: at least 0.
+  # group.consumer.max.assignment.interval.ms: 15000
   # The greatest consumer.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.consumer.max.heartbeat.interval.ms: 15000
   # The greatest consumer.session.timeout.ms of a group. Accepts: at least 1.
@@ -514,6 +523,8 @@ broker:
   # Whether a group with members may change to the KIP-848 protocol (upgrade) and back (downgrade).
   # Accepts: one of bidirectional, upgrade, downgrade, disabled.
   # group.consumer.migration.policy: bidirectional
+  # The least consumer.assignment.interval.ms of a group. Accepts: at least 0.
+  # group.consumer.min.assignment.interval.ms: 0
   # The least consumer.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.consumer.min.heartbeat.interval.ms: 5000
   # The least consumer.session.timeout.ms of a group. Accepts: at least 1.
@@ -535,10 +546,14 @@ broker:
   # Memory for the groups that a broker coordinates and their offsets. An offset takes about 300 bytes.
   # Accepts: at least 1.
   # group.offsets.max.bytes: 268435456
+  # The least time between assignments of a share group; 1000 in Kafka. Accepts: at least 0.
+  # group.share.assignment.interval.ms: 0
   # How often a share group delivers a record before it archives the record. Accepts: 2 to 10.
   # group.share.delivery.count.limit: 5
   # The time between the heartbeats of a member of a share group. Accepts: at least 1.
   # group.share.heartbeat.interval.ms: 5000
+  # The greatest share.assignment.interval.ms of a group. Accepts: at least 0.
+  # group.share.max.assignment.interval.ms: 15000
   # The greatest share.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.share.max.heartbeat.interval.ms: 15000
   # The greatest share.record.lock.duration.ms of a group. Accepts: at least 1.
@@ -549,6 +564,8 @@ broker:
   # group.share.max.share.sessions: 2000
   # Members one share group may have. Accepts: 1 to 1000.
   # group.share.max.size: 200
+  # The least share.assignment.interval.ms of a group. Accepts: at least 0.
+  # group.share.min.assignment.interval.ms: 0
   # The least share.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.share.min.heartbeat.interval.ms: 5000
   # The least share.record.lock.duration.ms of a group. Accepts: at least 1.
@@ -561,11 +578,15 @@ broker:
   # group.share.record.lock.duration.ms: 30000
   # A member of a share group is removed after this time without a heartbeat. Accepts: at least 1.
   # group.share.session.timeout.ms: 45000
+  # The least time between assignments of a streams group; 1000 in Kafka. Accepts: at least 0.
+  # group.streams.assignment.interval.ms: 0
   # The time between the heartbeats of a member of a streams group. Accepts: at least 1.
   # group.streams.heartbeat.interval.ms: 5000
   # How long an empty streams group waits for more members before it hands out tasks. Accepts: at least
   # 0.
   # group.streams.initial.rebalance.delay.ms: 3000
+  # The greatest streams.assignment.interval.ms of a group. Accepts: at least 0.
+  # group.streams.max.assignment.interval.ms: 15000
   # The greatest streams.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.streams.max.heartbeat.interval.ms: 15000
   # The greatest streams.session.timeout.ms of a group. Accepts: at least 1.
@@ -574,6 +595,8 @@ broker:
   # group.streams.max.size: 1000
   # The greatest streams.num.standby.replicas of a group. Accepts: 0 to 10.
   # group.streams.max.standby.replicas: 2
+  # The least streams.assignment.interval.ms of a group. Accepts: at least 0.
+  # group.streams.min.assignment.interval.ms: 0
   # The least streams.heartbeat.interval.ms of a group. Accepts: at least 1.
   # group.streams.min.heartbeat.interval.ms: 5000
   # The least streams.session.timeout.ms of a group. Accepts: at least 1.
