@@ -28,6 +28,8 @@ from rivven_client.jobs import WorkerOptions, check_worker_arguments
 from rivven_client.process import inherited, tell_of_fork
 
 MEMBERS_MAX = 64
+FETCH_MAX = 499
+"""The broker keeps to max.poll.records exactly only below the library's default of 500."""
 REFUSED_S = 5.0
 """How long no member is added after one was refused."""
 CLOSE_S = 10.0
@@ -129,6 +131,7 @@ class JobSlots:
         idle = [each for each in self._members if each.idle and not each.retired]
         best = max((each for each in idle if each.size <= free), key=lambda each: each.size, default=None)
         size = free if free == self.concurrency else 2 ** int(math.log2(free))  # Few sizes, for reuse.
+        size = min(size, FETCH_MAX)
         if best is None or best.size < size:
             if len(self._members) < self._members_max and _now() > self._add_at:
                 best = JobMember(self.state, size)

@@ -15,8 +15,8 @@ from rivven.testing import Broker
 from rivven_client import Worker, sync
 
 ROUNDS = 5
-FETCHES = 600
-CONCURRENCIES = (1, 16, 64)
+FETCHES = 250
+CONCURRENCIES = (1, 16, 64, 500)  # The last is the default of max.poll.records.
 BARE = "a bare loop"
 
 

@@ -17,6 +17,7 @@ from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(900)]
 
+SEEDS = seeds(1)
 ROUNDS, JOBS_PER_ROUND, DELIVERIES = 4, 300, 8
 SETTINGS = {
     "offsets.topic.num.partitions": 3,
@@ -47,7 +48,7 @@ else:
 """
 
 
-@pytest.mark.parametrize("seed", seeds(1))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_every_job_is_done_or_a_dead_letter(tmp_path, seed):
     chance, ledger, log = random.Random(seed), tmp_path / "ledger", tmp_path / "workers.log"
     kinds = chance.choices(["good", "flaky", "rejected", "failing"], [87, 5, 5, 3], k=ROUNDS * JOBS_PER_ROUND)

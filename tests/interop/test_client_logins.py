@@ -98,6 +98,28 @@ def test_jwts_are_renewed_before_they_end(login, place, issuer) -> None:
     assert len(given) >= 3
 
 
+@pytest.mark.nightly
+def test_a_worker_renews_its_jwt_during_a_job(login, place, issuer) -> None:
+    seen = []
+
+    def jwt() -> tuple[str, float]:
+        ends = time.time() + 6
+        return issuer.token("bob", exp=int(ends)), ends
+
+    def handle(job) -> None:
+        seen.append(job.offset)
+        worker.stop() if job.offset else time.sleep(8)
+
+    with sync.Admin(**login) as admin, sync.Producer(**login) as producer:
+        admin.create_topic("jobs", partitions=1)
+        for kind in ("topic", "group"):
+            admin.add_rules(Rule("User:bob", "*", kind, "jobs", "literal", "all", "allow"))
+            producer.send("jobs", b"x")
+    worker = sync.Worker("jobs", group="jobs", handler=handle, oidc=jwt, **place)
+    worker.run()
+    assert seen == [0, 1]
+
+
 def test_what_is_said_wrongly_is_named(place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path)

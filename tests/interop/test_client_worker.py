@@ -1,0 +1,383 @@
+"""Both workers of the SDK against a real broker, on good days and bad ones."""
+
+import asyncio
+import re
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from rivven_client import JSON, TLS, Avro, NotAllowed, Payloads, Refused, Reject, Unavailable, Worker, sync
+from rivven_client.security import Rule
+from rivven_client.worker import in_thread
+from rivven_keys.keyring_file import keyring_at
+from tests.conformance.client import Client, fresh
+from tests.conformance.sharing import Sharer
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.threads import NewThreads
+from tests.shipped.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
+
+LOCK = "share.record.lock.duration.ms"
+SETTINGS = {f"group.{LOCK}": 600_000, "group.share.max.record.lock.duration.ms": 600_000} | {
+    "group.share.min.record.lock.duration.ms": 100,
+    "offsets.topic.num.partitions": 1,
+}
+
+
+def with_threads(*topics, **options):
+    worker = sync.Worker(*topics, **options)
+    return worker, worker.run
+
+
+def with_asyncio(*topics, handler, **options):
+    threads = ThreadPoolExecutor(32)
+
+    async def handle(job):
+        await asyncio.wrap_future(threads.submit(handler, job))
+
+    worker = Worker(*topics, handler=handle, **options)
+    return worker, lambda: asyncio.run(worker.run())
+
+
+both = pytest.mark.parametrize("kind", [with_threads, with_asyncio])
+
+
+class Queue:
+    """A topic and a group of one name, with a dead-letter topic."""
+
+    def __init__(self, broker):
+        self.broker, self.name, way = broker, fresh(), broker.connection()
+        self.login = {
+            "servers": way.bootstrap,
+            "auth": (way.account.user, way.account.password),
+            "tls": TLS(str(way.ca)),
+        }
+        self.admin = sync.Admin(**self.login)
+        self.admin.create_topic(self.name, partitions=1)
+        self.admin.create_topic(f"dlq.{self.name}", settings={"errors.deadletterqueue.group.enable": "true"})
+        self.set(
+            {
+                "errors.deadletterqueue.topic.name": f"dlq.{self.name}",
+                "errors.deadletterqueue.copy.record.enable": "true",
+            }
+        )
+
+    def set(self, settings):
+        self.admin.alter_group(self.name, settings)
+
+    def put(self, *values):
+        """Writes one batch."""
+        with Client(self.broker.connection()) as wire:
+            wire.produced(self.name, *values)
+
+    def wait_until_left(self, count):
+        with Client(self.broker.connection()) as wire:
+            member = Sharer(wire, self.name)
+            until(lambda: member.progress()[1] == count, why=member.progress)
+
+    def dead(self, count):
+        with sync.Consumer(f"dlq.{self.name}", **self.login) as consumer:
+            return {next(consumer).value for _ in range(count)}
+
+    @contextmanager
+    def working(self, handler, kind=with_threads, **options):
+        worker, run = kind(self.name, group=self.name, handler=handler, **self.login | options)
+        ended = in_thread(run)
+        try:
+            yield worker
+        finally:
+            worker.stop()
+            ended.result(60)
+
+    def run(self, handler=print, **options):
+        sync.Worker(self.name, group=self.name, handler=handler, **self.login | options).run()
+
+    def take(self, count):
+        """The values and delivery counts that the next worker gets."""
+        jobs = []
+        with self.working(jobs.append):
+            until(lambda: len(jobs) >= count)
+        return sorted((job.value, job.deliveries) for job in jobs)
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
+        yield running
+
+
+@pytest.fixture
+def queue(broker):
+    return Queue(broker)
+
+
+@pytest.fixture
+def gate():
+    yield (event := threading.Event())
+    event.set()
+
+
+@both
+def test_every_outcome(queue, kind, caplog):
+    seen, threads = {}, NewThreads("rivven-worker")
+
+    def handle(job):
+        seen.setdefault(job.value, []).append(job.deliveries)
+        if job.value == "bad":
+            raise Reject("no such customer")
+        if job.value == "never" or (job.value == "later" and job.deliveries == 1):
+            raise OSError
+
+    queue.put(b'"never"', b'"good"', b'"later"', b'"bad"', b"a secret", None)
+    with queue.working(handle, kind, values=JSON, concurrency=4, retry_after_s=0.01):
+        assert queue.dead(4) == {b'"never"', b'"bad"', b"a secret", None}
+        queue.wait_until_left(0)
+    assert seen == {"good": [1], "later": [1, 2], "bad": [1], "never": [1, 2, 3, 4, 5]}
+    assert re.findall(r"@0 .* released in (\S+)", caplog.text) == ["0.01", "0.02", "0.04", "0.08"]
+    assert "given up" in caplog.text and "no such customer" in caplog.text and "a secret" not in caplog.text
+    until(lambda: not threads.alive())
+
+
+@both
+def test_slow_and_pausing_jobs_hold_up_no_others_and_a_stop_settles_them(queue, kind, gate):
+    deliveries = []
+
+    def handle(job):
+        deliveries.append(job.deliveries)
+        if job.value == b"slow":
+            gate.wait()
+        if job.value == b"fails":
+            raise OSError
+
+    queue.put(b"slow", b"quick", b"fails", b"fails", *[b"quick"] * 20)
+    with queue.working(handle, kind, concurrency=2, retry_after_s=400) as worker:
+        queue.wait_until_left(3)
+        worker.stop()
+        gate.set()
+    assert deliveries == [1] * 24
+    assert queue.take(2) == [(b"fails", 2)] * 2
+    queue.wait_until_left(0)
+
+
+@both
+def test_it_takes_only_what_can_start_and_releases_what_does_not_end(queue, kind, gate):
+    started = []
+    queue.put(b"x")
+    with queue.working(lambda job: (started.append(job), gate.wait()), kind, concurrency=4, stop_timeout_s=0):
+        until(lambda: started)
+        queue.put(*[b"x"] * 9)
+        until(lambda: len(started) == 4)
+        assert queue.take(6) == [(b"x", 1)] * 6
+    assert (len(started), queue.take(4)) == (4, [(b"x", 2)] * 4)
+
+
+def test_cancelling_cancels_and_releases(queue):
+    async def main():
+        started = asyncio.Queue()
+
+        async def handle(job):
+            started.put_nowait(asyncio.current_task())
+            await asyncio.Event().wait()
+
+        worker = Worker(queue.name, group=queue.name, handler=handle, concurrency=3, **queue.login)
+        running = asyncio.create_task(worker.run())
+        job = await started.get()
+        running.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await running
+        assert job.done()
+
+    queue.put(b"x")
+    asyncio.run(main())
+    assert queue.take(1) == [(b"x", 2)]
+
+
+def test_pauses_end_before_the_lock_and_a_longer_job_is_named(queue, gate, caplog):
+    queue.set({LOCK: "1000"})
+    queue.put(b"fails", b"slow")
+    with queue.working(lambda job: gate.wait() if job.offset else 1 / 0, concurrency=2, retry_after_s=400):
+        until(lambda: "@1 has outlasted its lock of 1 s" in caplog.text and "released in" in caplog.text)
+        gate.set()
+    assert max(map(float, re.findall(r"released in (\S+)", caplog.text))) <= 0.8
+
+
+def test_schemas_and_encrypted_payloads(queue, tmp_path, caplog):
+    (keyring := keyring_at(str(tmp_path / "keys"))).create()
+    jobs = []
+    with Payloads(keyring) as payloads, socket.socket() as nobody:
+        options = {"values": Avro('"long"'), "payloads": payloads, "admin_url": queue.broker.admin_url()}
+        with sync.Producer(**queue.login | options) as producer:
+            producer.send(queue.name, 7, key="k", headers={"h": "v"})
+            producer.send(queue.name, 8)
+        nobody.bind(("127.0.0.1", 0))
+        cut = {"values": Avro(), "admin_url": f"https://127.0.0.1:{nobody.getsockname()[1]}"}
+        with queue.working(jobs.append, **options | cut):
+            until(lambda: "no schema or key" in caplog.text)
+        with queue.working(jobs.append, **options):
+            queue.wait_until_left(0)
+    assert [(job.value, job.deliveries) for job in jobs] == [(7, 2), (8, 1)]
+    assert (jobs[0].key, jobs[0].headers) == (b"k", [("h", b"v")])
+
+
+def test_a_handler_of_the_wrong_kind_accepts_nothing(queue):
+    queue.put(b"x")
+    with pytest.raises(Refused, match="must not be async"):
+        queue.run(lambda job: asyncio.sleep(0))
+    with pytest.raises(Refused, match="must be async"):
+        asyncio.run(Worker(queue.name, group=queue.name, handler=id, **queue.login).run())
+    with pytest.raises(SystemExit):
+        queue.run(sys.exit)
+    assert queue.take(1) == [(b"x", 4)]
+
+
+def test_half_configured(queue, caplog):
+    def allow(kind, operation):
+        queue.admin.add_rules(
+            Rule(f"User:{queue.name}", "*", kind, queue.name, "literal", operation, "allow")
+        )
+
+    with pytest.raises(Refused, match="missing"):
+        sync.Worker("missing", group="g", handler=print, **queue.login).run()
+    with pytest.raises(Refused, match="settings are refused"):
+        queue.run(settings={"no.such": 1})
+    queue.admin.put_user(*(auth := (queue.name, "Wonder-land 42!")))
+    queue.put(b"x")
+    allow("topic", "describe")
+    with pytest.raises(NotAllowed, match="for this group"):
+        queue.run(auth=auth)
+    allow("group", "read")
+    with pytest.raises(NotAllowed, match=r"(?i)topic"):
+        queue.run(auth=auth)
+    allow("topic", "read")
+    with queue.working(print, auth=auth):
+        queue.wait_until_left(0)
+    assert "lacks DescribeConfigs" in caplog.text
+    allow("group", "describe-configs")
+    queue.admin.alter_group(
+        queue.name, removed=["share.auto.offset.reset", "errors.deadletterqueue.topic.name"]
+    )
+    with pytest.raises(NotAllowed, match="would skip the jobs"):
+        queue.run(auth=auth)
+    queue.set({"share.auto.offset.reset": "latest"})
+    with queue.working(print):
+        until(lambda: "drops jobs" in caplog.text)
+    assert queue.admin.group_settings(queue.name)["share.auto.offset.reset"] == "latest"
+
+
+def test_the_name_of_a_consumer_group_is_refused(queue):
+    queue.put(b"x")
+    with sync.Consumer(
+        queue.name, group=queue.name, settings={"group.protocol": "consumer"}, **queue.login
+    ) as other:
+        next(other)
+        with pytest.raises(Refused, match=queue.name):
+            queue.run()
+
+
+PROGRAM = """
+import asyncio, os, signal
+from rivven_client import TLS, Refused, Worker, sync
+
+def run():
+    asyncio.run(worker.run()) if {asynchronous} else worker.run()
+
+def handle(job):
+    if not (child := os.fork()):
+        try:
+            run()
+        except Refused as refusal:
+            print("forked" in refusal.reason, flush=True)
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    print(os.waitpid(child, 0)[1] == signal.SIGTERM, flush=True)
+    os.read(0, 1)
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+kind = Worker if {asynchronous} else sync.Worker
+handler = (lambda job: asyncio.to_thread(handle, job)) if {asynchronous} else handle
+worker = kind({name!r}, group={name!r}, handler=handler, stop_timeout_s=400, **{login!r})
+run()
+"""
+
+
+@pytest.mark.parametrize(("asynchronous", "twice"), [(False, False), (True, False), (False, True)])
+def test_forks_and_signals(queue, asynchronous, twice):
+    queue.put(b"x")
+    code = PROGRAM.format(asynchronous=asynchronous, name=queue.name, login=queue.login)
+    with subprocess.Popen(
+        [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as program:
+        try:
+            assert program.stdout.readline() == program.stdout.readline() == b"True\n"
+            program.terminate()
+            program.send_signal(signal.SIGINT) if twice else program.stdin.close()
+            assert program.wait(60) == 0
+        finally:
+            program.kill()
+    if twice:
+        assert queue.take(1) == [(b"x", 2)]
+    queue.wait_until_left(0)
+
+
+@pytest.mark.nightly
+@both
+def test_cut_off(tmp_path, kind, gate, caplog):
+    with ShippedBroker(tmp_path, settings=SETTINGS) as broker:
+        queue, seen = Queue(broker), []
+        queue.set({LOCK: "3000"})
+        queue.put(b"before")
+        with queue.working(lambda job: (seen.append(job.value), gate.wait()), kind):
+            until(lambda: seen)
+            broker.kill()
+            gate.set()
+            until(lambda: "waiting for a broker" in caplog.text)
+            broker.start()
+            queue.put(b"after")
+            until(lambda: b"after" in seen)
+            queue.wait_until_left(0)
+            broker.signal(signal.SIGSTOP)  # The stop must not wait for it for ever.
+        broker.kill()
+        with pytest.raises(Unavailable):
+            queue.run()
+
+
+@pytest.mark.nightly
+def test_a_full_group_only_slows_the_worker(tmp_path, gate, caplog):
+    with ShippedBroker(tmp_path, settings=SETTINGS | {"group.share.max.size": 1}) as broker:
+        queue, seen = Queue(broker), []
+        queue.put(b"x")
+        with queue.working(lambda job: (seen.append(job), gate.wait()), concurrency=2):
+            until(lambda: "the group is full" in caplog.text)
+            queue.put(b"y")
+            gate.set()
+            until(lambda: len(seen) == 2)
+
+
+@pytest.mark.nightly
+def test_a_revoked_login_ends_the_worker(queue):
+    queue.admin.put_user(*(auth := (queue.name, "Wonder-land 42!")))
+    for kind in ("topic", "group"):
+        queue.admin.add_rules(Rule(f"User:{queue.name}", "*", kind, queue.name, "literal", "all", "allow"))
+    queue.put(b"x")
+    with pytest.raises(NotAllowed):
+        queue.run(lambda job: queue.admin.delete_user(queue.name), auth=auth)
+
+
+@pytest.mark.nightly
+def test_a_half_written_certificate_is_waited_for(queue, tmp_path, caplog):
+    (ca := tmp_path / "ca.pem").write_bytes(whole := queue.broker.connection().ca.read_bytes())
+    queue.put(b"x")
+    with queue.working(print, tls=TLS(ca)):
+        queue.wait_until_left(0)
+        ca.write_bytes(whole[:100])
+        until(lambda: "no member can be added" in caplog.text)
+        ca.write_bytes(whole)
+        queue.put(b"y")
+        queue.wait_until_left(0)

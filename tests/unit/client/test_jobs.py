@@ -1,0 +1,47 @@
+"""What a worker refuses before it connects."""
+
+import asyncio
+
+import pytest
+
+from rivven_client import Refused, Worker, sync
+
+GOOD = {"group": "g", "handler": print, "servers": "127.0.0.1:1", "tls": False}
+
+
+@pytest.mark.parametrize("kind", [Worker, sync.Worker])
+@pytest.mark.parametrize(
+    ("wrong", "text"),
+    [
+        ({"group": ""}, "group must not be empty"),
+        ({"handler": None}, "handler must be a function"),
+        ({"handler": lambda job: (yield)}, "must not yield"),
+        ({"concurrency": 0}, "from 1 to 1000"),
+        ({"concurency": 2}, "did you mean 'concurrency'"),
+        ({"retry_after_s": -1}, "below 0"),
+        ({"values": "json"}, "values must be a format"),
+        ({"settings": {"share.acknowledgement.mode": "implicit"}}, "by itself"),
+    ],
+)
+def test_wrong_arguments(kind, wrong, text):
+    with pytest.raises(Refused, match=text):
+        kind("t", **GOOD | wrong)
+
+
+def test_threads_take_no_async_handler():
+    with pytest.raises(Refused, match="must not be async"):
+        sync.Worker("t", **GOOD | {"handler": asyncio.sleep})
+
+
+def test_a_library_without_share_consumers(monkeypatch):
+    monkeypatch.delattr("confluent_kafka.ShareConsumer")
+    with pytest.raises(Refused, match=r"confluent-kafka>=2\.15"):
+        Worker("t", **GOOD)
+
+
+def test_an_early_stop_counts_and_a_worker_runs_once():
+    worker = sync.Worker("t", **GOOD)
+    worker.stop()
+    worker.run()
+    with pytest.raises(Refused, match="only once"):
+        worker.run()
