@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 NO_GROUP = "rivven-cli-no-group"
 """librdkafka demands a group, and looks up its coordinator, even where it neither joins nor commits. The
-broker does not audit a refused lookup of this name."""
+broker answers the lookup of this name for every user, so that no denial is audited."""
 
 QUIET_POLL_S = 0.2
 END_TIMEOUT_S = 30.0  # without a record for this long, reading to the end is given up

@@ -33,6 +33,7 @@ from rivven.groups.commands import (
 from rivven.groups.group import GroupState
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
+from rivven.protocol.namespaces import local
 from rivven.shards.sharding import shard_of
 from rivven.transactions.service import Transactions
 from rivven.types import Operation, ResourceType
@@ -108,8 +109,7 @@ def _deny_delete(response: m.DeleteGroupsResponse, item: str, _version: int, cod
 _DESCRIBE_KEY = Each(Operation.DESCRIBE)
 NO_GROUP = "rivven-cli-no-group"
 """librdkafka looks up a coordinator even to read without a group. Rivven's commands then give it this name.
-The user has attempted nothing, so a refusal of that lookup is not audited."""
-_DESCRIBE_NO_GROUP = Each(Operation.DESCRIBE, audited="grants")
+That lookup needs no permission: it tells only a node's address, as Metadata does."""
 FIND_COORDINATOR_RULES: tuple[Rule, ...] = (_DESCRIBE_KEY,)
 JOIN_GROUP_RULES = _read_group(_join_failed)
 HEARTBEAT_RULES = _read_group(_heartbeat_failed)
@@ -135,11 +135,12 @@ class FindCoordinatorHandler:
     async def find_coordinator(
         self, context: RequestContext, request: m.FindCoordinatorRequest
     ) -> m.FindCoordinatorResponse:
-        """Returns the coordinator of each group or transactional id. Each key needs Describe."""
+        """Returns the coordinator of each group or transactional id. All but NO_GROUP need Describe."""
         found, turn, topology = [], this_turn(), self._topology
         keys = request.coordinator_keys if context.api_version >= 4 else [request.key]
-        rule = _DESCRIBE_NO_GROUP if request.key_type == KEY_GROUP and keys == [NO_GROUP] else _DESCRIBE_KEY
-        for key, refusal in context.names.each(rule, request):
+        free = request.key_type == KEY_GROUP and len(keys) == 1 and local(keys[0]) == NO_GROUP
+        context.access.used |= free
+        for key, refusal in [(keys[0], None)] if free else context.names.each(_DESCRIBE_KEY, request):
             found.append(await self._find(context, request.key_type, key, refusal))
             if turn.over():
                 await turn.next()
