@@ -33,6 +33,8 @@ _CLOSED = {
     "allow_persistent_secrets": False,
     "python_enable_replacements": False,
 }
+# This rewrite of count(DISTINCT ...) keeps a copy of all its input.
+_BUFFERING = "distinct_aggregate_rewrite"
 _LOCK = """
     SET TimeZone = 'UTC'; SET enable_progress_bar = false;
     SET enable_external_access = false; SET lock_configuration = true
@@ -112,6 +114,8 @@ class QueryEngine:
         }
         config: dict[str, Any] = {**_CLOSED, **limits}
         self._database = duckdb.connect(config=config)
+        if (_BUFFERING,) in self._database.execute("SELECT name FROM duckdb_optimizers()").fetchall():
+            self._database.execute(f"SET disabled_optimizers = '{_BUFFERING}'").fetchall()
         self._database.execute(_LOCK).fetchall()
         parse = "SELECT json_serialize_sql(?, skip_null := true, skip_empty := true)"
         return reads(self._database.execute(parse, [sql]).fetchall()[0][0])

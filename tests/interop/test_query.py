@@ -22,6 +22,7 @@ from rivven.testing import Broker
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_client import TLS, ClientFailed, NotAllowed, Query, Refused
+from rivven_client.consuming import NO_GROUP
 from tests.conformance.client import Client, fresh
 from tests.features.data_rules.canary import CANARY, CARDS, plant
 from tests.shipped import trail
@@ -282,8 +283,8 @@ def test_reading_leaves_no_denial(site):
     consume = "consume", "orders", "--from-beginning", "--exit-at-end"
     assert len(rivven_as(site.broker, reader, *consume, check=True).stdout.splitlines()) == 5
     assert denials(site, reader) == []
-    assert rivven_as(site.broker, reader, *consume, "--group", "real").returncode == Exit.DENIED
-    trail.wait_for(site.broker, lambda event: all(w in str(event) for w in (reader.user, "real", "denied")))
+    assert rivven_as(site.broker, reader, *consume, "--group", NO_GROUP).returncode == Exit.DENIED
+    trail.wait_for(site.broker, lambda event: all(w in str(event) for w in (reader.user, NO_GROUP, "denied")))
 
 
 def test_masks_apply_and_withheld_records_are_reported(site):
@@ -377,6 +378,7 @@ def test_a_query_reaches_nothing_but_topics(site, command, tmp_path):
         assert reason in command(sql, code=Exit.USAGE)
     settings = "SELECT DISTINCT value FROM duckdb_settings() WHERE name LIKE 'auto%known_extensions'"
     assert site.rows(settings) == [("false",)]
+    assert site.rows("SELECT current_setting('disabled_optimizers')") == [("distinct_aggregate_rewrite",)]
     assert "nowhere" in command("FROM nowhere", code=Exit.NOT_FOUND)
 
 
