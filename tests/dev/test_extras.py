@@ -68,6 +68,7 @@ USES = {
         ],
         "pkcs11": [key_source("pkcs11", module="/none.so", token="t", pin="env:HOME")],
         "postgres": [runner(sources={"shop": {"connector": "postgres-cdc", "config": DATABASE}})],
+        "query": [command("query", "SELECT 1")],
         "registry": [
             f"from rivven.schemas.schema import format_of; format_of({kind!r})"
             for kind in ("AVRO", "JSON", "PROTOBUF")
@@ -88,6 +89,7 @@ USES = {
         ],
         "pkcs11": ["import rivven_keys.pkcs11"],
         "protobuf": ["rivven_client.Protobuf(object)"],
+        "query": ["rivven_client.Query('SELECT 1')"],
         "tracing": ["from rivven_client.tracing import ClientTracing; ClientTracing()"],
         "vault": ["import rivven_keys.vault"],
     },

@@ -382,13 +382,6 @@ def test_a_query_reaches_nothing_but_topics(site, command, tmp_path):
     assert "nowhere" in command("FROM nowhere", code=Exit.NOT_FOUND)
 
 
-def test_without_the_extra(command, monkeypatch):
-    monkeypatch.setitem(sys.modules, "rivven_client.tables.engine", None)
-    assert "install the extra `query`" in command("SELECT 1", code=Exit.CONFIG)
-    with pytest.raises(Refused, match=r"duckdb .* pyarrow"):
-        Query("SELECT 1")
-
-
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_leaves_neither_spill_nor_file(site, tmp_path, number):

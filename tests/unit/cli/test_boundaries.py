@@ -38,6 +38,7 @@ MAY_IMPORT_THE_BROKER = {
     "cache.py",
     "consume.py",
     "findings.py",
+    "query_output.py",
     "record_format.py",
     "schema.py",
     "schema_records.py",
