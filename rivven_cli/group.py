@@ -297,7 +297,7 @@ def redrive(
     letters = Redrive(session.connection, name, topic, source, force=force, skip=skip)
     if letters.waiting and not dry_run:
         confirm(f"Send up to {letters.waiting} letters of {source} to {topic}, for all its readers?", yes)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the position is stored.
+    stops = _deferred_stops()
     counts = dict.fromkeys(get_args(Result), 0)
     try:
         with Progress("letters") as progress, closing(letters.run(dry_run=dry_run)) as outcomes:
@@ -307,6 +307,8 @@ def redrive(
                     progress.end()
                     warn(f"offset {each.offset} of {source}-{each.partition} is not sent: {each.reason}")
                 progress.update(number, letters.waiting)
+                if stops:
+                    raise click.Abort
     except Stuck as stuck:
         hint = "--skip passes over such letters, and --force sends doubtful ones"
         raise CommandFailed(stuck.reason, hint, Exit.REFUSED) from None
@@ -314,6 +316,19 @@ def redrive(
         show_one(output, {"group": name, "from": source, "topic": topic, "dry_run": dry_run, **counts})
     if counts["gone"]:
         raise CommandFailed(f"the records of {counts['gone']} letters are gone", code=Exit.NOT_FOUND)
+
+
+def _deferred_stops() -> list[int]:
+    """Collects Ctrl-C and SIGTERM, so that a run ends between two letters. A second one ends it at once."""
+    stops: list[int] = []
+
+    def note(number: int, _frame: object) -> None:
+        stops.append(number)
+        signal.signal(number, signal.SIG_DFL)
+
+    signal.signal(signal.SIGINT, note)
+    signal.signal(signal.SIGTERM, note)
+    return stops
 
 
 def _any_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:

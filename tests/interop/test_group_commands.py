@@ -196,7 +196,7 @@ def test_a_run_goes_on_where_the_last_one_stopped(queue, monkeypatch):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(
-    ("number", "repeated"), [(signal.SIGINT, 1), (signal.SIGTERM, 1), (signal.SIGKILL, 200)]
+    ("number", "repeated"), [(signal.SIGINT, 0), (signal.SIGTERM, 0), (signal.SIGKILL, 200)]
 )
 def test_a_signal_loses_nothing(queue, server, tmp_path, number, repeated):
     name, kafka, values = queue.name, queue.kafka, [b"%d" % n for n in range(700)]
@@ -211,7 +211,7 @@ def test_a_signal_loses_nothing(queue, server, tmp_path, number, repeated):
         process = spawn([*command, "--topic", name, "--from", queue.dead, "-y"], log)
         until(lambda: kafka.fetch(name, 700, partition=2).high_watermark > 950)
         process.send_signal(number)
-        assert process.wait(60) in (130, -signal.SIGKILL)
+        assert process.wait(60) in (130, -signal.SIGKILL), (tmp_path / "log").read_text()
     assert queue.redrive()["sent"] and queue.redrive() == {}
     for index in range(3):
         sent = kafka.values(name, 700, partition=index)
