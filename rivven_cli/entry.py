@@ -9,9 +9,13 @@ import signal
 import sys
 import threading
 
+from rivven import NEEDS_WSL
+
 
 def main() -> None:
     """Run the command and exit with its code."""
+    if sys.platform == "win32":  # The imports below need POSIX.
+        sys.exit(f"rivven: {NEEDS_WSL}")
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     codes: list[int] = []
     atexit.register(_leave, codes)  # What is registered first runs last.

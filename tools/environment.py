@@ -374,6 +374,8 @@ def interrupt(number, _frame):
 
 
 def main(arguments):
+    if sys.platform == "win32":
+        fail("on Windows, Rivven needs WSL: run `wsl --install`, and install Rivven inside it")
     if len(arguments) not in (1, 2) or arguments[0] not in [*INCLUDES, *WITH_ENGINE]:
         fail("usage: python3 tools/environment.py run|cluster|dev|test|docs [DIRECTORY]")
     target = arguments[0]

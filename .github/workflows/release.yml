@@ -61,6 +61,19 @@ jobs:
           path: ${{ runner.temp }}/files
           if-no-files-found: error
 
+  # This job has not run yet, so the draft does not wait for it.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: make test
+
   draft:
     if: github.ref_type == 'tag'
     needs: build

@@ -11,6 +11,7 @@ import json
 import secrets
 import shutil
 import socket
+import sys
 import tempfile
 import threading
 import time
@@ -23,6 +24,7 @@ from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from rivven import NEEDS_WSL
 from rivven.testing.faults import FaultsOnDemand, duration
 from rivven.testing.processes import LOG_NAME, START_SECONDS_MAX, BrokerProcess
 from rivven.testing.tenants import GivenTenants, listed, wanted_tenants, with_partitions
@@ -106,6 +108,8 @@ class Broker(FaultsOnDemand):
 
     def start(self) -> Broker:
         """Return when clients can connect and the topics are there. Raises BrokerFailed."""
+        if sys.platform == "win32":
+            raise BrokerFailed(NEEDS_WSL)
         if self._process is not None:
             raise RuntimeError("the broker runs already")
         self._directory = Path(tempfile.mkdtemp(prefix="rivven-testing-"))

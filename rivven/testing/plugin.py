@@ -7,11 +7,13 @@ brokers of their own, which are not reset.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+from rivven import NEEDS_WSL
 from rivven.testing.processes import running_launcher
 
 if TYPE_CHECKING:
@@ -34,7 +36,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Starts the launcher early, so that it imports the broker while pytest collects and runs tests."""
-    if _launcher or item.config.option.collectonly:
+    if _launcher or item.config.option.collectonly or sys.platform == "win32":
         return
     if any(name.startswith("rivven_broker") for name in getattr(item, "fixturenames", ())):
         _launcher.append(running_launcher())
@@ -69,8 +71,13 @@ class _Pool:
 def _fixtures() -> ModuleType:
     import pytest
 
+    def skip_on_windows() -> None:
+        if sys.platform == "win32":
+            pytest.skip(NEEDS_WSL)
+
     @pytest.fixture(scope="session")
     def _rivven_brokers() -> Iterator[_Pool]:
+        skip_on_windows()
         pool = _Pool()
         yield pool
         pool.stop()
@@ -85,6 +92,7 @@ def _fixtures() -> ModuleType:
         """Starts a Kafka broker with the arguments of `Broker`. It runs until the session ends."""
         from rivven.testing.broker import Broker
 
+        skip_on_windows()
         with ExitStack() as running:
             yield lambda **options: running.enter_context(Broker(**options))
 
@@ -92,6 +100,7 @@ def _fixtures() -> ModuleType:
         """A running Kafka broker that the tests of this scope share. It is not reset between them."""
         from rivven.testing.broker import Broker
 
+        skip_on_windows()
         with Broker(**_options(request)) as broker:
             yield broker
 
