@@ -19,6 +19,7 @@ from rivven_keys.keyring_file import keyring_at
 from tests.conformance.client import Client, fresh
 from tests.conformance.sharing import Sharer
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.tenants import make_tenant
 from tests.shipped.threads import NewThreads
 from tests.shipped.waiting import until
 
@@ -381,3 +382,23 @@ def test_a_half_written_certificate_is_waited_for(queue, tmp_path, caplog):
         ca.write_bytes(whole)
         queue.put(b"y")
         queue.wait_until_left(0)
+
+
+def test_a_tenants_worker_reads_masked_jobs(broker):
+    tenant, seen = make_tenant(broker, "acme"), []
+    queue = Queue(tenant)
+    queue.put(b'{"card": "4111-1111-1111-1111", "item": "tea"}')
+    mask = {"name": "cards", "topics": [queue.name], "type": "MaskField", "config": {"fields": ["card"]}}
+    with tenant.admin() as admin:
+        admin.apply_data_rules([mask])
+        password = admin.api.post("/v1/users", {"name": "worker"})["password"]
+        admin.create_role("worker", {f"topic:{queue.name}": ["consume"], f"group:{queue.name}": ["*"]})
+        admin.grant("worker", "user:worker")
+
+    def reject(job):
+        seen.append(job.value)
+        raise Reject("no card")
+
+    with queue.working(reject, values=JSON, auth=("worker@acme/prod", password)):
+        assert queue.dead(1) == {None}
+    assert [(job["item"], "4111" in job["card"]) for job in seen] == [("tea", False)]
