@@ -26,6 +26,9 @@ import subprocess
 import sys
 import tempfile
 
+if sys.platform == "win32":
+    sys.exit("rivven: on Windows, Rivven needs WSL: run `wsl --install`, and install Rivven inside it")
+
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 # Lock files that must install, in order; the first list is what a user of the broker gets.
@@ -374,8 +377,6 @@ def interrupt(number, _frame):
 
 
 def main(arguments):
-    if sys.platform == "win32":
-        fail("on Windows, Rivven needs WSL: run `wsl --install`, and install Rivven inside it")
     if len(arguments) not in (1, 2) or arguments[0] not in [*INCLUDES, *WITH_ENGINE]:
         fail("usage: python3 tools/environment.py run|cluster|dev|test|docs [DIRECTORY]")
     target = arguments[0]

@@ -46,5 +46,5 @@ def test_the_start_names_wsl_in_one_line(tmp_path, program):
 
 def test_the_plugin_leaves_other_tests_alone(tmp_path):
     (tmp_path / "test_theirs.py").write_text(TESTS)
-    done = on_windows("sys.exit(pytest.main(['-rs', '-p', 'rivven.testing.plugin']))", tmp_path)
+    done = on_windows("sys.exit(pytest.main(['-s', '-rs', '-p', 'rivven.testing.plugin']))", tmp_path)
     assert "1 passed, 3 skipped" in done.stdout and NEEDS_WSL in done.stdout, done.stdout + done.stderr
