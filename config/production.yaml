@@ -27,7 +27,7 @@ server:
     min_version: "1.3"
 
 authorization:
-  # Everybody else needs rules: rivven acl add --principal user:NAME --resource topic:NAME --action produce --allow
+  # Everybody else needs rules: rivven acl create --principal user:NAME --resource topic:NAME --action produce --allow
   super_users: [User:admin]
 
 # Encryption at rest is off until these lines are no comment any more (docs/secure/encryption.md). The key store belongs on another

@@ -45,10 +45,10 @@ _pattern = click.option(
 
 @click.group()
 def acl() -> None:
-    """Add, list and remove ACLs. Whatever nothing allows is refused; a deny wins over every allow."""
+    """Create, list and delete ACLs. Whatever nothing allows is refused; a deny wins over every allow."""
 
 
-@acl.command("add")
+@acl.command("create")
 @_principal
 @_resource
 @_action
@@ -58,7 +58,7 @@ def acl() -> None:
 @dry_run_option
 @output_option
 @pass_session
-def add(
+def create(
     session: CliSession,
     principal: str | None,
     resource: str | None,
@@ -69,7 +69,7 @@ def add(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Add ACLs: --principal user:alice --resource topic:orders --action produce --allow."""
+    """Create ACLs: --principal user:alice --resource topic:orders --action produce --allow."""
     if principal is None or resource is None or not actions:
         raise click.UsageError("--principal, --resource and --action are needed.")
     if allow is None:
@@ -112,7 +112,7 @@ def list_(
     show_rows(output, [asdict(rule) for rule in list_rules(session.connection, filters)], _COLUMNS)
 
 
-@acl.command("remove")
+@acl.command("delete")
 @_principal
 @_resource
 @_action
@@ -122,7 +122,7 @@ def list_(
 @dry_run_option
 @output_option
 @pass_session
-def remove(
+def delete(
     session: CliSession,
     principal: str | None,
     resource: str | None,
@@ -133,7 +133,7 @@ def remove(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Remove every ACL that matches all that is given; shows them first."""
+    """Delete every ACL that matches all that is given; shows them first."""
     if principal is None and resource is None:
         raise click.UsageError("Give --principal or --resource, so that not every ACL is removed.")
     from rivven_client.security import delete_rules, list_rules

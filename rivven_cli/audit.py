@@ -179,7 +179,7 @@ def _verified(
 
 @audit.command("tail")
 @_files
-@click.option("-n", "--lines", type=click.IntRange(0, 100_000), default=20, show_default=True)
+@click.option("-n", "--limit", "lines", type=click.IntRange(0, 100_000), default=20, show_default=True)
 @click.option("-f", "--follow", is_flag=True, help="Go on with what is written.")
 @_remote
 @_node
@@ -261,7 +261,8 @@ def search(
 @audit.command("export")
 @_files
 @click.option(
-    "--format",
+    "-o",
+    "--output",
     "language",
     type=click.Choice(["json", "csv", "ocsf"], case_sensitive=False),
     default="json",

@@ -89,11 +89,11 @@ def who_can(session: CliSession, action: str, resource: str, from_address: str |
         show_one(output, answer)
 
 
-@authz.command("show")
+@authz.command("describe")
 @click.argument("principal", metavar="user:NAME|group:NAME", required=False)
 @output_option
 @pass_session
-def show(session: CliSession, principal: str | None, output: str) -> None:
+def describe(session: CliSession, principal: str | None, output: str) -> None:
     """List what ACLs, roles and policies say about somebody; yourself by default."""
     from rivven_client.admin import path
 

@@ -16,7 +16,7 @@ from rivven_cli.amounts import Size, Time
 from rivven_cli.completing import topics
 from rivven_cli.output import output_option, show_one
 from rivven_cli.progress import Progress
-from rivven_cli.session import CliSession, pass_session, remember
+from rivven_cli.session import CliSession, pass_session
 
 if TYPE_CHECKING:
     from rivven_cli.bench_clients import Throughput
@@ -27,13 +27,6 @@ THOUSANDTHS = (500, 900, 990, 999)
 """The percentiles shown."""
 
 
-_bootstrap = click.option(
-    "--bootstrap",
-    metavar="HOST:PORT",
-    expose_value=False,
-    callback=remember("--bootstrap-server"),
-    help="The cluster to measure; the same as rivven --bootstrap-server.",
-)
 _topic = click.option(
     "--topic",
     metavar="NAME",
@@ -69,7 +62,6 @@ def bench() -> None:
 
 
 @bench.command("produce")
-@_bootstrap
 @_topic
 @_partitions
 @_size
@@ -112,7 +104,6 @@ def produce(
 
 
 @bench.command("fetch")
-@_bootstrap
 @_topic
 @_partitions
 @_size
@@ -144,7 +135,6 @@ def fetch(
 
 
 @bench.command("latency")
-@_bootstrap
 @_topic
 @_partitions
 @_size
@@ -201,7 +191,6 @@ def latency(
 
 
 @bench.command("connections")
-@_bootstrap
 @_topic
 @_partitions
 @click.option("--size", type=Size(1, 8192), default=100, show_default=True, help="Bytes of each value.")

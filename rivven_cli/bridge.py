@@ -79,14 +79,14 @@ def create(session: CliSession, /, source: Path, dry_run: bool, output: str, **g
     done(output, f"{'would create' if dry_run else 'created'} {what}", made)
 
 
-@bridge.command("update")
+@bridge.command("alter")
 @click.argument("name")
 @_source_option()
 @_topics_option()
 @_groups_option
 @output_option
 @pass_session
-def update(session: CliSession, /, name: str, source: Path | None, output: str, **given: Any) -> None:
+def alter(session: CliSession, /, name: str, source: Path | None, output: str, **given: Any) -> None:
     """Replace the credentials or the patterns of the bridge NAME. The copy goes on where it is."""
     given["properties"] = source and bridges.source_properties(source)
     if all(value is None for value in given.values()):
@@ -106,11 +106,11 @@ def list_bridges(session: CliSession, output: str) -> None:
     show_rows(output, [*map(_counted, found)] if output == "table" else found, _COLUMNS)
 
 
-@bridge.command("status", short_help="Show the lag and the problems of the bridge NAME.")
+@bridge.command("describe", short_help="Show the lag and the problems of the bridge NAME.")
 @click.argument("name")
 @output_option
 @pass_session
-def status(session: CliSession, name: str, output: str) -> None:
+def describe(session: CliSession, name: str, output: str) -> None:
     """Show the lag of each partition of the bridge NAME, and all that does not follow."""
     found = session.admin.get(path("bridges", name))
     if output != "table":
@@ -176,7 +176,7 @@ def export(session: CliSession, source: Path, output: str) -> None:
 @click.argument("name")
 @click.option("--force", is_flag=True, help="Do not wait for the source. What is not copied is lost here.")
 @click.option(
-    "--wait",
+    "--within",
     "wait_ms",
     type=DURATION_MS,
     default="10m",

@@ -25,10 +25,10 @@ def cluster() -> None:
     """Show, grow, shrink and repair a cluster."""
 
 
-@cluster.command("info")
+@cluster.command("describe")
 @output_option
 @pass_session
-def info(session: CliSession, output: str) -> None:
+def describe(session: CliSession, output: str) -> None:
     """Show cluster id, controller and nodes."""
     from rivven_client.topics import cluster_info
 
@@ -70,7 +70,11 @@ def admit(
 @cluster.command()
 @_node
 @click.option("--undo", is_flag=True, help="Let the node take partitions again.")
-@click.option("--no-wait", is_flag=True, help="Return once the leaderships have moved.")
+@click.option(
+    "--no-wait/--wait",
+    default=False,
+    help="Return once the leaderships have moved, or wait for the replicas too (the default).",
+)
 @throttle_option
 @within_option
 @dry_run_option

@@ -92,7 +92,7 @@ def _check_room(found: Status, staying: list[dict[str, Any]]) -> None:
         raise CommandFailed(
             f"only {machines} nodes would stay, and topics have {most} replicas: "
             + listed(**found["most_copies"]),
-            f"keep {most} nodes, or first: rivven topic alter NAME --replicas {machines}",
+            f"keep {most} nodes, or first: rivven topic alter NAME --replication-factor {machines}",
             Exit.REFUSED,
         )
 

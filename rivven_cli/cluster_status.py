@@ -52,11 +52,11 @@ _OF_PARTITIONS = {
     "stalled": ("moves that wait for a node that is down", "start that node"),
     "stranded": (
         "partitions that cannot leave a drained node",
-        "add or start a node, or lower the replication factor: rivven topic alter NAME --replicas N",
+        "add or start a node, or lower the replication factor: rivven topic alter NAME --replication-factor N",
     ),
     "few_copies": (
         "topics with fewer than three replicas",
-        "with three machines: rivven topic alter NAME --replicas 3",
+        "with three machines: rivven topic alter NAME --replication-factor 3",
     ),
 }
 _OF_BALANCING = {
@@ -77,7 +77,9 @@ within_option = click.option(
 
 
 @click.command()
-@click.option("--wait", is_flag=True, help="First wait until all nodes are up and all replicas are in sync.")
+@click.option(
+    "--wait/--no-wait", default=False, help="First wait until all nodes are up and all replicas are in sync."
+)
 @click.option("--nodes", type=click.IntRange(1), metavar="N", help="With --wait: until N nodes have joined.")
 @within_option
 @output_option

@@ -50,11 +50,11 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     show_one(output, facts)
 
 
-@config.command("show")
+@config.command("describe")
 @_file
 @_dev
 @output_option
-def show(file: Path | None, dev: bool, output: str) -> None:
+def describe(file: Path | None, dev: bool, output: str) -> None:
     """Show the configuration in force: FILE, RIVVEN_* variables and defaults. Secrets stay references."""
     data: dict[str, Any] = load_config(file, dev).model_dump(mode="json", by_alias=True)
     if output == "table":

@@ -108,9 +108,7 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
 
 @group.command("alter")
 @click.argument("name", shell_complete=groups)
-@click.option(
-    "--set", "--config", "settings", multiple=True, metavar="NAME=VALUE", help="Set a setting; repeatable."
-)
+@click.option("--set", "settings", multiple=True, metavar="NAME=VALUE", help="Set a setting; repeatable.")
 @click.option(
     "--unset", "removed", multiple=True, metavar="NAME", help="Go back to the broker's default; repeatable."
 )

@@ -14,10 +14,10 @@ from rivven_cli.session import CliSession, pass_session
 
 @click.group()
 def issuer() -> None:
-    """Add, list and remove a tenant's identity providers."""
+    """Create, list and delete a tenant's identity providers."""
 
 
-@issuer.command("add")
+@issuer.command("create")
 @click.argument("tenant")
 @click.argument("url", metavar="ISSUER")
 @click.option("--audience", "audiences", multiple=True, required=True, help="An accepted aud. Repeatable.")
@@ -33,14 +33,15 @@ def issuer() -> None:
 @click.option("--clock-skew-secs", type=Time("s", whole=True), help="30s by default.")
 @click.option("--jwks-refresh-secs", type=Time("s", whole=True), help="5m by default.")
 @click.option(
-    "--ca-file",
+    "--ca",
+    "ca_file",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
     metavar="FILE",
     help="The authorities of the provider's server. The file's content is sent.",
 )
 @output_option
 @pass_session
-def add(
+def create(
     session: CliSession,
     /,
     tenant: str,
@@ -74,13 +75,13 @@ def list_(session: CliSession, tenant: str, output: str) -> None:
     show_rows(output, found, ("issuer", "audiences", "prefix", "claim_mappings"))
 
 
-@issuer.command("remove")
+@issuer.command("delete")
 @click.argument("tenant")
 @click.argument("url", metavar="ISSUER")
 @yes_option
 @output_option
 @pass_session
-def remove(session: CliSession, tenant: str, url: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, tenant: str, url: str, yes: bool, output: str) -> None:
     """Stop trusting an identity provider. Its sessions and the tokens made with it end."""
     from rivven_client.admin import path
 

@@ -187,13 +187,13 @@ def rewrap(session: CliSession, output: str) -> None:
 
 @keys.command("reencrypt")
 @_topic
-@click.option("--follow", is_flag=True, help="Show the progress until it is finished.")
+@click.option("--wait/--no-wait", "follow", default=False, help="Show the progress until it is finished.")
 @output_option
 @pass_session
 def reencrypt(session: CliSession, topic: str, follow: bool, output: str) -> int:
     """Rewrite a topic under a new topic key, in the background; also what was stored in plain.
 
-    It goes on after a restart of the broker. `--follow` on a topic that is being re-encrypted starts nothing
+    It goes on after a restart of the broker. `--wait` on a topic that is being re-encrypted starts nothing
     anew.
     """
     from rivven_client.admin import path

@@ -1,4 +1,4 @@
-"""`rivven keys reencrypt --follow`: the progress of a re-encryption until it is finished."""
+"""`rivven keys reencrypt --wait`: the progress of a re-encryption until it is finished."""
 
 from __future__ import annotations
 

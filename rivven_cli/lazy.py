@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import click
 
+from rivven_cli.aliases import add_aliases
 from rivven_cli.connecting import add_connection_options
 
 
@@ -21,11 +22,12 @@ class CommandPlace(NamedTuple):
 
 
 class LazyGroup(click.Group):
-    """A click group that imports each command on first use. `places` maps names to their modules."""
+    """A click group that imports each command on first use. `sections` has them by heading and name."""
 
-    def __init__(self, *args: Any, places: dict[str, CommandPlace], **kwargs: Any) -> None:
+    def __init__(self, *args: Any, sections: dict[str, dict[str, CommandPlace]], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.places = places
+        self.sections = sections
+        self.places = {name: place for places in sections.values() for name, place in places.items()}
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.places)
@@ -37,6 +39,7 @@ class LazyGroup(click.Group):
         command = getattr(import_module(place.module), place.attribute)
         assert isinstance(command, click.Command)
         add_connection_options(command)
+        add_aliases(command, cmd_name, completing=ctx.resilient_parsing)
         return command
 
     def resolve_command(
@@ -48,6 +51,10 @@ class LazyGroup(click.Group):
             raise click.UsageError(f"No such command {args[0]!r}.{hint}", ctx)
         return super().resolve_command(ctx, args)
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, place.summary) for name, place in self.places.items()])
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Writes the commands under their headings, and then the options."""
+        width = max(map(len, self.places))
+        for heading, places in self.sections.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), place.summary) for name, place in places.items()])
+        click.Command.format_options(self, ctx, formatter)

@@ -14,56 +14,99 @@ from rivven_cli.lazy import CommandPlace, LazyGroup
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import ProfileError
 
-COMMANDS = {
-    "server": CommandPlace("rivven_cli.server", "server", "Run a broker, or prepare one (server init)."),
-    "demo": CommandPlace("rivven_cli.demo", "demo", "Fill a development broker with examples."),
-    "topic": CommandPlace("rivven_cli.topic", "topic", "Create, list, describe, alter and delete topics."),
-    "produce": CommandPlace("rivven_cli.produce", "produce", "Write records to a topic."),
-    "consume": CommandPlace("rivven_cli.consume", "consume", "Read records from topics."),
-    "query": CommandPlace("rivven_cli.query", "query", "Run SQL in which topics are tables."),
-    "group": CommandPlace("rivven_cli.group", "group", "List, describe, reset and delete consumer groups."),
-    "transaction": CommandPlace(
-        "rivven_cli.transaction", "transaction", "List and abort transactions, and delete ids."
-    ),
-    "cache": CommandPlace("rivven_cli.cache", "cache", "Create caches; get, put and remove their entries."),
-    "schema": CommandPlace("rivven_cli.schema", "schema", "Register, check, show and delete schemas."),
-    "connect": CommandPlace("rivven_cli.connect", "connect", "Run signed transforms and sources."),
-    "source": CommandPlace("rivven_cli.source", "source", "Show the state and lag of sources."),
-    "apply": CommandPlace("rivven_cli.apply", "apply", "Make topics, users and rights match a file."),
-    "export": CommandPlace("rivven_cli.apply", "export", "Print such a file of all that there is."),
-    "top": CommandPlace("rivven_cli.top", "top", "Watch topics, groups with lag, and connections."),
-    "bench": CommandPlace("rivven_cli.bench", "bench", "Measure what a cluster takes and gives."),
-    "doctor": CommandPlace("rivven_cli.doctor", "doctor", "Find out why a client cannot work, and the cure."),
-    "profile": CommandPlace("rivven_cli.profile", "profile", "Keep addresses and logins under names."),
-    "cluster": CommandPlace("rivven_cli.cluster", "cluster", "Show, grow, shrink and repair a cluster."),
-    "bridge": CommandPlace("rivven_cli.bridge", "bridge", "Copy topics and offsets from another cluster."),
-    "remote": CommandPlace("rivven_cli.remote", "remote", "Show and verify tiered storage and the backup."),
-    "tenant": CommandPlace("rivven_cli.tenant", "tenant", "Create, list, suspend and erase tenants."),
-    "namespace": CommandPlace("rivven_cli.namespace", "namespace", "Create, list and delete namespaces."),
-    "rules": CommandPlace("rivven_cli.rules", "rules", "Validate records, mask fields, find personal data."),
-    "wasm": CommandPlace("rivven_cli.wasm", "wasm", "Sign, import and revoke the modules of transforms."),
-    "transform": CommandPlace("rivven_cli.transform", "transform", "Deploy Wasm modules between topics."),
-    "acl": CommandPlace("rivven_cli.acl", "acl", "Add, list and remove ACLs."),
-    "role": CommandPlace("rivven_cli.role", "role", "Create roles; give them to users and groups."),
-    "rbac": CommandPlace("rivven_cli.rbac", "rbac", "Manage a tenant's policies, and who has its roles."),
-    "whoami": CommandPlace("rivven_cli.rbac", "whoami", "Show whom the broker takes you for."),
-    "authz": CommandPlace("rivven_cli.authz", "authz", "Explain decisions: why, who, and what somebody may."),
-    "user": CommandPlace("rivven_cli.user", "user", "Create, change, list and delete users."),
-    "auth": CommandPlace("rivven_cli.auth", "auth", "Hash passwords; create, list and revoke API tokens."),
-    "policy": CommandPlace("rivven_cli.policy", "policy", "Check Cedar policies, and list those in force."),
-    "audit": CommandPlace("rivven_cli.audit", "audit", "Verify, follow, search and export audit logs."),
-    "quota": CommandPlace("rivven_cli.quota", "quota", "Set, list and remove quotas."),
-    "session": CommandPlace("rivven_cli.sessions", "session", "List and end the sessions of clients."),
-    "revocation": CommandPlace("rivven_cli.revocation", "revocation", "Revoke certificates and JWTs."),
-    "keys": CommandPlace("rivven_cli.keys", "keys", "Keys of encrypted storage: rotate, re-encrypt, shred."),
-    "tls": CommandPlace("rivven_cli.tls", "tls", "Make, show and check certificates."),
-    "log": CommandPlace("rivven_cli.log", "log", "Verify and dump log files of a stopped broker."),
-    "config": CommandPlace("rivven_cli.config", "config", "Check and show configuration."),
-    "version": CommandPlace("rivven_cli.version", "version", "Print the version."),
-    "completion": CommandPlace(
-        "rivven_cli.completion", "completion", "Print the completion script of a shell."
-    ),
+SECTIONS = {
+    "Everyday": {
+        "server": CommandPlace("rivven_cli.server", "server", "Run a broker, or prepare one (server init)."),
+        "topic": CommandPlace(
+            "rivven_cli.topic", "topic", "Create, list, describe, alter and delete topics."
+        ),
+        "produce": CommandPlace("rivven_cli.produce", "produce", "Write records to a topic."),
+        "consume": CommandPlace("rivven_cli.consume", "consume", "Read records from topics."),
+        "group": CommandPlace(
+            "rivven_cli.group", "group", "List, describe, reset and delete consumer groups."
+        ),
+        "query": CommandPlace("rivven_cli.query", "query", "Run SQL in which topics are tables."),
+        "schema": CommandPlace("rivven_cli.schema", "schema", "Create, check, describe and delete schemas."),
+        "demo": CommandPlace("rivven_cli.demo", "demo", "Fill a development broker with examples."),
+    },
+    "Setup": {
+        "profile": CommandPlace("rivven_cli.profile", "profile", "Keep addresses and logins under names."),
+        "config": CommandPlace("rivven_cli.config", "config", "Check and show configuration."),
+        "apply": CommandPlace("rivven_cli.apply", "apply", "Make topics, users and rights match a file."),
+        "export": CommandPlace("rivven_cli.apply", "export", "Print such a file of all that there is."),
+        "completion": CommandPlace(
+            "rivven_cli.completion", "completion", "Print the completion script of a shell."
+        ),
+        "version": CommandPlace("rivven_cli.version", "version", "Print the version."),
+    },
+    "Diagnosis": {
+        "doctor": CommandPlace(
+            "rivven_cli.doctor", "doctor", "Find out why a client cannot work, and the cure."
+        ),
+        "top": CommandPlace("rivven_cli.top", "top", "Watch topics, groups with lag, and connections."),
+        "bench": CommandPlace("rivven_cli.bench", "bench", "Measure what a cluster takes and gives."),
+        "log": CommandPlace("rivven_cli.log", "log", "Verify and dump log files of a stopped broker."),
+    },
+    "Data": {
+        "rules": CommandPlace(
+            "rivven_cli.rules", "rules", "Validate records, mask fields, find personal data."
+        ),
+        "cache": CommandPlace(
+            "rivven_cli.cache", "cache", "Create caches; get, put and remove their entries."
+        ),
+        "transaction": CommandPlace(
+            "rivven_cli.transaction", "transaction", "List and abort transactions, and delete ids."
+        ),
+        "transform": CommandPlace("rivven_cli.transform", "transform", "Deploy Wasm modules between topics."),
+        "wasm": CommandPlace("rivven_cli.wasm", "wasm", "Sign, import and revoke the modules of transforms."),
+        "source": CommandPlace("rivven_cli.source", "source", "Show the state and lag of sources."),
+        "connect": CommandPlace("rivven_cli.connect", "connect", "Run signed transforms and sources."),
+    },
+    "Users and logins": {
+        "whoami": CommandPlace("rivven_cli.rbac", "whoami", "Show whom the broker takes you for."),
+        "user": CommandPlace("rivven_cli.user", "user", "Create, change, list and delete users."),
+        "auth": CommandPlace(
+            "rivven_cli.auth", "auth", "Hash passwords; create, list and revoke API tokens."
+        ),
+        "session": CommandPlace("rivven_cli.sessions", "session", "List and end the sessions of clients."),
+        "revocation": CommandPlace("rivven_cli.revocation", "revocation", "Revoke certificates and JWTs."),
+    },
+    "Rights": {
+        "role": CommandPlace("rivven_cli.role", "role", "Create roles; give them to users and groups."),
+        "acl": CommandPlace("rivven_cli.acl", "acl", "Create, list and delete ACLs."),
+        "authz": CommandPlace(
+            "rivven_cli.authz", "authz", "Explain decisions: why, who, and what somebody may."
+        ),
+        "policy": CommandPlace(
+            "rivven_cli.policy", "policy", "Check Cedar policies, and list those in force."
+        ),
+    },
+    "Tenants and quotas": {
+        "tenant": CommandPlace("rivven_cli.tenant", "tenant", "Create, list, suspend and erase tenants."),
+        "namespace": CommandPlace("rivven_cli.namespace", "namespace", "Create, list and delete namespaces."),
+        "rbac": CommandPlace("rivven_cli.rbac", "rbac", "Manage a tenant's policies, and who has its roles."),
+        "quota": CommandPlace("rivven_cli.quota", "quota", "Alter, list and delete quotas."),
+    },
+    "Clusters": {
+        "cluster": CommandPlace("rivven_cli.cluster", "cluster", "Show, grow, shrink and repair a cluster."),
+        "bridge": CommandPlace(
+            "rivven_cli.bridge", "bridge", "Copy topics and offsets from another cluster."
+        ),
+        "remote": CommandPlace(
+            "rivven_cli.remote", "remote", "Show and verify tiered storage and the backup."
+        ),
+    },
+    "Encryption and audit": {
+        "tls": CommandPlace("rivven_cli.tls", "tls", "Make, show and check certificates."),
+        "keys": CommandPlace(
+            "rivven_cli.keys", "keys", "Keys of encrypted storage: rotate, re-encrypt, shred."
+        ),
+        "audit": CommandPlace("rivven_cli.audit", "audit", "Verify, follow, search and export audit logs."),
+    },
 }
+"""The commands under the headings of --help."""
+
+COMMANDS = {name: place for places in SECTIONS.values() for name, place in places.items()}
 
 
 def _version(ctx: click.Context, _option: click.Parameter, wanted: bool) -> None:
@@ -76,7 +119,7 @@ def _version(ctx: click.Context, _option: click.Parameter, wanted: bool) -> None
 
 @click.group(
     cls=LazyGroup,
-    places=COMMANDS,
+    sections=SECTIONS,
     params=connection_options(),
     no_args_is_help=True,
     context_settings={"help_option_names": ["-h", "--help"]},

@@ -37,7 +37,7 @@ def profile() -> None:
 @click.option("--password-env", metavar="NAME", help="An environment variable that holds the password.")
 @click.option("--tls/--no-tls", default=None, help="Whether to encrypt; on with a user or a certificate.")
 @click.option("--ca", type=_FILE, metavar="FILE", help="The authority that signed the brokers' certificates.")
-@click.option("--cert", type=_FILE, metavar="FILE", help="The client certificate.")
+@click.option("--certificate", "cert", type=_FILE, metavar="FILE", help="The client certificate.")
 @click.option("--key", type=_FILE, metavar="FILE", help="Its key.")
 @click.option(
     "--admin-url", metavar="URL", help="The Admin API. The broker is asked for it, unless this is ''."

@@ -1,4 +1,4 @@
-"""`rivven quota`: set, list, remove - how much users, clients, addresses and topics may use."""
+"""`rivven quota`: alter, list, delete - how much users, clients, addresses and topics may use."""
 
 from __future__ import annotations
 
@@ -30,27 +30,27 @@ def entity_options(command: Any) -> Any:
 
 @click.group()
 def quota() -> None:
-    """Set, list and remove quotas. Whoever is above one is throttled, never refused."""
+    """Alter, list and delete quotas. Whoever is above one is throttled, never refused."""
 
 
-@quota.command("set")
+@quota.command("alter")
 @entity_options
 @click.argument("values", metavar="QUOTA=NUMBER...", nargs=-1, required=True)
 @output_option
 @pass_session
-def set_(session: CliSession, /, values: tuple[str, ...], output: str, **entity: str | None) -> None:
+def alter(session: CliSession, /, values: tuple[str, ...], output: str, **entity: str | None) -> None:
     """Set quotas: producer_byte_rate, consumer_byte_rate, request_percentage, controller_mutation_rate,
     connection_creation_rate. A byte rate may be written as 10MiB."""
     _alter(session, _named(entity), dict(_value(text) for text in values), "set", output)
 
 
-@quota.command("remove")
+@quota.command("delete")
 @entity_options
 @click.argument("names", metavar="QUOTA...", nargs=-1, required=True)
 @output_option
 @pass_session
-def remove(session: CliSession, /, names: tuple[str, ...], output: str, **entity: str | None) -> None:
-    """Remove quotas."""
+def delete(session: CliSession, /, names: tuple[str, ...], output: str, **entity: str | None) -> None:
+    """Delete quotas."""
     _alter(session, _named(entity), dict.fromkeys(names), "removed", output)
 
 

@@ -34,26 +34,26 @@ def rbac() -> None:
     """
 
 
-@rbac.command("add")
+@rbac.command("create")
 @_role
 @_action
 @_object
 @output_option
 @pass_session
-def add(session: CliSession, role: str, action: str, object_: str, output: str) -> None:
-    """Add a policy: rivven rbac add role:shipping stream.subscribe stream:acme/prod/orders."""
+def create(session: CliSession, role: str, action: str, object_: str, output: str) -> None:
+    """Create a policy: rivven rbac create role:shipping stream.subscribe stream:acme/prod/orders."""
     _api(session).add(role, action, object_)
     done(output, f"{role} has {action} on {object_}", {"subject": role, "action": action, "object": object_})
 
 
-@rbac.command("remove")
+@rbac.command("delete")
 @_role
 @_action
 @_object
 @output_option
 @pass_session
-def remove(session: CliSession, role: str, action: str, object_: str, output: str) -> None:
-    """Remove a policy. The role keeps its members."""
+def delete(session: CliSession, role: str, action: str, object_: str, output: str) -> None:
+    """Delete a policy. The role keeps its members."""
     _api(session).remove(role, action, object_)
     facts = session.with_unheard(output, {"subject": role, "action": action, "object": object_})
     done(output, f"removed {action} on {object_} from {role}", facts)
@@ -71,25 +71,25 @@ def list_(session: CliSession, groupings: bool, output: str) -> None:
         show_rows(output, _api(session).policies(), ("subject", "action", "object"))
 
 
-@rbac.command("assign")
+@rbac.command("grant")
 @_role
 @_members
 @output_option
 @pass_session
-def assign(session: CliSession, role: str, members: tuple[str, ...], output: str) -> None:
-    """Give users and groups a role: rivven rbac assign role:shipping user:bob."""
+def grant(session: CliSession, role: str, members: tuple[str, ...], output: str) -> None:
+    """Give users and groups a role: rivven rbac grant role:shipping user:bob."""
     api = _api(session)
     for member in members:
         api.assign(role, member)
     done(output, f"assigned {role} to {', '.join(members)}", {"role": role, "assigned": list(members)})
 
 
-@rbac.command("unassign")
+@rbac.command("revoke")
 @_role
 @_members
 @output_option
 @pass_session
-def unassign(session: CliSession, role: str, members: tuple[str, ...], output: str) -> None:
+def revoke(session: CliSession, role: str, members: tuple[str, ...], output: str) -> None:
     """Take a role from users and groups. Their next request is decided anew."""
     api = _api(session)
     for member in members:

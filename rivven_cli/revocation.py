@@ -1,4 +1,4 @@
-"""`rivven revocation`: add, list and remove revocations of externally issued certificates and JWTs.
+"""`rivven revocation`: create, list and delete revocations of externally issued certificates and JWTs.
 
 Rivven's own users and tokens are revoked with `rivven user delete` and `rivven auth token revoke`.
 """
@@ -20,7 +20,7 @@ def revocation() -> None:
     """Revoke certificates and JWTs, list revocations, take them back."""
 
 
-@revocation.command("add")
+@revocation.command("create")
 @click.option(
     "--certificate",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
@@ -37,7 +37,7 @@ def revocation() -> None:
 @click.option("--forget-after", metavar="TIME", help="When it has ended by itself: a time, or 90d from now.")
 @output_option
 @pass_session
-def add(
+def create(
     session: CliSession,
     certificate: Path | None,
     fingerprint: str | None,
@@ -84,12 +84,12 @@ def list_(session: CliSession, output: str) -> None:
     show_rows(output, list_revocations(session.admin), ("id", "kind", "value", "issuer", "reason"))
 
 
-@revocation.command("remove")
+@revocation.command("delete")
 @click.argument("key", metavar="ID")
 @yes_option
 @output_option
 @pass_session
-def remove(session: CliSession, key: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, key: str, yes: bool, output: str) -> None:
     """Take a revocation back."""
     from rivven_client.revocations import delete_revocation
 

@@ -38,7 +38,7 @@ FILE_BYTES_MAX = 2 << 20
 _WORDS = ("added", "changed", "removed")
 _LACKING = (
     ("no such page", "no rules on data"),
-    ("not with this method", "no `rules add` and no `rules remove`"),
+    ("not with this method", "no `rules create` and no `rules delete`"),
     ("body.dry_run: Extra inputs", "no dry run for rules"),
 )
 """Error texts of older nodes, each with the missing feature that it indicates."""
@@ -169,7 +169,7 @@ def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -
         _change(session, output, partial(replace_rules, session.admin, documents or []), **options)
 
 
-@rules.command("add")
+@rules.command("create")
 @_file_option
 @_revision_option
 @_lift_option
@@ -177,7 +177,7 @@ def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -
 @yes_option
 @output_option
 @pass_session
-def add(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
+def create(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
     """Add the rules of a file, or replace those of the same names. The other rules stay."""
     from rivven_client.data_rules import patch_rules
 
@@ -185,14 +185,14 @@ def add(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> 
         _change(session, output, partial(patch_rules, session.admin, documents or [], ()), **options)
 
 
-@rules.command("remove")
+@rules.command("delete")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @dry_run_option
 @yes_option
 @output_option
 @pass_session
-def remove(session: CliSession, /, names: tuple[str, ...], output: str, **options: Any) -> None:
-    """Remove rules by name, which lifts their masks. The other rules stay."""
+def delete(session: CliSession, /, names: tuple[str, ...], output: str, **options: Any) -> None:
+    """Delete rules by name, which lifts their masks. The other rules stay."""
     from rivven_client.data_rules import patch_rules
 
     _change(session, output, partial(patch_rules, session.admin, (), names), **options)

@@ -64,7 +64,7 @@ def _file_options(command: Command) -> Command:
 
 @click.group()
 def schema() -> None:
-    """Register, check, show and delete schemas."""
+    """Create, check, describe and delete schemas."""
 
 
 schema.add_command(import_)
@@ -115,7 +115,7 @@ def contexts(session: CliSession, output: str) -> None:
 @context_option
 @output_option
 @pass_session
-def get(
+def describe(
     session: CliSession,
     subject: str | None,
     version: int | None,
@@ -146,7 +146,7 @@ def get(
 @context_option
 @output_option
 @pass_session
-def register(
+def create(
     session: CliSession,
     subject: str,
     file: Path,

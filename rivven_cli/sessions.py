@@ -1,4 +1,4 @@
-"""`rivven session`: list, kill - who is connected to a running broker."""
+"""`rivven session`: list, delete - who is connected to a running broker."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ def list_(session: CliSession, principal: str | None, output: str) -> None:
     everywhere.report_gaps()
 
 
-@session.command("kill")
+@session.command("delete")
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @click.option("--principal", metavar="NAME", help="Every session of user:NAME.")
 @yes_option
 @dry_run_option
 @output_option
 @pass_session
-def kill(
+def delete(
     session: CliSession, ids: tuple[str, ...], principal: str | None, yes: bool, dry_run: bool, output: str
 ) -> None:
     """End sessions; answers in flight leave first. The client may connect again: to keep it out, disable the

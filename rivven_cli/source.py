@@ -30,11 +30,11 @@ def list_sources(session: CliSession, output: str) -> None:
     show_rows(output, rows, _COLUMNS)
 
 
-@source.command("forget")
+@source.command("delete")
 @click.argument("name")
 @output_option
 @pass_session
-def forget(session: CliSession, name: str, output: str) -> None:
+def delete(session: CliSession, name: str, output: str) -> None:
     """Take the retired source NAME off the list and out of the metrics. Its slot and topics stay."""
     sources.forget_source(session.admin, name)
     done(output, f"forgot the source {name}", {"name": name})

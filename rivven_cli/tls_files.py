@@ -64,7 +64,8 @@ def inspect(files: tuple[Path, ...], output: str) -> None:
 @click.command("expiry")
 @_files
 @click.option(
-    "--within",
+    "--expires-within",
+    "within",
     default="30d",
     show_default=True,
     type=DURATION_DAYS,
@@ -74,7 +75,7 @@ def inspect(files: tuple[Path, ...], output: str) -> None:
 def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
     """When every certificate of PEM files ends: whole chains and bundles, the first to end first.
 
-    Exits with 1 when one has ended, ends within --within or is not valid yet, for monitoring.
+    Exits with 1 when one has ended, ends within --expires-within or is not valid yet, for monitoring.
     """
     from rivven.tls.inspection import CertificateFileError, certificate_facts
 
@@ -114,7 +115,8 @@ def expiry(files: tuple[Path, ...], within: float, output: str) -> int:
     help="Whom clients trust: connect to every listener's certificate as a strict client would.",
 )
 @click.option(
-    "--within",
+    "--expires-within",
+    "within",
     default="30d",
     show_default=True,
     type=DURATION_DAYS,

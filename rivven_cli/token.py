@@ -33,9 +33,7 @@ def token() -> None:
     metavar="ENTRY",
     help="A ceiling: role:NAME or topic:orders-*:produce,describe. Repeatable.",
 )
-@click.option(
-    "--allow-cidr", "cidrs", multiple=True, metavar="RANGE", help="Where it works from. Repeatable."
-)
+@click.option("--network", "cidrs", multiple=True, metavar="CIDR", help="Where it works from. Repeatable.")
 @output_option
 @pass_session
 def create(

@@ -60,13 +60,13 @@ def topic() -> None:
     help="Replicas of each; the broker's default if not given.",
 )
 @click.option(
-    "--config",
+    "--set",
     "settings",
     multiple=True,
     metavar="NAME=VALUE",
     help="As retention.ms=7d or segment.bytes=1GiB; repeatable.",
 )
-@click.option("--validate-only", "--dry-run", is_flag=True, help="Only check whether it could be created.")
+@click.option("--dry-run", "validate_only", is_flag=True, help="Only check whether it could be created.")
 @output_option
 @pass_session
 def create(
@@ -82,7 +82,7 @@ def create(
     """Create topics with the same settings. One that is refused does not stop the others."""
     from rivven_client.topics import create_topic
 
-    config = plain_settings(name_values(settings, "--config"))
+    config = plain_settings(name_values(settings, "--set"))
     made, failures = [], []
     for each in dict.fromkeys((name, *more)):
         try:
@@ -184,7 +184,6 @@ def _local_starts(session: CliSession, name: str) -> dict[int, int]:
 @click.argument("name", shell_complete=topics)
 @click.option(
     "--set",
-    "--config",
     "settings",
     multiple=True,
     metavar="NAME=VALUE",
@@ -194,7 +193,12 @@ def _local_starts(session: CliSession, name: str) -> dict[int, int]:
     "--unset", "removed", multiple=True, metavar="NAME", help="Go back to the broker's default; repeatable."
 )
 @click.option(
-    "--replicas", type=click.IntRange(1), metavar="N", help="Replicas of each partition, in a cluster."
+    "--replication-factor",
+    "-r",
+    "replicas",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Replicas of each partition, in a cluster.",
 )
 @dry_run_option
 @output_option
@@ -214,11 +218,11 @@ def alter(
     changes = plain_settings(name_values(settings, "--set"))
     if replicas is not None:
         if changes or removed:
-            raise click.UsageError("--replicas does not go with --set or --unset.")
+            raise click.UsageError("--replication-factor does not go with --set or --unset.")
         _alter_replicas(session, name, replicas, dry_run, output)
         return
     if not changes and not removed:
-        raise click.UsageError("Nothing to change: give --set, --unset or --replicas.")
+        raise click.UsageError("Nothing to change: give --set, --unset or --replication-factor.")
     if dry_run:
         from rivven_client import trials
 

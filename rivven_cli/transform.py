@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from rivven_cli.aliases import TransformCommand
 from rivven_cli.amounts import DURATION_MS, Size
 from rivven_cli.output import FORMATS, confirm, done, output_option, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
@@ -24,11 +25,16 @@ def transform() -> None:
 transform.add_command(try_module)
 
 
-@transform.command("deploy")
+@transform.command("create", cls=TransformCommand)
 @click.argument("name")
-@click.option("--input", required=True, metavar="TOPIC", help="The topic that it reads.")
+@click.option("--input-topic", "input", required=True, metavar="TOPIC", help="The topic that it reads.")
 @click.option(
-    "--output", "outputs", required=True, multiple=True, metavar="TOPIC", help="What it writes; repeatable."
+    "--output-topic",
+    "outputs",
+    required=True,
+    multiple=True,
+    metavar="TOPIC",
+    help="What it writes; repeatable.",
 )
 @click.option("--module", metavar="NAME", help="The imported module; by default NAME.")
 @click.option("--version", type=click.IntRange(1), metavar="N", help="Of the module; by default the highest.")
@@ -46,9 +52,9 @@ transform.add_command(try_module)
 @click.option("--memory", "memory_bytes", type=Size(1), help="Of the guest; by default 64MiB.")
 @click.option("--max-output", "output_bytes", type=Size(1), help="For each batch; by default 32MiB.")
 @click.option("--time", "timeout_ms", type=DURATION_MS, help="For each batch; by default 10s.")
-@click.option("-o", "--format", "form", type=click.Choice(FORMATS), default="table", help="Output format.")
+@click.option("-o", "form", type=click.Choice(FORMATS), default="table", help="Output format.")
 @pass_session
-def deploy(session: CliSession, /, name: str, form: str, **options: Any) -> None:
+def create(session: CliSession, /, name: str, form: str, **options: Any) -> None:
     """Deploy the transform NAME, or replace it. It has at most your rights, as they are at each moment."""
     if options["dead_letter"]:
         options["on_error"] = options["on_error"] or "dead_letter"

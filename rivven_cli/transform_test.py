@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from rivven_cli.aliases import TransformCommand
 from rivven_cli.amounts import Size, Time
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import show_next, text_or_base64
@@ -22,23 +23,28 @@ if TYPE_CHECKING:
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False)
 
 
-@click.command("test")
+@click.command("test", cls=TransformCommand)
 @click.argument("module", type=_FILE)
 @click.argument("files", nargs=-1, type=_FILE)
 @click.option("--vendor", type=_FILE, required=True, help="The public key of the vendor who signed MODULE.")
 @click.option("--json", "as_json", is_flag=True, help="Each line is a record as `consume -o json` prints it.")
 @click.option("--key-separator", metavar="TEXT", help="Split each line into key and value at its first TEXT.")
-@click.option("--input", "input_topic", default="input", metavar="TOPIC", help="The name that MODULE sees.")
 @click.option(
-    "--output", "outputs", multiple=True, default=["output"], metavar="TOPIC", help="The same; repeatable."
+    "--input-topic", "input_topic", default="input", metavar="TOPIC", help="The name that MODULE sees."
 )
-@click.option("--fuel", type=click.IntRange(1), help="As for `deploy`.")
-@click.option("--memory", "memory_bytes", type=Size(1, 2**32), help="As for `deploy`.")
-@click.option("--max-output", "output_bytes", type=Size(1, 2**30), help="As for `deploy`.")
-@click.option("--time", "seconds", type=Time("s", 0.001, 3600, bare=False), help="As for `deploy`.")
 @click.option(
-    "-o", "--format", "form", type=click.Choice(["json", "yaml"]), default="json", help="Output format."
+    "--output-topic",
+    "outputs",
+    multiple=True,
+    default=["output"],
+    metavar="TOPIC",
+    help="The same; repeatable.",
 )
+@click.option("--fuel", type=click.IntRange(1), help="As for `create`.")
+@click.option("--memory", "memory_bytes", type=Size(1, 2**32), help="As for `create`.")
+@click.option("--max-output", "output_bytes", type=Size(1, 2**30), help="As for `create`.")
+@click.option("--time", "seconds", type=Time("s", 0.001, 3600, bare=False), help="As for `create`.")
+@click.option("-o", "form", type=click.Choice(["json", "yaml"]), default="json", help="Output format.")
 def try_module(
     module: Path,
     files: tuple[Path, ...],

@@ -140,11 +140,11 @@ def list_(session: CliSession, output: str) -> None:
     show_rows(output, rows, ("user", "mechanisms"))
 
 
-@user.command("show")
+@user.command("describe")
 @click.argument("name")
 @output_option
 @pass_session
-def show(session: CliSession, name: str, output: str) -> None:
+def describe(session: CliSession, name: str, output: str) -> None:
     """Show a user: enabled or not, super user or not, groups, roles of the users file, mechanisms."""
     from rivven_client.admin import path
 
@@ -208,7 +208,7 @@ def groups(
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a user; its sessions, tokens and roles end. ACLs that name it stay; see `rivven acl remove`."""
+    """Delete a user; its sessions, tokens and roles end. ACLs that name it stay; see `rivven acl delete`."""
     if dry_run:
         from rivven_client import trials
         from rivven_client.security import list_rules

@@ -72,7 +72,7 @@ def keygen(name: Path, output: str) -> None:
 @click.option("--key-password-file", type=_FILE, help="Its password, if it has one; - is standard input.")
 @click.option("--name", required=True, help="The module's name.")
 @click.option("--version", type=_VERSION, required=True, help="The module's version.")
-@click.option("--to", type=_FILE, help="Write the signed module here, and leave FILE as it is.")
+@click.option("--out", "to", type=_FILE, help="Write the signed module here, and leave FILE as it is.")
 @output_option
 def sign(
     file: Path,
@@ -175,13 +175,13 @@ def list_(session: CliSession, revoked: bool, output: str) -> None:
     show_rows(output, found, ("name", "version", "size", "vendor", "sha256", "problem"))
 
 
-@wasm.command("remove")
+@wasm.command("delete")
 @click.argument("name")
 @click.option("--version", type=_VERSION, required=True, help="The module's version.")
 @output_option
 @pass_session
-def remove(session: CliSession, name: str, version: int, output: str) -> None:
-    """Remove a module that no transform uses. It can be imported again."""
+def delete(session: CliSession, name: str, version: int, output: str) -> None:
+    """Delete a module that no transform uses. It can be imported again."""
     from rivven_client.admin import path
 
     session.admin.delete(path("wasm", "modules", name, str(version)))

@@ -69,7 +69,7 @@ _INSTEAD = {
         r"delegation\.token\.((secret|master)\.key|expiry\.check\.interval\.ms)"
     ),
     "no password is a setting of the broker; leave it out": r"password\.encoder\..*",
-    "use `rivven quota set`": r"quota\.(producer|consumer)\.default|client\.quota\.callback\.class",
+    "use `rivven quota alter`": r"quota\.(producer|consumer)\.default|client\.quota\.callback\.class",
     "the windows of quotas are fixed; leave it out": r"(.*\.)?quota\.window\..*",
     "use limits: {max_connections_per_ip: N}, which holds for every address": (
         r"max\.connections\.per\.ip\.overrides"

@@ -22,7 +22,7 @@ from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
 from rivven.types import WILDCARD, Operation, PatternType, ResourceType
 
 ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
-"""Resources `rivven acl add` takes; for others only a role is advised."""
+"""Resources `rivven acl create` takes; for others only a role is advised."""
 
 
 class Remedy(Struct, frozen=True):
@@ -95,7 +95,7 @@ def _too_wide(member: str, action: Action) -> str:
     """Returns why no ACL or role can allow exactly this action, or "" if one can."""
     word = TYPE_WORDS[action.resource_type]
     if action.operation in RBAC_ACTIONS.values():
-        return "Only the roles of a tenant hold this right. `rivven rbac add` gives it to one."
+        return "Only the roles of a tenant hold this right. `rivven rbac create` gives it to one."
     if action.resource_name == WILDCARD:
         if (action.operation, action.resource_type) == (Operation.WRITE, ResourceType.TOPIC):
             return (
@@ -114,7 +114,7 @@ def _too_wide(member: str, action: Action) -> str:
 
 def _rule(member: str, action: Action, host: str) -> Remedy:
     text = f"an ACL that allows {_described(action)} to {member}"
-    command = f"rivven acl add --principal {_quoted(member)} --resource {_quoted(_resource(action))}"
+    command = f"rivven acl create --principal {_quoted(member)} --resource {_quoted(_resource(action))}"
     command += f" --action {_verb(action)} --allow"
     if WILDCARD in action.resource_name:
         command += " --pattern literal"

@@ -27,7 +27,7 @@ from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refuse
 _NOT_IN_FILES = {
     "exports": "the export of {topic} to {to}; see `rivven topic export`",
     "imports": "the import of {source} as {alias}; see `rivven topic import`",
-    "transforms": "the transform {name}; see `rivven transform deploy`",
+    "transforms": "the transform {name}; see `rivven transform create`",
     "bridge-consents": "the consent to the bridge {name}; see `rivven bridge allow`",
 }
 _SIGNS = {"create": ("+", "green"), "change": ("~", "yellow"), "delete": ("-", "red")}

@@ -172,7 +172,7 @@ def test_a_restored_backup(site):
 def test_a_partition_without_a_leader(site):
     site.found()
     site.types("rivven consume orders --group readers --from-beginning --exit-at-end")
-    site.types("rivven topic alter orders --replicas 1\nrivven cluster status --wait")
+    site.types("rivven topic alter orders --replication-factor 1\nrivven cluster status --wait")
     site.lose(2)
     until(lambda: site.nodes("state")[2] == "down")
     rows = site.json("rivven topic describe orders")["partitions"]

@@ -58,14 +58,14 @@ def test_a_watch_moves_from_node_to_node(site):
 def test_a_topic_with_one_copy_is_named_until_it_has_three(site):
     site.types("rivven topic create lonely --replication-factor 1")
     until(lambda: b"lonely" in site.web().get("/v1/cluster").text)  # Another node may have made it.
-    assert len(site.json("rivven topic alter lonely --replicas 3 --dry-run")[0]["after"]) == 3
-    site.types("rivven topic alter lonely --replicas 4", code=16)
+    assert len(site.json("rivven topic alter lonely --replication-factor 3 --dry-run")[0]["after"]) == 3
+    site.types("rivven topic alter lonely --replication-factor 4", code=16)
     assert "lonely" in site.json("rivven cluster status")["few_copies"]["names"]
     with client(site, 1) as admin:
         user = admin.create_user()
         admin.allow(user.user, Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
     assert b"lonely" not in site.web().as_user(user).get("/v1/cluster").text
-    site.types("rivven topic alter lonely --replicas 3")
+    site.types("rivven topic alter lonely --replication-factor 3")
     assert "lonely" not in site.json("rivven cluster status --wait")["few_copies"]["names"]
     wanted = {"event_type": "cluster_change", "resource": "topic:lonely", "result": "success"}
     wait_for(site.machines[1], lambda event: wanted.items() <= event.items(), 2)
@@ -100,7 +100,7 @@ def test_sessions_are_found_and_ended_on_every_node(site):
         assert user.user in site.types("rivven top --count 1 --interval 0.2")
         [live] = site.json(f"rivven session list --principal {user.user}")
         assert live["id"].startswith("3/")
-        site.types(f"rivven session kill --principal {user.user} --yes")
+        site.types(f"rivven session delete --principal {user.user} --yes")
         until(lambda: not site.json(f"rivven session list --principal {user.user}"))
 
 

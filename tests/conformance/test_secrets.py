@@ -113,7 +113,7 @@ def test_no_secret_is_found_anywhere(
     found.secrets += pem_lines(broker.pki.key)
     shown = execute([RIVVEN, "config", "show", broker.config_path], timeout=30, text=False)
     assert shown.returncode == 0, shown.stderr
-    found.hear("rivven config show", shown.stdout)
+    found.hear("rivven config describe", shown.stdout)
     found.hear("metrics", web_of(broker).get("/metrics").text)
     found.hear("processes", command_lines(broker.pid))
     assert broker.stop() == 0, broker.tail()

@@ -60,7 +60,11 @@ PAGES = {
     "roles": ("roles", "Reads the clicks", "built-in"),
     "role": ("role?name=analyst", "topic:clickstream", "group:analysts"),
     "rights": ("rights?principal=alice", "topic:clickstream allow", "topic:payments deny"),
-    "denials": ("denials?principal=alice&action=consume&resource=topic:inventory", "rivven acl add", "Why?"),
+    "denials": (
+        "denials?principal=alice&action=consume&resource=topic:inventory",
+        "rivven acl create",
+        "Why?",
+    ),
     "sessions": ("sessions", "warehouse-1", "rivven-console"),
     "audit": ("audit", "user:admin token_change", "topic:payments denied"),
     "expiry": ("expiry", "server.tls.cert_path", "Encryption key in 90 days", "Token in 5 days"),

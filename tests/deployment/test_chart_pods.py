@@ -189,7 +189,7 @@ def test_one_node_grows_into_three_racks(release):
     release.types(INSTALL + CREDENTIALS)
     with ledger(release):
         release.types(GROW.replace("=5", "=3"))
-        release.types("kubectl exec rivven-0 -- rivven topic alter ledger --replicas 3")
+        release.types("kubectl exec rivven-0 -- rivven topic alter ledger --replication-factor 3")
         assert [node["rack"] for node in status(release, 3)["nodes"]] == ["a", "b", None]
         lose_volumes(release, 0)
         release.roll_out()

@@ -245,9 +245,7 @@ def test_a_client_that_cannot_connect_says_what_the_page_quotes(stranger):
 
 @pytest.mark.nightly
 def test_a_refused_producer_says_what_the_page_quotes(stranger):
-    stranger.types(
-        "rivven topic create strict --config cleanup.policy=compact --config max.message.bytes=200"
-    )
+    stranger.types("rivven topic create strict --set cleanup.policy=compact --set max.message.bytes=200")
     alice = json.loads(stranger.types("rivven user create alice --generate -o json"))
     in_two_hours = int(time.time() + 7200) * 1000
     for text, settings, record in [

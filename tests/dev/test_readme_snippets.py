@@ -181,7 +181,7 @@ def test_encryption_at_rest(tmp_path: Path) -> None:
     with broker:
         printed = before.types(blocks()[KEYS])
         assert re.search(r"customers\b", printed)
-        before.types("rivven keys reencrypt --topic earlier --follow")
+        before.types("rivven keys reencrypt --topic earlier --wait")
         assert not holding(tmp_path / "data", secret)
         assert "does not cover:" in before.types(blocks()[SHREDDED]), "which only a valid certificate says"
         assert "customers" not in before.types("rivven topic list")

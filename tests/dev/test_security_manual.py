@@ -136,7 +136,7 @@ def test_the_guides_are_typed_at_a_broker(tmp_path: Path) -> None:
     with DevBroker(tmp_path) as broker:
         stranger = Stranger(broker)
         stranger.types(first_script("users.md").replace("passwd orders-app", "passwd orders-app --generate"))
-        assert "payments" in stranger.types("rivven user show orders-app")
+        assert "payments" in stranger.types("rivven user describe orders-app")
         stranger.types("rivven user create shipper --generate")
         stranger.types(first_script("authorisation.md"))
         assert "shipper" in stranger.types("rivven authz who-can consume topic:orders-eu")

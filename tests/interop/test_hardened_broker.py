@@ -218,9 +218,9 @@ def test_tokens(site):
 
 def test_acls(site):
     for line in (
-        "rivven acl add --principal user:producer-app --resource topic:orders --action produce --allow",
-        "rivven acl add --principal group:analytics-team --resource topic:events-* --action consume --allow",
-        'rivven acl add --principal user:suspicious --resource topic:* --action "*" --deny',
+        "rivven acl create --principal user:producer-app --resource topic:orders --action produce --allow",
+        "rivven acl create --principal group:analytics-team --resource topic:events-* --action consume --allow",
+        'rivven acl create --principal user:suspicious --resource topic:* --action "*" --deny',
         "rivven topic create orders",
     ):
         typed(site.broker, line)

@@ -26,7 +26,7 @@ This page is made from the code by `python tools/write_docs.py`; a test checks t
 The broker reads one YAML file at startup: `rivven server --config FILE`. It refuses an unknown key, a value
 of the wrong type or conflicting values, and names the file, the key and the reason.
 `rivven config check FILE` validates the file without starting a broker. It also reads the files that the
-configuration names, unless you pass `--keys-only`. `rivven config show FILE` prints the effective
+configuration names, unless you pass `--keys-only`. `rivven config describe FILE` prints the effective
 configuration, and `rivven config defaults` prints a commented file with every key.
 
 **Environment.** `RIVVEN_` and the key path in capitals, levels separated by two underscores, overrides the

@@ -36,7 +36,7 @@ def opened_properties(bridge: Bridge, secret: bytes) -> dict[str, str]:
     with suppress(InvalidTag, ValueError):
         plain = AESGCM(secret).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], bridge.bridge_id.bytes)
         return dict(json.loads(plain))
-    hint = f"give them again with: rivven bridge update {bridge.name} --from FILE"
+    hint = f"give them again with: rivven bridge alter {bridge.name} --from FILE"
     raise RivvenError(f"the credentials of the bridge do not open here; {hint}", ErrorCode.POLICY_VIOLATION)
 
 

@@ -39,7 +39,7 @@ _OF_EVERY_RIVVEN: Final = "encryption.enabled"
 """Only a Rivven too old for bridges returns this setting. It would serve masked records as the real ones."""
 
 _UNKNOWN_RULES: Final = "the source has rules that this version does not know: upgrade this cluster"
-_KEPT: Final = "under protect_masks it stays here as an ordinary rule, until `rivven rules remove` lifts it"
+_KEPT: Final = "under protect_masks it stays here as an ordinary rule, until `rivven rules delete` lifts it"
 
 STAMPS_MAX: Final = 32_767 // STAMP_LENGTH
 """The most stamps (digests that identify a topic's policy version) that fit into a Fetch's `rack_id`."""

@@ -22,7 +22,7 @@ Word = Annotated[str, Field(min_length=1, max_length=2 * TEXT_LENGTH_MAX)]
 
 
 class NewRule(Input):
-    """The words of `rivven acl add`."""
+    """The words of `rivven acl create`."""
 
     principal: Word
     resource: Word

@@ -86,7 +86,7 @@ def test_the_advice_is_a_rule_and_the_narrowest_role() -> None:
     world.store.put("orders-writer", Permit("topic:orders", ("produce",)))
     found = world.about("user:ann")
     assert {remedy.kind: remedy.command for remedy in found.remedies} == {
-        "acl": "rivven acl add --principal user:ann --resource topic:orders --action produce --allow",
+        "acl": "rivven acl create --principal user:ann --resource topic:orders --action produce --allow",
         "role": "rivven role grant orders-writer user:ann",
     }
     assert world.about("group:staff").remedies[1].command == "rivven role grant orders-writer group:staff"

@@ -280,7 +280,7 @@ def test_credentials_open_only_for_their_bridge_and_secret():
     for secret in (old, new):
         assert opened_properties(Bridge("west", ID, "", "", sealed, ()), secret) == properties
     for bridge_id, secret in ((THEIRS, old), (ID, b"x" * 32)):
-        with pytest.raises(RivvenError, match="rivven bridge update west"):
+        with pytest.raises(RivvenError, match="rivven bridge alter west"):
             opened_properties(Bridge("west", bridge_id, "", "", sealed, ()), secret)
 
 

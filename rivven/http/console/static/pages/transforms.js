@@ -13,7 +13,7 @@ export default function transforms(page) {
     ["Outputs", ({ outputs }) => badges(outputs)],
     ["Deployer", (row) => row.deployer],
     ["Lag", ({ lag }) => count(lag), "number"],
-  ], "No transforms to show. Deploy one with rivven transform deploy.");
+  ], "No transforms to show. Deploy one with rivven transform create.");
   page.every(5, rows.reload);
   return [heading("Transforms", "Lag is the number of input messages that a transform has not handled yet."), rows];
 }
