@@ -18,6 +18,7 @@ from rivven_cli.output import (
     show_one,
     show_rows,
     warn,
+    would,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -183,10 +184,20 @@ def export(session: CliSession, source: Path, output: str) -> None:
     show_default=True,
     help="How long to wait for the promotion.",
 )
+@dry_run_option
 @output_option
 @pass_session
-def promote(session: CliSession, name: str, force: bool, wait_ms: int, output: str) -> None:
+def promote(session: CliSession, name: str, force: bool, wait_ms: int, dry_run: bool, output: str) -> None:
     """Make the topics of the bridge NAME writable once all is copied. Stop the source's producers first."""
+    if dry_run:
+        session.admin.dry_run().post(path("bridges", name, "promote"), {"force": force})
+        lag = session.admin.get(path("bridges", name))["lag"]
+        would(
+            output,
+            f"promote the bridge {name}, whose lag is {'unknown' if lag is None else lag}",
+            {"name": name, "lag": lag},
+        )
+        return
     tell = cache(lambda text: warn(text) if text and output == "table" else None)
     found = bridges.promote(session.admin, name, force, wait_ms / 1000, tell)
     if found["note"]:
@@ -197,10 +208,15 @@ def promote(session: CliSession, name: str, force: bool, wait_ms: int, output: s
 @bridge.command("delete")
 @click.argument("name")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, name: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete the bridge NAME. Its mirrors become ordinary topics, with the records that they have."""
+    if dry_run:
+        session.admin.dry_run().delete(path("bridges", name))
+        would(output, f"delete the bridge {name}, and make its mirrors ordinary topics", {"name": name})
+        return
     confirm(f"Delete the bridge {name}? Its mirrors stay, take producers, and never follow again.", yes)
     bridges.delete(session.admin, name, session.timeout_s)
     done(output, f"deleted the bridge {name}; its topics stay", {"name": name})

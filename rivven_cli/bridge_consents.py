@@ -10,7 +10,16 @@ import click
 
 from rivven_cli.amounts import DURATION_MS
 from rivven_cli.client_directory import CLIENT_FILE, check_directory, write_directory
-from rivven_cli.output import confirm, done, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    would,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import path
 
@@ -111,10 +120,15 @@ def consents(session: CliSession, all_: bool, output: str) -> None:
 @click.command(short_help="At the source: end a consent.")
 @click.argument("name")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def revoke(session: CliSession, name: str, yes: bool, output: str) -> None:
+def revoke(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """At the source: end the consent NAME, and with it the bridge's connections."""
+    if dry_run:
+        session.admin.dry_run().delete(path("bridge-consents", name))
+        would(output, f"revoke the consent {name}", {"name": name})
+        return
     confirm(f"Revoke the consent {name}?", yes)
     ended = session.admin.delete(path("bridge-consents", name))
     done(output, f"revoked the consent {name}", session.with_unheard(output, ended))

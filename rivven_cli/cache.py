@@ -11,7 +11,7 @@ import click
 from rivven.text import visible
 from rivven_cli.amounts import DURATION_MS
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, output_option, show_rows, yes_option
+from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, would, yes_option
 from rivven_cli.session import CliSession, pass_session
 
 
@@ -57,13 +57,20 @@ def list_(session: CliSession, output: str) -> None:
 @cache.command("delete")
 @click.argument("name")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, name: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a cache with all its entries."""
     from rivven_client.cache import TOPIC_PREFIX
     from rivven_client.topics import delete_topic
 
+    if dry_run:
+        from rivven_client import trials
+
+        records = trials.delete_topic(session.connection, TOPIC_PREFIX + name)[1]
+        would(output, f"delete cache {name} with {records} records", {"cache": name, "records": records})
+        return
     confirm(f"Delete cache {name} with all its entries?", yes)
     delete_topic(session.connection, TOPIC_PREFIX + name)
     done(output, f"cache {name} deleted", {"cache": name, "deleted": True})
@@ -112,11 +119,16 @@ def put(session: CliSession, name: str, key: str, value: str | None, ttl: int | 
 @cache.command("remove")
 @click.argument("name")
 @click.argument("key")
+@dry_run_option
 @output_option
 @pass_session
-def remove(session: CliSession, name: str, key: str, output: str) -> None:
+def remove(session: CliSession, name: str, key: str, dry_run: bool, output: str) -> None:
     """Remove a key's value, if it has one."""
     from rivven_client.cache import entry_path
 
+    if dry_run:
+        session.admin.dry_run().delete(entry_path(name, key))
+        would(output, f"remove the value of {key}, if it has one", {"cache": name, "key": key})
+        return
     session.admin.delete(entry_path(name, key))
     done(output, "removed", {"cache": name, "key": key, "removed": True})

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from rivven_cli.amounts import Time
-from rivven_cli.output import confirm, done, output_option, show_rows, yes_option
+from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, would, yes_option
 from rivven_cli.session import CliSession, pass_session
 
 
@@ -79,12 +79,17 @@ def list_(session: CliSession, tenant: str, output: str) -> None:
 @click.argument("tenant")
 @click.argument("url", metavar="ISSUER")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, tenant: str, url: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, tenant: str, url: str, yes: bool, dry_run: bool, output: str) -> None:
     """Stop trusting an identity provider. Its sessions and the tokens made with it end."""
     from rivven_client.admin import path
 
+    if dry_run:
+        session.admin.dry_run().delete(path("tenants", tenant, "idp-issuers", url))
+        would(output, f"delete issuer {url}, and end its sessions", {"issuer": url})
+        return
     confirm(f"End all sessions of issuer {url}?", yes)
     session.admin.delete(path("tenants", tenant, "idp-issuers", url))
     done(output, f"issuer {url} removed", {"issuer": url})

@@ -16,7 +16,16 @@ from rivven_cli.completing import topics
 from rivven_cli.data_directory import data_dir_option, load_with_data
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.keys_follow import follow_reencryption
-from rivven_cli.output import confirm, done, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    would,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 
 LONG_SECONDS = 130.0
@@ -211,9 +220,10 @@ def reencrypt(session: CliSession, topic: str, follow: bool, output: str) -> int
 @keys.command("start-over")
 @_topic
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def start_over(session: CliSession, topic: str, yes: bool, output: str) -> None:
+def start_over(session: CliSession, topic: str, yes: bool, dry_run: bool, output: str) -> None:
     """Give a topic whose keys are lost new ones, so that it can be written again.
 
     Without its keys a topic takes and gives nothing: they may be in another copy of the key store. This gives
@@ -221,6 +231,10 @@ def start_over(session: CliSession, topic: str, yes: bool, output: str) -> None:
     """
     from rivven_client.admin import path
 
+    if dry_run:
+        session.admin.dry_run().post(path("keys", "start-over"), {"topic": topic})
+        would(output, f"give up the records of {topic} whose keys are lost", {"topic": topic})
+        return
     confirm(f"Give up the records of {topic} whose keys are lost?", yes)
     made = session.patient_admin(LONG_SECONDS).post(path("keys", "start-over"), {"topic": topic})
     done(output, f"{topic}: written under key {made['topic_key']}. {made['effect']}", made)
@@ -242,9 +256,12 @@ def start_over(session: CliSession, topic: str, yes: bool, output: str) -> None:
     help="Where the certificate is written; erasure-TOPIC.json by default.",
 )
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def shred(session: CliSession, topic: str, accept: bool, file: Path | None, yes: bool, output: str) -> None:
+def shred(
+    session: CliSession, topic: str, accept: bool, file: Path | None, yes: bool, dry_run: bool, output: str
+) -> None:
     """Delete a topic and destroy its keys, so that no copy of the data directory can be read again.
 
     Everything else is wrapped under a fresh key-encryption key, and the older ones are destroyed at the
@@ -253,13 +270,17 @@ def shred(session: CliSession, topic: str, accept: bool, file: Path | None, yes:
     """
     from rivven_client.admin import path
 
+    body = {"topic": topic, "accept_plaintext_history": accept}
     target = free_file(file or Path(f"erasure-{topic}.json"))
+    if dry_run:
+        session.patient_admin(LONG_SECONDS).dry_run().post(path("keys", "shred"), body)
+        would(output, f"shred {topic}, and all deleted topics of that name", {"topic": topic})
+        return
     confirm(
         f"Shred {topic}, and all deleted topics of that name? Nobody can bring them back, and older copies"
         " of the key store become useless.",
         yes,
     )
-    body = {"topic": topic, "accept_plaintext_history": accept}
     certificate = session.patient_admin(LONG_SECONDS).post(path("keys", "shred"), body)
     save_certificate(output, certificate, target, f"{topic} is shredded", {"topic": topic})
 

@@ -10,7 +10,17 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, output_option, show_one, show_rows, text_or_base64, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    text_or_base64,
+    would,
+    yes_option,
+)
 from rivven_cli.progress import Progress
 
 if TYPE_CHECKING:
@@ -92,9 +102,16 @@ def _counting(path: Path, progress: Progress) -> Files:
 )
 @click.option("--remove-cut", is_flag=True, help="Remove what recoveries have cut off and put aside.")
 @yes_option
+@dry_run_option
 @output_option
 def repair(
-    path: Path, position: int | None, log_start: int | None, remove_cut: bool, yes: bool, output: str
+    path: Path,
+    position: int | None,
+    log_start: int | None,
+    remove_cut: bool,
+    yes: bool,
+    dry_run: bool,
+    output: str,
 ) -> None:
     """Give up what is damaged or missing, so that the rest is served again.
 
@@ -134,6 +151,9 @@ def repair(
                 return
             if output == "table" and rows:
                 show_rows(output, rows, ("path", "position", "first_offset", "last_offset", "reason"))
+            if dry_run:
+                would(output, _question(len(losses), cut_bytes, log_start).lower().removesuffix("?"), facts)
+                return
             confirm(_question(len(losses), cut_bytes, log_start), yes)
             found.give_up()
             if remove_cut:

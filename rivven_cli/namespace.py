@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import click
 
-from rivven_cli.output import confirm, done, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    would,
+    yes_option,
+)
 from rivven_cli.pairs import name_values
 from rivven_cli.session import CliSession, pass_session
 
@@ -13,7 +22,7 @@ quota_option = click.option(
     "quotas",
     multiple=True,
     metavar="NAME=VALUE",
-    help="As topics=1000 or storage=1TB. Repeatable.",
+    help="As topics=1000 or storage=1TiB. Repeatable.",
 )
 remove_quota_option = click.option(
     "--remove-quota", "removed", multiple=True, metavar="NAME", help="Repeatable."
@@ -27,6 +36,11 @@ def given_quotas(quotas: tuple[str, ...], removed: tuple[str, ...] = ()) -> dict
     if both := given.keys() & set(removed):
         raise click.UsageError(f"The quota {min(both)} is both set and removed.")
     return {**given, **dict.fromkeys(removed)}
+
+
+def holdings(used: dict[str, int]) -> str:
+    """What a tenant or namespace would lose, in words."""
+    return ", ".join(f"{used[kind]} {kind}" for kind in ("namespaces", "topics", "users") if kind in used)
 
 
 @click.group()
@@ -89,13 +103,19 @@ def alter(
 @namespace.command("delete")
 @_name_argument
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, name: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a namespace with its topics, groups and rules. Its sessions end."""
     from rivven_client.tenants import END_SECONDS, namespace_path
 
     route = namespace_path(name)
+    if dry_run:
+        session.admin.dry_run().delete(route)
+        used = session.admin.get(route)["used"]
+        would(output, f"delete namespace {name} with {holdings(used)}", {"name": name, "used": used})
+        return
     confirm(f"Delete namespace {name} with all its topics?", yes)
     session.patient_admin(END_SECONDS).delete(route)
     done(output, f"namespace {name} deleted", {"name": name})

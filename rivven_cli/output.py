@@ -62,6 +62,11 @@ def done(output: str, message: str | list[str], facts: Mapping[str, Any]) -> Non
         _print_data(output, dict(facts))
 
 
+def would(output: str, change: str, facts: Mapping[str, Any]) -> None:
+    """Reports a dry run that found no obstacle."""
+    done(output, f"would {change}", {**facts, "dry_run": True})
+
+
 def warn(message: str) -> None:
     """Prints a warning to standard error."""
     click.echo(visible(f"rivven: {message}"), err=True)

@@ -10,7 +10,7 @@ import click
 from rivven_cli.amounts import plain_settings
 from rivven_cli.completing import profiles
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, output_option, show_rows, warn, yes_option
+from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, would, yes_option
 from rivven_cli.pairs import name_values
 from rivven_cli.passwords import ask_password, read_password
 from rivven_cli.session import CliSession, pass_session
@@ -141,12 +141,16 @@ def use_(name: str, output: str) -> None:
 @profile.command("delete")
 @click.argument("name", shell_complete=profiles)
 @yes_option
+@dry_run_option
 @output_option
-def delete(name: str, yes: bool, output: str) -> None:
+def delete(name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a profile, and the secrets that `create` has stored for it. Files that you named stay."""
     from rivven_client.stored_profiles import delete_profile
 
     path = _file_with(name)
+    if dry_run:
+        would(output, f"delete the profile {name} with its stored secrets", {"name": name})
+        return
     confirm(f"Delete the profile {name} with its stored secrets?", yes)
     delete_profile(path, name)
     done(output, f"profile {name} deleted", {"deleted": name})

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from rivven_cli.amounts import plain_settings
-from rivven_cli.output import done, output_option, show_rows
+from rivven_cli.output import done, dry_run_option, output_option, show_rows, would
 from rivven_cli.session import CliSession, pass_session
 
 DEFAULT = "<default>"
@@ -47,10 +47,18 @@ def alter(session: CliSession, /, values: tuple[str, ...], output: str, **entity
 @quota.command("delete")
 @entity_options
 @click.argument("names", metavar="QUOTA...", nargs=-1, required=True)
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, /, names: tuple[str, ...], output: str, **entity: str | None) -> None:
+def delete(
+    session: CliSession, /, names: tuple[str, ...], dry_run: bool, output: str, **entity: str | None
+) -> None:
     """Delete quotas."""
+    if dry_run:
+        body = {"entity": _named(entity), "values": dict.fromkeys(names)}
+        session.admin.dry_run().post("/v1/quotas", body)
+        would(output, f"delete {', '.join(names)}", body)
+        return
     _alter(session, _named(entity), dict.fromkeys(names), "removed", output)
 
 

@@ -6,22 +6,26 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.output import done, output_option, show_one, show_rows
+from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, would
 from rivven_cli.session import CliSession, pass_session
 
 if TYPE_CHECKING:
     from rivven_client.rbac import RbacApi
 
-_role = click.argument("role", metavar="role:NAME")
+_role = click.argument(
+    "role",
+    metavar="ROLE",
+    callback=lambda _ctx, _argument, name: name if ":" in (name or "") else f"role:{name}",
+)
 _action = click.argument("action")
 _object = click.argument("object_", metavar="OBJECT")
 _members = click.argument("members", metavar="user:NAME|group:NAME...", nargs=-1, required=True)
 
 
-def _api(session: CliSession) -> RbacApi:
+def _api(session: CliSession, *, dry_run: bool = False) -> RbacApi:
     from rivven_client.rbac import RbacApi
 
-    return RbacApi(session.admin)
+    return RbacApi(session.admin.dry_run() if dry_run else session.admin)
 
 
 @click.group()
@@ -50,10 +54,19 @@ def create(session: CliSession, role: str, action: str, object_: str, output: st
 @_role
 @_action
 @_object
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, role: str, action: str, object_: str, output: str) -> None:
+def delete(session: CliSession, role: str, action: str, object_: str, dry_run: bool, output: str) -> None:
     """Delete a policy. The role keeps its members."""
+    if dry_run:
+        _api(session, dry_run=True).remove(role, action, object_)
+        would(
+            output,
+            f"take {action} on {object_} from {role}",
+            {"subject": role, "action": action, "object": object_},
+        )
+        return
     _api(session).remove(role, action, object_)
     facts = session.with_unheard(output, {"subject": role, "action": action, "object": object_})
     done(output, f"removed {action} on {object_} from {role}", facts)
@@ -87,13 +100,17 @@ def grant(session: CliSession, role: str, members: tuple[str, ...], output: str)
 @rbac.command("revoke")
 @_role
 @_members
+@dry_run_option
 @output_option
 @pass_session
-def revoke(session: CliSession, role: str, members: tuple[str, ...], output: str) -> None:
+def revoke(session: CliSession, role: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Take a role from users and groups. Their next request is decided anew."""
-    api = _api(session)
+    api = _api(session, dry_run=dry_run)
     for member in members:
         api.unassign(role, member)
+    if dry_run:
+        would(output, f"take {role} from {', '.join(members)}", {"role": role, "members": list(members)})
+        return
     facts = session.with_unheard(output, {"role": role, "unassigned": list(members)})
     done(output, f"took {role} from {', '.join(members)}", facts)
 

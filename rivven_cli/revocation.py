@@ -10,7 +10,16 @@ from pathlib import Path
 
 import click
 
-from rivven_cli.output import confirm, done, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    would,
+    yes_option,
+)
 from rivven_cli.pairs import point_in_time
 from rivven_cli.session import CliSession, pass_session
 
@@ -87,12 +96,17 @@ def list_(session: CliSession, output: str) -> None:
 @revocation.command("delete")
 @click.argument("key", metavar="ID")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, key: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, key: str, yes: bool, dry_run: bool, output: str) -> None:
     """Take a revocation back."""
     from rivven_client.revocations import delete_revocation
 
+    if dry_run:
+        delete_revocation(session.admin.dry_run(), key)
+        would(output, f"let the credential of revocation {key} count again", {"id": key})
+        return
     confirm(f"Let the credential of revocation {key} count again?", yes)
     delete_revocation(session.admin, key)
     done(output, f"revocation {key} removed", {"removed": key})

@@ -5,9 +5,19 @@ from __future__ import annotations
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    would,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 
+_name = click.argument("name", callback=lambda _ctx, _argument, name: name and name.removeprefix("role:"))
 _permissions = click.option(
     "--permission",
     "permissions",
@@ -24,7 +34,7 @@ def role() -> None:
 
 
 @role.command("create")
-@click.argument("name")
+@_name
 @_permissions
 @_description
 @click.option("--replace", "replace_", is_flag=True, help="Change the role if it exists.")
@@ -75,7 +85,7 @@ def list_(session: CliSession, output: str) -> None:
 
 
 @role.command("describe")
-@click.argument("name")
+@_name
 @output_option
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
@@ -89,7 +99,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 
 
 @role.command("delete")
-@click.argument("name")
+@_name
 @yes_option
 @dry_run_option
 @output_option
@@ -112,7 +122,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 
 
 @role.command("grant")
-@click.argument("name")
+@_name
 @click.argument("members", metavar="user:NAME|group:NAME...", nargs=-1, required=True)
 @output_option
 @pass_session
@@ -125,14 +135,20 @@ def grant(session: CliSession, name: str, members: tuple[str, ...], output: str)
 
 
 @role.command("revoke")
-@click.argument("name")
+@_name
 @click.argument("members", metavar="user:NAME|group:NAME...", nargs=-1, required=True)
+@dry_run_option
 @output_option
 @pass_session
-def revoke(session: CliSession, name: str, members: tuple[str, ...], output: str) -> None:
+def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Take a role from users and groups. Their connections stay; their next request is decided anew."""
     from rivven_client.admin import path
 
+    if dry_run:
+        for member in members:
+            session.admin.dry_run().delete(path("roles", name, "members", member))
+        would(output, f"take {name} from {', '.join(members)}", {"role": name, "members": list(members)})
+        return
     changed = [
         binding
         for member in members

@@ -14,7 +14,17 @@ import click
 
 from rivven.text import visible
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import Command, confirm, done, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    Command,
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    would,
+    yes_option,
+)
 from rivven_cli.schema_files import read_schema
 from rivven_cli.schema_import import import_
 from rivven_cli.session import CliSession, pass_session
@@ -234,6 +244,7 @@ def diff(
 @click.option("--permanent", is_flag=True, help="Also forget the ids: their records cannot be decoded again.")
 @context_option
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
 def delete(
@@ -243,11 +254,20 @@ def delete(
     permanent: bool,
     context: str,
     yes: bool,
+    dry_run: bool,
     output: str,
 ) -> None:
     """Delete a subject, or one version. Stored records can still be decoded, unless it is --permanent."""
     subject = _named(context, subject)
     what = (subject if version is None else f"version {version} of {subject}") + (" for good" * permanent)
+    if dry_run:
+        numbers = session.registry.dry_run().remove(subject, version, permanent=permanent)
+        would(
+            output,
+            f"delete {what} (versions: {', '.join(map(str, numbers))})",
+            {"subject": subject, "versions": numbers, "permanent": permanent},
+        )
+        return
     confirm(f"Delete {what}?", yes)
     removed = session.registry.remove(subject, version, permanent=permanent)
     done(output, f"deleted {what}", {"subject": subject, "versions": removed, "permanent": permanent})

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.output import done, output_option, show_rows
+from rivven_cli.output import done, dry_run_option, output_option, show_rows, would
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import sources
 
@@ -32,10 +32,15 @@ def list_sources(session: CliSession, output: str) -> None:
 
 @source.command("delete")
 @click.argument("name")
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, name: str, output: str) -> None:
+def delete(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     """Take the retired source NAME off the list and out of the metrics. Its slot and topics stay."""
+    if dry_run:
+        sources.forget_source(session.admin.dry_run(), name)
+        would(output, f"take the source {name} off the list", {"name": name})
+        return
     sources.forget_source(session.admin, name)
     done(output, f"forgot the source {name}", {"name": name})
 

@@ -14,8 +14,18 @@ from rivven_cli.amounts import Time
 from rivven_cli.client_directory import check_directory, client_directory_option, write_directory
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.issuer import issuer
-from rivven_cli.namespace import given_quotas, quota_option, remove_quota_option
-from rivven_cli.output import confirm, done, output_option, show_one, show_rows, warn, yes_option
+from rivven_cli.namespace import given_quotas, holdings, quota_option, remove_quota_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    warn,
+    would,
+    yes_option,
+)
 from rivven_cli.passwords import password_file_option, read_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
@@ -215,12 +225,17 @@ def alter(
 @tenant.command("suspend")
 @click.argument("name")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def suspend(session: CliSession, name: str, yes: bool, output: str) -> None:
+def suspend(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Keep all of a tenant's clients out. Their sessions end, and its data stays."""
     from rivven_client.admin import path
 
+    if dry_run:
+        session.admin.dry_run().post(path("tenants", name, "suspend"))
+        would(output, f"suspend tenant {name}, and end its sessions", {"name": name})
+        return
     _confirm_on_a_terminal(f"End all sessions of tenant {name}?", yes)
     done(output, f"tenant {name} suspended", session.admin.post(path("tenants", name, "suspend")))
 
@@ -282,12 +297,17 @@ def initialize(session: CliSession, /, name: str, invitation_file: Path, output:
 @tenant.command("rotate-key")
 @click.argument("name")
 @click.option("--now", is_flag=True, help="Drop the earlier keys at once. Their tokens and sessions end.")
+@dry_run_option
 @output_option
 @pass_session
-def rotate_key(session: CliSession, name: str, now: bool, output: str) -> None:
+def rotate_key(session: CliSession, name: str, now: bool, dry_run: bool, output: str) -> None:
     """Sign a tenant's exchanged tokens with its next key."""
     from rivven_client.admin import path
 
+    if dry_run:
+        session.admin.dry_run().post(path("tenants", name, "rotate-key"), {"now": now})
+        would(output, f"rotate the key of tenant {name}{', and end its tokens' * now}", {"name": name})
+        return
     made = session.admin.post(path("tenants", name, "rotate-key"), {"now": now})
     done(output, f"tenant {name} signs with the key {made['kid']}", made)
 
@@ -305,9 +325,10 @@ tenant.add_command(issuer)
     help="Where the certificate is written; erasure-TENANT.json by default.",
 )
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def erase(session: CliSession, name: str, file: Path | None, yes: bool, output: str) -> None:
+def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a tenant and destroy its key, so that no backup opens its records any more.
 
     Its offsets, users and rules are only deleted. An erasure that has begun goes on after a crash.
@@ -317,6 +338,15 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, output: 
     from rivven_client.tenants import END_SECONDS
 
     target = free_file(file or Path(f"erasure-{name}.json"))
+    if dry_run:
+        session.admin.dry_run().post(path("tenants", name, "erase"))
+        used = session.admin.get(path("tenants", name))["used"]
+        would(
+            output,
+            f"erase tenant {name} with {holdings(used)}, and destroy its key",
+            {"name": name, "used": used},
+        )
+        return
     confirm(f"Erase tenant {name}? Nobody can bring its records back, not even from a backup.", yes)
     certificate = session.patient_admin(END_SECONDS).post(path("tenants", name, "erase"))
     save_certificate(output, certificate, target, f"tenant {name} is erased", {"tenant": name})
@@ -325,13 +355,19 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, output: 
 @tenant.command("delete")
 @click.argument("name")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, name: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a tenant with all that it has. Unlike `erase`, this leaves its backups readable."""
     from rivven_client.admin import path
     from rivven_client.tenants import END_SECONDS
 
+    if dry_run:
+        session.admin.dry_run().delete(path("tenants", name))
+        used = session.admin.get(path("tenants", name))["used"]
+        would(output, f"delete tenant {name} with {holdings(used)}", {"name": name, "used": used})
+        return
     confirm(f"Delete tenant {name} with all its topics and users?", yes)
     session.patient_admin(END_SECONDS).delete(path("tenants", name))
     done(output, f"tenant {name} deleted", {"name": name})

@@ -20,6 +20,7 @@ from rivven_cli.output import (
     show_one,
     show_rows,
     warn,
+    would,
     yes_option,
 )
 from rivven_cli.pairs import name_values, point_in_time
@@ -290,12 +291,21 @@ def restore(session: CliSession, name: str, new_name: str | None, topic_id: str 
 @click.argument("name")
 @_id_option
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def purge(session: CliSession, name: str, topic_id: str | None, yes: bool, output: str) -> None:
+def purge(
+    session: CliSession, name: str, topic_id: str | None, yes: bool, dry_run: bool, output: str
+) -> None:
     """End the grace period of the deleted topics of this name. A topic that has the name now stays."""
     from rivven_client.deleted_topics import purge_topic
 
+    if dry_run:
+        from rivven_client.admin import path
+
+        session.admin.dry_run().post(path("deleted-topics", name, "purge"), {"id": topic_id})
+        would(output, f"purge the deleted topic {name}", {"topic": name})
+        return
     confirm(f"Purge the deleted topic {name}? It cannot be restored afterwards.", yes)
     done(output, f"purged {name}", {"topic": name, "ids": purge_topic(session.admin, name, topic_id)})
 
@@ -404,12 +414,17 @@ def export(session: CliSession, name: str, to: str, unmask: tuple[str, ...], out
 @topic.command("unexport")
 @click.argument("name", shell_complete=topics)
 @_to_option
+@dry_run_option
 @output_option
 @pass_session
-def unexport(session: CliSession, name: str, to: str, output: str) -> None:
+def unexport(session: CliSession, name: str, to: str, dry_run: bool, output: str) -> None:
     """Withdraw an export."""
     from rivven_client.sharing import export_path
 
+    if dry_run:
+        session.admin.dry_run().delete(export_path(name, to))
+        would(output, f"withdraw the export of {name} to {to}", {"topic": name, "to": to})
+        return
     session.admin.delete(export_path(name, to))
     facts = session.with_unheard(output, {"topic": name, "to": to})
     done(output, f"the export of {name} to {to} is withdrawn", facts)
@@ -440,12 +455,17 @@ def import_(session: CliSession, source: str, alias: str | None, output: str) ->
 
 @topic.command("unimport")
 @click.argument("name", shell_complete=topics)
+@dry_run_option
 @output_option
 @pass_session
-def unimport(session: CliSession, name: str, output: str) -> None:
+def unimport(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     """Withdraw an import. The topic stays with its owner."""
     from rivven_client.admin import path
 
+    if dry_run:
+        session.admin.dry_run().delete(path("imports", name))
+        would(output, f"withdraw the import {name}", {"alias": name})
+        return
     session.admin.delete(path("imports", name))
     done(output, f"the import {name} is withdrawn", session.with_unheard(output, {"alias": name}))
 

@@ -9,7 +9,17 @@ import click
 
 from rivven_cli.aliases import TransformCommand
 from rivven_cli.amounts import DURATION_MS, Size
-from rivven_cli.output import FORMATS, confirm, done, output_option, show_rows, warn, yes_option
+from rivven_cli.output import (
+    FORMATS,
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_rows,
+    warn,
+    would,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.transform_test import try_module
 from rivven_client.admin import path
@@ -94,10 +104,15 @@ def logs(session: CliSession, name: str, output: str) -> None:
 @transform.command("delete")
 @click.argument("name")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, name: str, yes: bool, output: str) -> None:
+def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete the transform NAME. Its topics and its group's offsets stay."""
+    if dry_run:
+        session.admin.dry_run().delete(path("transforms", name))
+        would(output, f"delete the transform {name}", {"name": name})
+        return
     confirm(f"Delete the transform {name}?", yes)
     session.admin.delete(path("transforms", name))
     done(output, f"deleted the transform {name}", session.with_unheard(output, {"name": name}))

@@ -18,6 +18,7 @@ from rivven_cli.output import (
     show_one,
     show_rows,
     warn,
+    would,
     yes_option,
 )
 from rivven_cli.passwords import generated_password, password_file_option, typed_password
@@ -172,11 +173,18 @@ def disable(session: CliSession, name: str, output: str) -> None:
 @user.command("demote")
 @click.argument("name")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
-def demote(session: CliSession, name: str, yes: bool, output: str) -> None:
+def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Make a super user one like others: ACLs and roles then say what it may do. Those that
     authorization.super_users names stay what they are."""
+    if dry_run:
+        from rivven_client.admin import path
+
+        session.admin.dry_run().patch(path("users", name), {"super_user": False})
+        would(output, f"leave user {name} only what ACLs and roles allow", {"name": name})
+        return
     confirm(f"Take everything from super user {name} that no ACL or role gives it?", yes)
     done(
         output,

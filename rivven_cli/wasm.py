@@ -12,7 +12,16 @@ from typing import BinaryIO
 import click
 
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    would,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 
 KEY_BYTES_MAX = 4_096
@@ -126,12 +135,17 @@ def trust(session: CliSession, file: Path, name: str | None, output: str) -> Non
 
 @wasm.command("distrust")
 @click.argument("key_id")
+@dry_run_option
 @output_option
 @pass_session
-def distrust(session: CliSession, key_id: str, output: str) -> None:
+def distrust(session: CliSession, key_id: str, dry_run: bool, output: str) -> None:
     """Stop trusting a vendor. Transforms with its modules stop."""
     from rivven_client.admin import path
 
+    if dry_run:
+        session.admin.dry_run().delete(path("wasm", "vendors", key_id))
+        would(output, f"stop trusting the vendor's key {key_id}", {"key_id": key_id})
+        return
     session.admin.delete(path("wasm", "vendors", key_id))
     done(
         output, f"the vendor's key {key_id} is not trusted", session.with_unheard(output, {"key_id": key_id})
@@ -178,12 +192,17 @@ def list_(session: CliSession, revoked: bool, output: str) -> None:
 @wasm.command("delete")
 @click.argument("name")
 @click.option("--version", type=_VERSION, required=True, help="The module's version.")
+@dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, name: str, version: int, output: str) -> None:
+def delete(session: CliSession, name: str, version: int, dry_run: bool, output: str) -> None:
     """Delete a module that no transform uses. It can be imported again."""
     from rivven_client.admin import path
 
+    if dry_run:
+        session.admin.dry_run().delete(path("wasm", "modules", name, str(version)))
+        would(output, f"delete {name}/{version}", {"name": name, "version": version})
+        return
     session.admin.delete(path("wasm", "modules", name, str(version)))
     done(output, f"removed {name}/{version}", {"name": name, "version": version})
 
@@ -193,16 +212,22 @@ def delete(session: CliSession, name: str, version: int, output: str) -> None:
 @click.option("--version", type=_VERSION, help="Only this version; by default all that were imported.")
 @click.option("--reason", default="", metavar="TEXT", help="For people and the audit trail.")
 @yes_option
+@dry_run_option
 @output_option
 @pass_session
 def revoke(
-    session: CliSession, module: str, version: int | None, reason: str, yes: bool, output: str
+    session: CliSession, module: str, version: int | None, reason: str, yes: bool, dry_run: bool, output: str
 ) -> None:
     """Revoke a module for ever, under any name. MODULE is its name or its SHA-256."""
     from rivven_client.wasm import digests_of
 
     is_digest = version is None and re.fullmatch("[0-9a-fA-F]{64}", module)
     digests = [module.lower()] if is_digest else digests_of(session.admin, module, version)
+    if dry_run:
+        for each in digests:
+            session.admin.dry_run().post("/v1/wasm/revocations", {"sha256": each, "reason": reason})
+        would(output, f"revoke {', '.join(digests)} for ever", {"sha256": digests})
+        return
     if len(digests) > 1:
         confirm(f"Revoke all {len(digests)} versions of {module} for ever?", yes)
     made = [

@@ -14,8 +14,9 @@ import time
 from base64 import b64encode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
+from copy import copy
 from dataclasses import replace
-from typing import Any
+from typing import Any, Self
 from urllib.parse import quote, urlencode, urlsplit
 
 from rivven_client.bearer import jwt_of
@@ -48,6 +49,8 @@ _BUSY_ERROR = "CONCURRENT_TRANSACTIONS"
 """The error name that marks a 409 as transient, until another operation ends. Lasting conflicts are 409 too.
 """
 
+_NO_ROUTE = re.compile(b"there is no such page|HTTP 404 Not Found")
+
 _NO_VALUE = b'"error":"RESOURCE_NOT_FOUND"'
 """Marks the 404 of a cache key without a value, as opposed to that of a missing cache."""
 
@@ -76,6 +79,7 @@ class AdminApi:
             )
         self._profile = profile
         self._timeout_s = timeout_s
+        self._dry_run = False
         self.unheard: set[int] = set()
         """The ids of the nodes that have not confirmed a revocation made through this client."""
 
@@ -96,7 +100,14 @@ class AdminApi:
     def at(self, url: str, seconds: float | None = None) -> AdminApi:
         """Returns a client with the same login for one node's URL, with a timeout of at most `seconds`."""
         timeout_s = self._timeout_s if seconds is None else min(seconds, self._timeout_s)
-        return AdminApi(replace(self._profile, admin_url=url), timeout_s)
+        other = AdminApi(replace(self._profile, admin_url=url), timeout_s)
+        return other.dry_run() if self._dry_run else other
+
+    def dry_run(self) -> Self:
+        """Returns a client whose changes the broker only checks. A route without a dry run refuses them."""
+        other = copy(self)
+        other._dry_run = True
+        return other
 
     def get(self, path: str, query: Query | None = None) -> Any:
         """Sends a GET request and returns the decoded JSON. Raises ClientFailed."""
@@ -152,6 +163,8 @@ class AdminApi:
         """Sends a request with failover. Nodes with a quorum go first: others may lack a new login."""
         if self.realm and path.startswith("/v1/") and not path.startswith("/v1/tenants"):
             path = f"/v1/tenants/{self.realm.replace('/', '/namespaces/')}{path.removeprefix('/v1')}"
+        if self._dry_run and method != "GET":
+            path = re.sub("^(/registry)?", r"\1/dry-run", path)
         target = f"{path}?{urlencode(query)}" if query else path
         several, without_quorum, failures = len(self._urls) > 1, [], []
         for _ in range(len(self._urls)):
@@ -211,6 +224,8 @@ class AdminApi:
             return text
         if raw and answer.status == 404 and _NO_VALUE in text:
             return None
+        if self._dry_run and answer.status == 404 and _NO_ROUTE.search(text):
+            raise ClientFailed(f"the node at {self.url} is too old for this dry run", FailureKind.INVALID)
         return self._answer(answer.status, text)
 
     def _failure(self, error: Exception, *, sent: bool) -> ClientFailed:

@@ -230,15 +230,27 @@ class KeyOperations:
         }
         await asyncio.to_thread(self._files.remember_plain, topic.topic_id, plain)
 
+    def _to_start_over(self, topic: str) -> Topic:
+        found = self._topic(topic)
+        if not self._metadata.topic_config(found).encryption_enabled:
+            raise KeyOperationRefused(f"{topic} is not encrypted, so it needs no key to be written")
+        return found
+
+    async def check_start_over(self, topic: str) -> None:
+        found = self._to_start_over(topic)
+        stored = self._topic_keys.stored().get(found.topic_id)
+        if stored and not self._topics.has_lost(
+            found, set(stored.key_ids), anywhere=topic in COORDINATOR_TOPICS
+        ):
+            raise KeyOperationRefused(f"{topic} has the keys of what it holds: there is nothing to give up")
+
     async def start_over(self, topic: str) -> str:
         """Gives new keys to a topic whose keys are lost. Its existing records stay unreadable.
 
         In a coordinator's topic those records are deleted, because its partitions are read from the
         beginning. Returns the id of the current topic key. Raises RivvenError.
         """
-        found = self._topic(topic)
-        if not self._metadata.topic_config(found).encryption_enabled:
-            raise KeyOperationRefused(f"{topic} is not encrypted, so it needs no key to be written")
+        found = self._to_start_over(topic)
         with self._exclusive(f"a new start of {topic}"):
             made = await self._topic_keys.start_over(found.topic_id)
             stored = self._topic_keys.stored()[found.topic_id]
@@ -252,6 +264,9 @@ class KeyOperations:
         return stored.key_ids[-1].hex()
 
     # -- erasure ---------------------------------------------------------------------------------------------
+
+    async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
+        await self.shredding.check_shred(topic, accept_plaintext=accept_plaintext)
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""

@@ -120,11 +120,19 @@ class KeyService(Protocol):
 
     async def reencrypt(self, topic: str) -> RewriteProgress: ...
 
+    async def check_start_over(self, topic: str) -> None:
+        """Raise what `start_over` would raise, and change nothing."""
+        ...
+
     async def start_over(self, topic: str) -> str:
         """Give new keys to a topic whose keys are lost, and return the id of the current one."""
         ...
 
     async def rewrites(self) -> Sequence[RewriteProgress]: ...
+
+    async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
+        """Raise what `shred` would raise before it begins."""
+        ...
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         """Erase a topic and return its signed certificate."""

@@ -85,6 +85,15 @@ class TopicErasure:
                 await asyncio.sleep(0)
         return found
 
+    def has_lost(self, topic: Topic, known: Collection[bytes], *, anywhere: bool) -> bool:
+        """Whether a partition's newest segment, or any with `anywhere`, has a key that is not `known`."""
+        for partition in self._replicas.partitions_of(topic.name):
+            segments = partition.log.segments_view() if partition.online else []
+            held = [segment for segment in segments if segment.stored_bytes]
+            if not all(_is_readable(segment, known) for segment in (held if anywhere else held[-1:])):
+                return True
+        return False
+
     async def begin_segments(self, topic: Topic, known: Collection[bytes], now_ms: int) -> int:
         """Start a new segment where the newest cannot be appended to because its topic key is not `known`.
         Returns the number of partitions affected. Raises RivvenError."""

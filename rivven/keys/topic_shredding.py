@@ -151,6 +151,12 @@ class TopicShredding:
             raise KeyOperationRefused("delete.topic.enable is false on this broker")
         return found
 
+    async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
+        if self.running is not None:
+            raise self.busy()
+        for found in self.erasables(topic):
+            await self._plan(found, "", accept_plaintext)
+
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         """Erases a topic and returns its certificate. Deleted topics of that name that are still in their
         grace period are erased first, each with its own certificate. A started erasure continues after a

@@ -198,7 +198,8 @@ class TopicHandler(Handler):
     def _change(self, change: PlannedChange, before: Members, *, trial: bool) -> None:
         connection, name, new = self.site.connection(change.key.realm), change.key.name, change.differing
         if "replicas" in new:
-            how = f"the operator moves data with `rivven topic alter TOPIC --replication-factor {new['replicas']}`"
+            command = f"rivven topic alter TOPIC --replication-factor {new['replicas']}"
+            how = f"the operator moves data with `{command}`"
             raise ValueError(f"it has {before['replicas']} replicas, and apply does not change that: {how}")
         if new.get("partitions", before["partitions"]) < before["partitions"]:
             raise ValueError(f"it has {before['partitions']} partitions, and can never have fewer")

@@ -219,7 +219,8 @@ def test_tokens(site):
 def test_acls(site):
     for line in (
         "rivven acl create --principal user:producer-app --resource topic:orders --action produce --allow",
-        "rivven acl create --principal group:analytics-team --resource topic:events-* --action consume --allow",
+        "rivven acl create --principal group:analytics-team --resource topic:events-*"
+        " --action consume --allow",
         'rivven acl create --principal user:suspicious --resource topic:* --action "*" --deny',
         "rivven topic create orders",
     ):

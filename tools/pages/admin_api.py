@@ -63,6 +63,10 @@ where it cannot be (503).
 The listener of the section `metrics` stays beside it: without a password, and therefore on a loopback
 address only.
 
+A route that "has a dry run" is also served with `/dry-run` before its path, as in
+`DELETE /dry-run/v1/tenants/acme`. The broker then changes nothing, and answers with 204 or with the refusal.
+Other routes, and older nodes, answer with 404.
+
 ## In a tenant
 
 Routes that are marked "tenants too" serve [a tenant's principals](../secure/tenant-rights.md).
@@ -109,4 +113,5 @@ def _rows(paths: Mapping[str, Mapping[str, Mapping[str, Any]]]) -> Iterator[str]
                 needs += " (tenants too)"
             if "x-rivven-operator" in operation:
                 needs += f"; the operator: {operation['x-rivven-operator']}"
-            yield f"| `{method.upper()} {path}` | {operation['summary']} | {needs} | {shown} |"
+            what = operation["summary"] + (" (has a dry run)" if "x-rivven-dry-run" in operation else "")
+            yield f"| `{method.upper()} {path}` | {what} | {needs} | {shown} |"

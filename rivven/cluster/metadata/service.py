@@ -145,10 +145,20 @@ class MetadataService:
         """Decide and commit one of `metadata.commands`; returns its reply or raises RivvenError."""
         return await self._submitted(command)
 
+    async def rehearse(self, command: Any, now_ms: int) -> Any:
+        """Returns or raises what `submit` would, and commits nothing."""
+        await self.submit(InitialiseCluster(self.image.cluster_id))  # This brings the node up to date.
+        [(_, reply)] = self._runner.committed.decide(command, 0, now_ms).replies
+        return reply
+
     async def submit_all(self, commands: Sequence[Any]) -> list[Any]:
         """Decides commands in order, and commits them together. Returns each one's reply or exception."""
         futures = [self._submitted(command) for command in commands]
         return await asyncio.gather(*futures, return_exceptions=True)
+
+    def check(self, command: Any) -> None:
+        """Raises the RivvenError with which this node's image refuses a command. Changes nothing."""
+        self._runner.committed.decide(command, 0, self._clock.now_ms())
 
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
         if isinstance(command, CreateTopic | CreatePartitions) and self.disk_is_full():

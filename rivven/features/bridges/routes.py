@@ -175,7 +175,7 @@ class _BridgeHandlers:
         bridge = self._named(call)
         forced = call.body is not None and call.body.force
         command = MoveBridge(bridge.name, bridge.bridge_id, "closing" if forced else state, forced=forced)
-        return self._shown(await self._metadata.submit(command))
+        return self._shown(await call.submit(self._metadata, command))
 
     async def resume(self, call: AdminRequest) -> BridgeInfo:
         bridge, image = self._named(call), self._metadata.image
@@ -195,7 +195,7 @@ class _BridgeHandlers:
 
     async def delete(self, call: AdminRequest) -> None:
         bridge = self._named(call)
-        await self._metadata.submit(DeleteBridge(bridge.name, bridge.bridge_id))
+        await call.submit(self._metadata, DeleteBridge(bridge.name, bridge.bridge_id))
 
 
 def routes(metadata: MetadataService, service: Callable[[], BridgeService], region: str) -> list[Route]:
@@ -244,9 +244,10 @@ def routes(metadata: MetadataService, service: Callable[[], BridgeService], regi
             "POST", f"{one}/promote", handler=partial(own.move, "promoting"), request=BridgePromotion,
             optional_body=True, status=202,
             summary="Begin to make the mirrors writable; the bridge's state tells the outcome",
+            rehearses=True,
         ),
         change("delete")(
             "DELETE", one, handler=own.delete, response=None, status=204,
-            summary="Delete a bridge; its mirrors become ordinary topics",
+            summary="Delete a bridge; its mirrors become ordinary topics", rehearses=True,
         ),
     ]  # fmt: skip

@@ -47,7 +47,9 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]
         await entry(call).put(call.body, ttl_ms)
 
     async def delete(call: AdminRequest) -> None:
-        await entry(call).delete()
+        found = entry(call)
+        if not call.dry_run:
+            await found.delete()
 
     path = "/v1/caches/{cache}/{key}"
     read = Permission(Operation.READ, ResourceType.TOPIC, "cache.{cache}")
@@ -78,5 +80,6 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]
             relayed=True,
             in_realms=True,
             raw_body=True,
+            rehearses=True,
         ),
     ]

@@ -30,7 +30,7 @@ from rivven.http.admin.hygiene import (
 )
 from rivven.http.admin.mounts import REGISTRY_ROOT
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
+from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, Media, Raw, Route
 from rivven.http.peer import peer_in
 from rivven.types import Operation, ResourceType
 
@@ -82,9 +82,13 @@ class RegistryApplication:
 
     async def _answer(self, scope: Scope, receive: Receive) -> tuple[Raw, str]:
         header = partial(header_values, scope["headers"])
-        row, route, parameters, context = self._find(scope["method"], scope["path"])
+        path = scope["path"].removeprefix(REGISTRY_ROOT + DRY_RUN_ROOT)
+        row, route, parameters, context = self._find(scope["method"], path)
+        if dry_run := path != scope["path"]:
+            route = route.as_dry_run()
         agent = "".join(header(b"user-agent")[:1])
         call = await self._dispatch.admit(route, peer_in(scope), parameters, header(b"authorization"), agent)
+        call.dry_run = dry_run
         query = parse_qs(scope["query_string"].decode("ascii", "replace"), keep_blank_values=True)
         request = call.body = RegistryRequest(call, self._backend, query, context)
         _authorize(row, request)
@@ -135,6 +139,7 @@ def _for_the_gate(row: RegistryRoute) -> Route:
         names=lambda call: f"subject:{_target(row, call.body) or '*'}",
         facts=lambda call: call.outcome,
         in_realms=True,
+        rehearses=row.rehearses,
     )
 
 

@@ -51,7 +51,17 @@ async def delete(request: RegistryRequest) -> Any:
     number = request.version if "version" in request.call.path else None
     permanent = request.flag("permanent")
     request.call.outcome = {"permanent": permanent}
-    numbers = await request.submit(DeleteVersions(request.subject, number, permanent))
+    try:
+        numbers = await request.submit(DeleteVersions(request.subject, number, permanent))
+    except RegistryRefusal as refusal:
+        if not request.call.dry_run or refusal.code not in (40405, 40407):
+            raise
+        # A permanent deletion follows a soft one, which a dry run has not made.
+        numbers = await request.submit(DeleteVersions(request.subject, number, False))
+        every = request.registry.versions(request.subject)
+        chosen = [each for each in every if number is None or each.version in numbers]
+        request.registry.check_unused(request.subject, chosen, request.metadata.image, permanent=True)
+        numbers = [each.version for each in chosen]
     request.call.outcome = {"permanent": permanent, "versions": [str(each) for each in numbers[-20:]]}
     return numbers if number is None else numbers[0]
 

@@ -45,7 +45,7 @@ class RegistryRequest(RegistryView):
         self.body = b""
 
     async def submit(self, command: Any) -> Any:
-        code, value = await self.metadata.submit(command)
+        code, value = await self.call.submit(self.metadata, command)
         if code:
             raise RegistryRefusal(code, value)
         return value

@@ -55,7 +55,9 @@ class RealmDeleter:
     def _deletions(self) -> Endings:
         return self._s.metadata.image.of(Endings)
 
-    async def end(self, realm: str, number: int, principal: str, *, erase: bool) -> bytes | None:
+    async def end(
+        self, realm: str, number: int, principal: str, *, erase: bool, dry_run: bool = False
+    ) -> bytes | None:
         """Deletes a realm, or waits for its running deletion. With `erase`, returns the certificate.
 
         Raises RivvenError. A deletion that has begun continues in the background even then.
@@ -64,6 +66,9 @@ class RealmDeleter:
         if not s.metadata.broker_values["delete.topic.enable"] and number not in self._deletions.by_number:
             raise KeyOperationRefused("delete.topic.enable is false on this broker")
         command = BeginEnding(realm, number, principal, os.urandom(16).hex() if erase else "")
+        if dry_run:
+            await s.metadata.rehearse(command, s.clock.now_ms())
+            return None
         ending: Ending = await s.metadata.submit(command)
         deadline = s.clock.monotonic() + ANSWER_SECONDS
         while number in self._deletions.by_number:

@@ -34,6 +34,8 @@ class TenantRuntime:
             raise InvalidRequest("a tenant has a key only where storage.encryption is enabled")
         return None
 
-    async def end(self, realm: str, number: int, principal: str, *, erase: bool) -> bytes | None:
+    async def end(
+        self, realm: str, number: int, principal: str, *, erase: bool, dry_run: bool = False
+    ) -> bytes | None:
         """Deletes a realm, and waits until it is gone. An erasure returns its certificate."""
-        return await self._deleter.end(realm, number, principal, erase=erase)
+        return await self._deleter.end(realm, number, principal, erase=erase, dry_run=dry_run)

@@ -224,7 +224,9 @@ class TransformDesk:
     async def delete(self, call: AdminRequest) -> None:
         rights, name = self._rights(call), _managed(call)
         rights.transforms.get(name)  # Check here: an older controller could not report a missing one.
-        gone = await rights.metadata.submit(DeleteTransform(name))
+        gone = await call.submit(rights.metadata, DeleteTransform(name))
+        if call.dry_run:
+            return
         self._feature.logs.pop(_log_key(call, gone), None)
         await _revoke_unused(rights, gone, None)
 

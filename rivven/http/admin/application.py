@@ -22,7 +22,7 @@ from rivven.http.admin.mounts import CONSOLE_ROOT, LateMount
 from rivven.http.admin.oauth import as_oauth, check_head, read_form
 from rivven.http.admin.places import other_paths, plain_path
 from rivven.http.admin.problems import MEDIA_TYPE, Problem, not_found
-from rivven.http.admin.routes import UNSAFE, AdminRequest, Media, Raw, Route
+from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, Media, Raw, Route
 from rivven.http.admin.validation import answer_json, validated
 from rivven.http.peer import peer_in
 from rivven.text import json_shown
@@ -70,7 +70,10 @@ class Router:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
-            row, scope["path_params"] = self._find(scope["method"], scope["path"])
+            path = scope["path"].removeprefix(DRY_RUN_ROOT)
+            row, scope["path_params"] = self._find(scope["method"], path)
+            if path != scope["path"]:
+                row = row.as_dry_run()
             serve = self._serve_form if row.oauth_form else self._serve
             answer = await serve(row, Request(scope, receive))
         except Problem as problem:
@@ -93,6 +96,7 @@ class Router:
 
     async def _serve(self, row: Route, request: Request) -> Response:
         call = await _admitted(row, self._admit, request)
+        call.dry_run = request.scope["path"].startswith(DRY_RUN_ROOT)
         body = await read_body(request.receive) if row.method in UNSAFE and not row.reads_body else b""
         if row.raw_body:
             call.body = partial(read_body, request.receive) if row.reads_body else body
@@ -126,7 +130,7 @@ class Router:
         given = validated(row, request.scope["query_string"], body)
         call.query, call.body = given.get("query"), given.get("body", call.body)
         result = await self._dispatch.perform(row, call)
-        if result is None:
+        if result is None or call.dry_run:
             answer = Response(status_code=row.status)
         elif isinstance(result, Raw):
             assert isinstance(row.response, Media)

@@ -113,7 +113,7 @@ class DeletedTopicRoutes:
             raise RivvenError("topic deletion is disabled", ErrorCode.POLICY_VIOLATION)
         found = await self._named(call)
         for topic in found:
-            await self._metadata.submit(PurgeTopic(topic.topic_id, _kept(topic).deleted_ms))
+            await call.submit(self._metadata, PurgeTopic(topic.topic_id, _kept(topic).deleted_ms))
         call.outcome = {"topic_ids": [str(topic.topic_id) for topic in found]}
         return PurgedTopics(ids=[topic.topic_id for topic in found])
 
@@ -224,5 +224,6 @@ def routes(metadata: MetadataService, explainer: Explainer) -> list[Route]:
             target="topic:{topic}",
             facts=lambda _call: {"operation": "purge"},
             in_realms=True,
+            rehearses=True,
         ),
     ]

@@ -58,9 +58,12 @@ def shown_to(call: AdminRequest) -> Callable[[str], bool]:
 def routes(needs_keys: NeedsKeys) -> list[Route]:
 
     @needs_keys
-    async def shred(keys: KeyService, call: AdminRequest) -> Raw:
+    async def shred(keys: KeyService, call: AdminRequest) -> Raw | None:
         body, principal = call.body, principal_text(call.subject.principal)
         accept = body.accept_plaintext_history
+        if call.dry_run:
+            await keys.check_shred(body.topic, accept_plaintext=accept)
+            return None
         return Raw(await keys.shred(body.topic, principal, accept_plaintext=accept))
 
     @needs_keys
@@ -92,6 +95,7 @@ def routes(needs_keys: NeedsKeys) -> list[Route]:
                 "operation": "shred",
                 "accept_plaintext_history": call.body.accept_plaintext_history,
             },
+            rehearses=True,
         ),
         Route(
             "GET",

@@ -242,7 +242,10 @@ def _reading(needs_keys: erasures.NeedsKeys) -> list[Route]:
 
 def _start_over(needs_keys: erasures.NeedsKeys) -> Route:
     @needs_keys
-    async def start_over(keys: KeyService, call: AdminRequest) -> StartedOverInfo:
+    async def start_over(keys: KeyService, call: AdminRequest) -> StartedOverInfo | None:
+        if call.dry_run:
+            await keys.check_start_over(call.body.topic)
+            return None
         return StartedOverInfo(
             topic=call.body.topic,
             topic_key=await keys.start_over(call.body.topic),
@@ -264,6 +267,7 @@ def _start_over(needs_keys: erasures.NeedsKeys) -> Route:
         audited="key_change",
         names=lambda call: f"topic:{call.body.topic}",
         facts=lambda _call: {"operation": "start over"},
+        rehearses=True,
     )
 
 

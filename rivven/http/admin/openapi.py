@@ -106,6 +106,8 @@ def _complete(document: dict[str, Any], routes: Sequence[Route]) -> None:
             operation["responses"]["default"] = {"description": "An error of OAuth (RFC 6749 5.2)"}
         if route.method in UNSAFE:
             operation["x-rivven-audited"] = route.audited
+        if route.rehearses:
+            operation["x-rivven-dry-run"] = True
         if isinstance(route.response, Media):
             answer = operation["responses"][str(route.status)]
             answer["content"] = {route.response.content_type: {"schema": {"type": "string"}}}

@@ -44,7 +44,7 @@ def routes(metadata: MetadataService) -> list[Route]:
     async def alter(call: AdminRequest) -> QuotaInfo:
         entity: QuotaEntity = tuple(sorted(call.body.entity.items()))
         alteration = QuotaAlteration(entity, tuple(call.body.values.items()))
-        [error] = await metadata.submit(AlterQuotas((alteration,)))
+        [error] = await call.submit(metadata, AlterQuotas((alteration,)))
         if error is not None:
             raise _refused(error)
         return _shown(metadata, entity)
@@ -79,6 +79,7 @@ def routes(metadata: MetadataService) -> list[Route]:
                     for name, value in call.body.values.items()
                 ]
             },
+            rehearses=True,
         ),
     ]
 

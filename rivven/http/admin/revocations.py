@@ -87,7 +87,7 @@ def routes(metadata: MetadataService) -> list[Route]:
         return RevocationInfo.model_validate(await metadata.submit(Revoke(_requested(call))))
 
     async def take_back(call: AdminRequest) -> None:
-        await metadata.submit(TakeBack(call.path["id"]))
+        await call.submit(metadata, TakeBack(call.path["id"]))
 
     return [
         Route(
@@ -125,5 +125,6 @@ def routes(metadata: MetadataService) -> list[Route]:
             status=204,
             audited="session_change",
             target="revocation:{id}",
+            rehearses=True,
         ),
     ]

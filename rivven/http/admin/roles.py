@@ -137,7 +137,7 @@ class RoleRoutes:
             principal = parse_member(member)
         except WordError as error:
             raise Problem(422, str(error)) from None
-        changed = await self._metadata.submit(RevokeRole(name, (member,)))
+        changed = await call.submit(self._metadata, RevokeRole(name, (member,)))
         if not changed:
             held = [
                 binding
@@ -275,6 +275,7 @@ def _changing(on: RoleRoutes) -> list[Route]:
             facts=lambda call: {"taken_from": call.path["member"]},
             target=this,
             revokes=True,
+            rehearses=True,
         ),
     ]
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -25,12 +25,16 @@ from rivven.types import CLUSTER_NAME, Operation, ResourceType
 
 if TYPE_CHECKING:
     from rivven.api.realms import Realm
+    from rivven.cluster.metadata.service import MetadataService
     from rivven.protocol.namespaces import Translation
 
 Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 
 UNSAFE: frozenset[str] = frozenset({"POST", "PUT", "PATCH", "DELETE"})
 """Methods that change something: they need application/json, and their rows an audit event."""
+
+DRY_RUN_ROOT = "/dry-run"
+"""Stands before a path for a dry run. An older node would ignore a query or a header, and make the change."""
 
 _PATH = re.compile(r"(?:/(?:[a-z0-9.-]+|\{[a-z_]+\}))+")
 _PARAMETER = re.compile(r"\{([a-z_]+)\}")
@@ -90,6 +94,8 @@ class AdminRequest:
     """The name of the realm that the path or the login chose. It is `realm` or one of its namespaces."""
     translation: Translation | None = None
     """Maps the caller's topic, group and transactional names to stored ones; None without tenants."""
+    dry_run: bool = False
+    """The handler must check all that it can, and change nothing."""
 
     @property
     def prefix(self) -> str:
@@ -107,6 +113,14 @@ class AdminRequest:
     def local(self, stored: str) -> str:
         """The reverse of `stored`."""
         return stored if self.translation is None else self.translation.local(stored)
+
+    async def submit(self, metadata: MetadataService, command: Any) -> Any:
+        """Commits a command and returns its reply. A dry run only decides it."""
+        return await (metadata.rehearse(command, self.now_ms) if self.dry_run else metadata.submit(command))
+
+    def stored_topic(self, name: str) -> str:
+        """As `stored`, for a topic, which may be imported."""
+        return name if self.translation is None else self.translation.stored_topic(name)
 
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
         """Raises the 403 problem unless the caller has the permission. Routes with a `Filter` call this."""
@@ -145,6 +159,8 @@ class Route:
     """Whether the route has a body but changes nothing, and so needs no audit event."""
     revokes: bool = False
     """Whether the route can revoke access. If so, its response lists the nodes that are not up to date."""
+    rehearses: bool = False
+    """The handler honours `AdminRequest.dry_run`, so the route is also served under `DRY_RUN_ROOT`."""
     raw_body: bool = False
     """The body has any content type, and the handler gets its bytes."""
     reads_body: bool = False
@@ -187,6 +203,12 @@ class Route:
     def parameters(self) -> tuple[str, ...]:
         """The names of the path's parameters."""
         return tuple(_PARAMETER.findall(self.path))
+
+    def as_dry_run(self) -> Route:
+        """The row for a dry run, which is not audited as a change. Raises the 404 problem if it has none."""
+        if not self.rehearses:
+            raise Problem(404, "this route has no dry run")
+        return replace(self, audited=None, only_asks=True, revokes=False, response=None, status=204)
 
     def named_target(self, parameters: Mapping[str, str]) -> str:
         """What is changed by a request with these path parameters, for the audit log."""

@@ -103,7 +103,8 @@ class SourceRoutes:
         if not call.access.probe_cluster(Operation.ALTER):
             call.require(Operation.WRITE, *_resource(call, call.path["name"]))
         known = call.path["name"] in self._reports(call)
-        await self._tell_all_nodes(call, None)  # Other nodes may know it even if this one does not.
+        if not call.dry_run:
+            await self._tell_all_nodes(call, None)  # Other nodes may know it even if this one does not.
         if not known:
             raise not_found("no runner has reported this source")
 
@@ -151,7 +152,7 @@ def routes(services: AdminServices) -> list[Route]:
         row(
             "DELETE", "/v1/sources/{name}", permission=Filter(f"alter on the cluster, or write {its_id}"),
             handler=handlers.forget, summary="Forget the last report of a retired source", status=204,
-            audited="transform_change", target="source:{name}",
+            audited="transform_change", target="source:{name}", rehearses=True,
         ),
         row(
             "POST", "/v1/sources/{name}/reports", permission=Filter(f"write {its_id}"),

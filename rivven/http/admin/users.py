@@ -193,7 +193,7 @@ class UserRoutes:
             tuple(body.remove_groups),
             demote=body.super_user is False,
         )
-        await self._metadata.submit(command)
+        await call.submit(self._metadata, command)
         return self._shown(self._found(name))
 
     async def delete(self, call: AdminRequest) -> None:
@@ -316,6 +316,7 @@ def _of_one_user(users: UserRoutes, change: Permission) -> list[Route]:
             UserInfo,
             request=UserChange,
             facts=lambda call: call.body.model_dump(exclude_defaults=True),
+            rehearses=True,
         ),
         of_a_user(
             "PUT",

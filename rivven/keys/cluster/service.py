@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from msgspec import Struct, msgpack
 
@@ -159,6 +159,9 @@ class ClusterKeys:
         return next(found, RewriteProgress(topic, topic_id, 0, 0, True))
 
     async def start_over(self, topic: str) -> str:
+        await self.check_start_over(topic)
+
+    async def check_start_over(self, topic: str) -> NoReturn:
         raise KeyOperationRefused(
             "a cluster does not start a topic over, because its replicas would differ: restore that node's"
             " key store, or run `rivven cluster replace` for it and let it join with empty directories, or"
@@ -201,6 +204,12 @@ class ClusterKeys:
         return list(found.values()), " ".join(notes)
 
     # -- erasure ---------------------------------------------------------------------------------------------
+
+    async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
+        """The nodes are not asked as in `shred`, because their check creates keys."""
+        for found in self._local.shredding.erasables(topic):
+            order = KeyOrder(self._new_id(), "shred", found.known_as, found.topic_id, "", accept_plaintext)
+            await self._metadata.submit(GiveOrder(order, validate_only=True))
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
         orders = []

@@ -184,10 +184,10 @@ class Subjects(SubjectIndex):
             raise _taken(f"the schema id {schema_id}")
         return holder is not None
 
-    def _delete(self, command: DeleteVersions, image: Any) -> Decided:
-        subject, permanent = command.subject, command.permanent
-        self.check_writable(subject)
-        chosen = self._to_delete(command)
+    def check_unused(
+        self, subject: str, chosen: list[SubjectVersion], image: Any, *, permanent: bool
+    ) -> None:
+        """Raises RegistryRefusal if a schema or a data rule keeps these versions from being deleted."""
         if permanent:
             check_no_rule_needs(self, subject, chosen, image)
         going = set(chosen)
@@ -196,9 +196,15 @@ class Subjects(SubjectIndex):
             if any(use not in going and (permanent or not use.deleted) for use in uses):
                 named = f"{{subject={subject},version={version.version}}}"
                 raise RegistryRefusal(42206, f"One or more references exist to the schema {named}.")
+
+    def _delete(self, command: DeleteVersions, image: Any) -> Decided:
+        subject, permanent = command.subject, command.permanent
+        self.check_writable(subject)
+        chosen = self._to_delete(command)
+        self.check_unused(subject, chosen, image, permanent=permanent)
         events = self._removals(chosen) if permanent else [replace(v, deleted=True) for v in chosen]
         left = self.versions(subject) if permanent else self.live(subject)
-        if subject in self.settings and going.issuperset(left):
+        if subject in self.settings and set(chosen).issuperset(left):
             # Keep the IMPORT mode: an import copies soft-deleted versions too, and then continues.
             importing = not permanent and self.own(subject).mode == IMPORT
             events.append(SubjectSettings(subject, mode=IMPORT if importing else ""))

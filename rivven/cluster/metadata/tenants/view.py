@@ -86,11 +86,17 @@ class RealmMetadata(MetadataService):
     async def next_producer_id(self) -> int:
         return await self.root.next_producer_id()
 
+    async def rehearse(self, command: Any, now_ms: int) -> Any:
+        return await self.root.rehearse(self._for_the_root(command), now_ms)
+
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
+        return self.root._submitted(self._for_the_root(command))
+
+    def _for_the_root(self, command: Any) -> Any:
         # `InitialiseCluster` changes nothing. Handlers send it to bring this node up to date.
-        if not isinstance(command, (*_WITH_STORED_NAMES, InitialiseCluster)):
-            command = InRealm(self.realm, self.number, command)
-        return self.root._submitted(command)
+        if isinstance(command, (*_WITH_STORED_NAMES, InitialiseCluster)):
+            return command
+        return InRealm(self.realm, self.number, command)
 
 
 def _tell(root: MetadataService, views: dict[str, list[RealmMetadata]], events: tuple[Any, ...]) -> None:

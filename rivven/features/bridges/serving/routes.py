@@ -161,7 +161,7 @@ class ConsentRoutes:
         if not named:
             raise not_found("there is no such consent")
         newest = max(named, key=lambda each: (each.state(call.now_ms) == "active", each.issued_at_ms))
-        return self._shown(call, await self._tokens(call).revoke(newest.token_id))
+        return self._shown(call, newest if call.dry_run else await self._tokens(call).revoke(newest.token_id))
 
 
 def routes(services: AdminServices) -> list[Route]:
@@ -204,5 +204,6 @@ def routes(services: AdminServices) -> list[Route]:
             audited="bridge_change",
             target="bridge-consent:{name}",
             revokes=True,
+            rehearses=True,
         ),
     ]

@@ -16,12 +16,13 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[Route]:
     async def end_tenant(call: AdminRequest, *, erase: bool) -> bytes | None:
         tenant = metadata.image.realms.tenant(call.path["tenant"])
         principal = principal_text(call.subject.principal)
-        return await feature.runtime.end(tenant.name, tenant.number, principal, erase=erase)
+        return await feature.runtime.end(
+            tenant.name, tenant.number, principal, erase=erase, dry_run=call.dry_run
+        )
 
-    async def erase(call: AdminRequest) -> Raw:
+    async def erase(call: AdminRequest) -> Raw | None:
         certificate = await end_tenant(call, erase=True)
-        assert certificate is not None
-        return Raw(certificate)
+        return None if certificate is None else Raw(certificate)
 
     async def delete(call: AdminRequest) -> None:
         await end_tenant(call, erase=False)
@@ -31,7 +32,7 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[Route]:
         # While the request waited, its tenant may have been deleted and another created under that name.
         tenant = realms.tenant(call.path["tenant"], None if call.realm is None else call.realm.number)
         found = realms.namespace(f"{tenant.name}/{call.path['namespace']}")
-        await feature.runtime.end(found.name, found.number, "", erase=False)
+        await feature.runtime.end(found.name, found.number, "", erase=False, dry_run=call.dry_run)
 
     alter = Permission(Operation.ALTER)
     return [
@@ -47,6 +48,7 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[Route]:
             target="tenant:{tenant}",
             facts=lambda _call: {"operation": "erase"},
             revokes=True,
+            rehearses=True,
         ),
         Route(
             "DELETE",
@@ -59,6 +61,7 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[Route]:
             audited=AUDITED,
             target="tenant:{tenant}",
             revokes=True,
+            rehearses=True,
         ),
         Route(
             "DELETE",
@@ -73,5 +76,6 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[Route]:
             revokes=True,
             in_realms=True,
             operator=alter,
+            rehearses=True,
         ),
     ]

@@ -151,7 +151,7 @@ def routes(services: AdminServices) -> list[Route]:
 
     async def delete(call: AdminRequest) -> None:
         assert call.realm is not None
-        await call.realm.metadata.submit(DeleteIssuer(call.path["issuer"]))
+        await call.submit(call.realm.metadata, DeleteIssuer(call.path["issuer"]))
 
     path = "/v1/tenants/{tenant}/idp-issuers"
     row = partial(Route, reach=Reach.TENANT, permission=Permission(Operation.ALTER), in_realms=True)
@@ -183,5 +183,6 @@ def routes(services: AdminServices) -> list[Route]:
             summary="Stop trusting an identity provider; its sessions and the tokens made with it end",
             status=204,
             target="issuer:{issuer}",
+            rehearses=True,
         ),
     ]

@@ -110,7 +110,7 @@ class RbacRoutes:
         async with call.realm.tenant.parts.setdefault(RbacRoutes, asyncio.Lock()):
             for attempt in range(1, ATTEMPTS + 1):
                 try:
-                    await call.realm.metadata.root.submit(self._decided(call, right, plan))
+                    await call.submit(call.realm.metadata.root, self._decided(call, right, plan))
                     return
                 except RivvenError as error:
                     if error.code is not ErrorCode.CONCURRENT_TRANSACTIONS or attempt == ATTEMPTS:
@@ -184,12 +184,14 @@ def routes(realms: LiveRealms) -> list[Route]:
             response=Listing[TenantPolicy],
         ),
         policy("POST", policies, handler=add_policy, summary="Add a policy to a role"),
-        policy("DELETE", policies, handler=remove_policy, summary="Remove a policy", revokes=True),
+        policy(
+            "DELETE", policies, handler=remove_policy, summary="Remove a policy", revokes=True, rehearses=True
+        ),
         view(
             "GET", groupings, handler=on.groupings, summary="Who has which role", response=Listing[Grouping]
         ),
         grouping("POST", groupings, handler=assign, summary="Assign a role"),
-        grouping("DELETE", groupings, handler=unassign, summary="Take a role", revokes=True),
+        grouping("DELETE", groupings, handler=unassign, summary="Take a role", revokes=True, rehearses=True),
     ]
 
 

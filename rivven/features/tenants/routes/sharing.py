@@ -113,7 +113,9 @@ async def _export(call: AdminRequest) -> ExportInfo:
 
 
 async def _withdraw_export(call: AdminRequest) -> None:
-    await _namespace(call).metadata.submit(WithdrawExport(call.stored(call.path["topic"]), _target(call)))
+    await call.submit(
+        _namespace(call).metadata, WithdrawExport(call.stored(call.path["topic"]), _target(call))
+    )
 
 
 def _target(call: AdminRequest) -> str:
@@ -134,7 +136,7 @@ async def _import(call: AdminRequest) -> ImportInfo:
 
 
 async def _withdraw_import(call: AdminRequest) -> None:
-    await _namespace(call).metadata.submit(WithdrawImport(call.path["alias"]))
+    await call.submit(_namespace(call).metadata, WithdrawImport(call.path["alias"]))
 
 
 def routes() -> list[Route]:
@@ -185,6 +187,7 @@ def _export_routes() -> list[Route]:
             facts=lambda call: {"to": _target(call)},
             revokes=True,
             in_realms=True,
+            rehearses=True,
         ),
     ]
 
@@ -229,5 +232,6 @@ def _import_routes() -> list[Route]:
             target="import:{alias}",
             revokes=True,
             in_realms=True,
+            rehearses=True,
         ),
     ]

@@ -177,7 +177,7 @@ class TenantRoutes:
         return self._shown(await self._metadata.submit(command))
 
     async def set_state(self, state: State, call: AdminRequest) -> TenantInfo:
-        return self._shown(await self._metadata.submit(ChangeTenant(self._named(call).name, state)))
+        return self._shown(await call.submit(self._metadata, ChangeTenant(self._named(call).name, state)))
 
     async def recover(self, call: AdminRequest) -> TenantEntered:
         tenant = self._named(call)
@@ -303,6 +303,7 @@ def _changes(tenants: TenantRoutes, changes: Callable[..., Route], one: str) -> 
             "Keep all of a tenant's clients out; their sessions end, and its data stays",
             TenantInfo,
             facts=lambda _call: {"change": "suspend"},
+            rehearses=True,
         ),
         changes(
             "POST",

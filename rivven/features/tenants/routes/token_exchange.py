@@ -143,7 +143,9 @@ class ExchangeRoutes:
     async def rotate(self, call: AdminRequest) -> SigningKeyInfo:
         assert call.realm is not None
         jwts = await self._signing()
-        rotated = await call.realm.metadata.submit(RotateSigningKey(call.body is not None and call.body.now))
+        rotated = await call.submit(
+            call.realm.metadata, RotateSigningKey(call.body is not None and call.body.now)
+        )
         return SigningKeyInfo(kid=jwts.keys(call.realm.name).current.kid, generation=rotated.current)
 
     async def _signing(self) -> TenantJwts:
@@ -218,5 +220,6 @@ def routes(services: AdminServices, feature: TenantsFeature) -> list[Route]:
             revokes=True,
             in_realms=True,
             operator=alter,
+            rehearses=True,
         ),
     ]

@@ -56,7 +56,7 @@ def routes(services: AdminServices, feature: TransformsFeature) -> list[Route]:
         ),
         audited(
             "DELETE", one, permission=manage, handler=lambda call: desk().delete(call), revokes=True,
-            summary="Delete a transform; its sessions end", status=204,
+            summary="Delete a transform; its sessions end", status=204, rehearses=True,
         ),
         row(
             "GET", f"{one}/logs", handler=lambda call: desk().logs(call), response=TransformLogs,

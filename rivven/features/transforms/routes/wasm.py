@@ -101,7 +101,7 @@ class _WasmHandlers:
 
     async def _change(self, call: AdminRequest, command: ChangeWasm) -> None:
         require_wasm_level(self._root.image)  # A controller of an older version could not say why it refuses.
-        await self._metadata(call).submit(command)
+        await call.submit(self._metadata(call), command)
 
     async def key(self, call: AdminRequest) -> WasmKeyInfo:
         wasm, cluster_id = self._feature.modules, self._root.image.cluster_id
@@ -146,9 +146,11 @@ class _WasmHandlers:
         found = self._own(call).revoked
         return page(found, str, lambda key: WasmRevocationInfo(**asdict(found[key])), call.query)
 
-    async def revoke(self, call: AdminRequest) -> WasmRevocationInfo:
+    async def revoke(self, call: AdminRequest) -> WasmRevocationInfo | None:
         sha256 = call.body.sha256
         await self._change(call, ChangeWasm(WasmRevocation(sha256, (), call.body.reason, call.now_ms)))
+        if call.dry_run:
+            return None
         revoked = self._own(call).revoked.get(sha256)
         if revoked is None:
             raise Problem(404, "there is no such namespace")
@@ -190,7 +192,13 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
             facts=lambda call: {"name": call.body.name},
         ),
         change(
-            "DELETE", vendor, on.distrust, "Stop trusting a vendor", target="vendor:{key_id}", revokes=True
+            "DELETE",
+            vendor,
+            on.distrust,
+            "Stop trusting a vendor",
+            target="vendor:{key_id}",
+            revokes=True,
+            rehearses=True,
         ),
         listing(modules, on.modules, "The imported Wasm modules", Listing[WasmModuleInfo]),
         change(
@@ -205,7 +213,9 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
             reads_body=True,
         ),
         read(module, of_runners, on.piece, "A countersigned module, in pieces", wasm, query=WasmPieceQuery),
-        change("DELETE", module, on.remove, "Remove a module", target="module:{name}/{version}"),
+        change(
+            "DELETE", module, on.remove, "Remove a module", target="module:{name}/{version}", rehearses=True
+        ),
         listing(revocations, on.revocations, "The revoked modules", Listing[WasmRevocationInfo]),
         change(
             "POST",
@@ -217,5 +227,6 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
             names=lambda call: f"module:{call.body.sha256}",
             facts=lambda call: {"operation": "revoke", "reason": call.body.reason, **call.outcome},
             revokes=True,
+            rehearses=True,
         ),
     ]
