@@ -67,6 +67,17 @@ def plain_settings(settings: Mapping[str, str]) -> dict[str, str]:
     return {name: plain_amount(name, value) for name, value in settings.items()}
 
 
+def size_text(size: int, *, exact: bool = False) -> str:
+    """A size as options take it: `1GiB`. A rounded one has a decimal, or with `exact` stays a number."""
+    units = [(1 << 10 * power, f"{letter}iB") for power, letter in enumerate("KMGTP", 1)]
+    for step, unit in reversed(units):
+        if size >= step and size % step == 0:
+            return f"{size // step}{unit}"
+        if size >= step and not exact:
+            return f"{size / step:.1f}{unit}"
+    return str(size)
+
+
 def _bare(text: str) -> float | None:
     try:
         return float(text)

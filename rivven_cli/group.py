@@ -19,6 +19,7 @@ from rivven_cli.output import (
     confirm,
     done,
     dry_run_option,
+    named,
     output_option,
     show_one,
     show_rows,
@@ -66,7 +67,7 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
         except ClientFailed as failure:
             warn(f"share and streams groups are not listed: {failure.reason}")
         rows = [asdict(each) for each in sorted(found, key=lambda each: each.group)]
-    show_rows(output, rows, ("group", "state", "kind"))
+    show_rows(output, [named(row, "group") for row in rows], ("group", "state", "kind"))
     nodes.report_gaps()
 
 
@@ -95,7 +96,9 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
         warn(f"only settings are shown: {failure.reason}")
         facts, members, offsets = {"group": name, "state": None}, [], []
     if output != "table":
-        show_one(output, {**facts, "settings": settings, "members": members, "offsets": offsets})
+        show_one(
+            output, {**facts, "name": name, "settings": settings, "members": members, "offsets": offsets}
+        )
         return
     show_one(output, facts | {f"setting {key}": value for key, value in (settings or {}).items()})
     if members:

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from rivven.text import visible
+from rivven_cli.amounts import size_text
 from rivven_cli.certificates import free_file, save_certificate, write_certificate
 from rivven_cli.completing import topics
 from rivven_cli.data_directory import data_dir_option, load_with_data
@@ -126,7 +127,7 @@ def list_(session: CliSession, topics: bool, output: str) -> None:
     click.echo()
     facts = {"provider": found["provider"], "on the newest": f"{found['newest_percent']:g} %"}
     if found["plain_segments"]:
-        facts["in plain"] = f"{found['plain_segments']} segments, {found['plain_bytes']} bytes"
+        facts["in plain"] = f"{found['plain_segments']} segments, {size_text(found['plain_bytes'])}"
     if found["running"]:
         running = found["running"]
         facts["shredding"] = f"{running['topic']}, {running['step']}"

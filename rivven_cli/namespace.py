@@ -107,7 +107,7 @@ def alter(
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a namespace with its topics, groups and rules. Its sessions end."""
+    """Delete a namespace with its topics, groups, ACLs and data rules. Its sessions end."""
     from rivven_client.tenants import END_SECONDS, namespace_path
 
     route = namespace_path(name)

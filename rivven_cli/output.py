@@ -6,6 +6,7 @@ Names from a broker are untrusted, so `rivven.text` escapes their control charac
 from __future__ import annotations
 
 import base64
+import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
@@ -13,10 +14,13 @@ from typing import Any, TypeVar
 import click
 
 from rivven.text import cell, json_text, visible, yaml_text
+from rivven_cli.amounts import size_text
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 FORMATS = ("table", "json", "yaml")
+_SIZE = re.compile(r"(.*[._])?(bytes|byte_rate)|size|storage|cache_memory")
+_PRINCIPALS = ("principal", "owner", "deployer", "giver")
 
 output_option = click.option(
     "-o",
@@ -34,7 +38,9 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Only show what wo
 def show_rows(output: str, rows: Sequence[Mapping[str, Any]], columns: Sequence[str]) -> None:
     """Prints a list of rows. A table shows only `columns`; JSON and YAML include every field."""
     if output == "table":
-        _print_table([[_cell(row.get(column)) for column in columns] for row in rows], columns)
+        _print_table(
+            [[_cell(readable(column, row.get(column))) for column in columns] for row in rows], columns
+        )
     else:
         _print_data(output, [dict(row) for row in rows])
 
@@ -44,7 +50,7 @@ def show_one(output: str, facts: Mapping[str, Any]) -> None:
     if output == "table":
         width = max((len(name) for name in facts), default=0)
         for name, value in facts.items():
-            click.echo(f"{name + ':':<{width + 2}}{_cell(value)}")
+            click.echo(f"{name + ':':<{width + 2}}{_cell(readable(name, value))}")
     else:
         _print_data(output, dict(facts))
 
@@ -80,6 +86,29 @@ def confirm(question: str, yes: bool) -> None:
     if not sys.stdin.isatty():
         raise click.UsageError(f"{question} Add --yes to confirm.")
     click.confirm(question, abort=True, err=True)
+
+
+def readable(name: str, value: Any) -> Any:
+    """The value of the field `name` for a table: sizes, principals and quotas as commands take them."""
+    if name in ("quotas", "used") and isinstance(value, Mapping):
+        return {quota_name(key): readable(key, inner) for key, inner in value.items()}
+    if name in _PRINCIPALS and isinstance(value, str):
+        return re.sub("^(User|Group|Role):", lambda kind: kind[0].lower(), value)
+    if _SIZE.fullmatch(name) and (number := re.fullmatch(r"([0-9]{1,19})(\.[0-9]+)?", str(value))):
+        size = int(number[1])
+        # Settings come as text. People compare and copy them, so they are never rounded.
+        return size_text(size, exact=isinstance(value, str)) if size >= 1024 else value
+    return value
+
+
+def quota_name(key: str) -> str:
+    """The name of a tenant's quota. The key `rules` would be taken for data rules."""
+    return "acls" if key == "rules" else key
+
+
+def named(facts: Mapping[str, Any], key: str) -> dict[str, Any]:
+    """Adds `name` to a result that has its name under `key`."""
+    return {**facts, "name": facts[key]}
 
 
 def _cell(value: Any) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from rivven_cli.amounts import plain_settings
-from rivven_cli.output import done, dry_run_option, output_option, show_rows, would
+from rivven_cli.output import done, dry_run_option, output_option, readable, show_rows, would
 from rivven_cli.session import CliSession, pass_session
 
 DEFAULT = "<default>"
@@ -70,7 +70,11 @@ def list_(session: CliSession, output: str) -> None:
     from rivven_client.admin import path
 
     rows = [
-        {"entity": quota["key"], "quota": name, "value": value}
+        {
+            "entity": quota["key"],
+            "quota": name,
+            "value": readable(name, value) if output == "table" else value,
+        }
         for quota in session.admin.listing(path("quotas"))
         for name, value in quota["values"].items()
     ]

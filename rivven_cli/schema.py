@@ -19,6 +19,7 @@ from rivven_cli.output import (
     confirm,
     done,
     dry_run_option,
+    named,
     output_option,
     show_one,
     show_rows,
@@ -90,7 +91,7 @@ def list_(session: CliSession, prefix: str, deleted: bool, context: str, output:
     """List subjects with their latest version."""
     found = session.registry.newest(_named(context, prefix) or None, deleted=deleted)
     rows = sorted(map(_summary, found), key=lambda row: row["subject"])
-    show_rows(output, rows, ("subject", "type", "version", "id"))
+    show_rows(output, [named(row, "subject") for row in rows], ("subject", "type", "version", "id"))
 
 
 @schema.command()

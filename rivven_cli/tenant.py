@@ -20,6 +20,8 @@ from rivven_cli.output import (
     done,
     dry_run_option,
     output_option,
+    quota_name,
+    readable,
     show_one,
     show_rows,
     warn,
@@ -167,9 +169,9 @@ def usage(session: CliSession, name: str, output: str) -> None:
     rows = [
         {
             "name": each["name"],
-            "what": what,
-            "used": each["used"].get(what),
-            "quota": each["quotas"].get(what),
+            "what": quota_name(what),
+            "used": readable(what, each["used"].get(what)),
+            "quota": readable(what, each["quotas"].get(what)),
         }
         for each in (found, *found.get("namespaces", ()))
         for what in each["used"] | each["quotas"]
@@ -374,8 +376,11 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 
 
 def _confirm_on_a_terminal(question: str, yes: bool) -> None:
-    """Asks for confirmation only on a terminal. Scripts need no --yes for changes that delete nothing."""
-    confirm(question, yes or not sys.stdin.isatty())
+    """Like `confirm`, but a script without --yes gets only a warning: released versions let it pass."""
+    if yes or sys.stdin.isatty():
+        confirm(question, yes)
+    else:
+        warn("warning: going on unconfirmed, since there is no terminal; add --yes to confirm")
 
 
 def _admins(

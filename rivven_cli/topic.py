@@ -16,6 +16,7 @@ from rivven_cli.output import (
     confirm,
     done,
     dry_run_option,
+    named,
     output_option,
     show_one,
     show_rows,
@@ -136,7 +137,9 @@ def _list_deleted(session: CliSession, output: str) -> None:
     for row in rows:
         for name in ("deleted", "until"):
             row[name] = f"{datetime.fromtimestamp(row[f'{name}_ms'] / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
-    show_rows(output, rows, ("topic", "id", "partitions", "deleted", "until"))
+    show_rows(
+        output, [named(row, "topic") for row in rows], ("topic", "id", "partitions", "deleted", "until")
+    )
 
 
 @topic.command("describe")

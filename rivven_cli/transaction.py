@@ -8,7 +8,15 @@ import click
 
 from rivven_cli.amounts import DURATION_MS
 from rivven_cli.every_node import EveryNode
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
 

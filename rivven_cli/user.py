@@ -132,6 +132,7 @@ def list_(session: CliSession, output: str) -> None:
 
     rows = [
         {
+            "name": user.user,
             "user": user.user,
             "mechanisms": [name for name, _ in user.mechanisms],
             "iterations": dict(user.mechanisms),

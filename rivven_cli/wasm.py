@@ -20,7 +20,6 @@ from rivven_cli.output import (
     show_one,
     show_rows,
     would,
-    yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
 
@@ -211,7 +210,7 @@ def delete(session: CliSession, name: str, version: int, dry_run: bool, output: 
 @click.argument("module")
 @click.option("--version", type=_VERSION, help="Only this version; by default all that were imported.")
 @click.option("--reason", default="", metavar="TEXT", help="For people and the audit trail.")
-@yes_option
+@click.option("-y", "--yes", is_flag=True, help="Do not ask before revoking several versions.")
 @dry_run_option
 @output_option
 @pass_session

@@ -40,7 +40,7 @@ class RealmEntry(FileEntry, frozen=True, kw_only=True):
     def members(self, *, of_tenant: bool) -> Members:
         if self.quotas is None:
             return self.given("display_name")
-        for name in self.quotas.keys() - QUOTAS.keys():
+        for name in self.quotas.keys() - QUOTAS.keys() - {"acls"}:
             raise ValueError(no_such("quota", name, QUOTAS))
         checked = changed_quotas({}, quota_changes(self.quotas), of_tenant=of_tenant)
         return self.given("display_name") | {

@@ -13,11 +13,13 @@ _IN_BYTES = ("storage", "cache_memory", "schema_bytes", "producer_byte_rate", "c
 
 def quota_changes(given: Mapping[str, float | str | None]) -> QuotaChanges:
     """Parses quota values. Raises InvalidRequest for a malformed one. `Realms` checks names and ranges."""
+    if {"acls", "rules"} <= given.keys():
+        raise InvalidRequest("acls and rules are the same quota: give only acls")
     changes = []
     for name, value in given.items():
         try:
             plain = plain_amount("bytes", value) if isinstance(value, str) and name in _IN_BYTES else value
-            changes.append((name, None if plain is None else float(plain)))
+            changes.append(("rules" if name == "acls" else name, None if plain is None else float(plain)))
         except (ValueError, OverflowError):
             raise InvalidRequest(f"the value of the quota {name} is no amount") from None
     return tuple(changes)

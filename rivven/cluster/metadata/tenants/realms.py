@@ -96,6 +96,9 @@ QUOTAS: Mapping[str, Literal["count", "sum", "rate"]] = {
 }
 """The quotas of realms, by type. The metadata enforces counts, and the nodes measure sums and rates."""
 
+_SHOWN = {"rules": "acls"}
+"""Quotas whose name differs from their stored key."""
+
 TENANT_QUOTAS = frozenset({"namespaces", "users"})
 """The quotas that only a tenant can have, because a namespace has no namespaces or users."""
 
@@ -738,7 +741,7 @@ def _check_not_default(namespace: Namespace) -> None:
 def _check_quota(owner: Tenant | Namespace | None, quota: str, wanted: int) -> None:
     if owner is not None and wanted > owner.quotas.get(quota, math.inf):
         what = f"{type(owner).__name__.lower()} {owner.name}"
-        reason = f"the quota {quota}={owner.quotas[quota]:.0f} of {what} would be exceeded"
+        reason = f"the quota {_SHOWN.get(quota, quota)}={owner.quotas[quota]:.0f} of {what} would be exceeded"
         raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
 
 
@@ -748,7 +751,8 @@ def changed_quotas(
     quotas = dict(present)
     for name, value in changes:
         if name not in QUOTAS:
-            raise InvalidRequest(f"{name[:40]!r} is no quota; there are {', '.join(QUOTAS)}")
+            known = ", ".join(_SHOWN.get(each, each) for each in QUOTAS)
+            raise InvalidRequest(f"{name[:40]!r} is no quota; there are {known}")
         if name in TENANT_QUOTAS and not of_tenant:
             raise InvalidRequest(f"only a tenant has the quota {name}")
         if value is None:
