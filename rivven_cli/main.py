@@ -30,6 +30,7 @@ SECTIONS = {
         "demo": CommandPlace("rivven_cli.demo", "demo", "Fill a development broker with examples."),
     },
     "Setup": {
+        "debug": CommandPlace("rivven_cli.debug", "debug", "Write a support bundle; change log levels."),
         "profile": CommandPlace("rivven_cli.profile", "profile", "Keep addresses and logins under names."),
         "config": CommandPlace("rivven_cli.config", "config", "Check and show configuration."),
         "apply": CommandPlace("rivven_cli.apply", "apply", "Make topics, users and rights match a file."),

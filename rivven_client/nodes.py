@@ -58,7 +58,7 @@ class NodeFinder:
 
     def _look_at(self, api: AdminApi, urls: Mapping[str, float | None]) -> dict[str, ClientFailed]:
         asks = {url: partial(api.at(url, seconds).get, "/v1/cluster") for url, seconds in urls.items()}
-        answers, failures = _together(asks)
+        answers, failures = together(asks)
         for url, found in answers.items():
             if isinstance(found, dict) and found.get("cluster_id") == self._cluster_id:
                 self.statuses.setdefault(found["node_id"], found)
@@ -67,7 +67,7 @@ class NodeFinder:
 
     def ask(self, question: Callable[[int, AdminApi], Any]) -> dict[int, Any]:
         """Asks all nodes in parallel. A failing node stays in `missing`. Raises ClientFailed if all fail."""
-        answers, failures = _together({key: partial(question, key, api) for key, api in self._apis.items()})
+        answers, failures = together({key: partial(question, key, api) for key, api in self._apis.items()})
         self.missing |= failures
         self._apis = {key: self._apis[key] for key in answers}
         if not answers:
@@ -91,7 +91,8 @@ def by_time(trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator
     return heapq.merge(*map(labelled, trails), key=lambda event: str(event.get("timestamp")))
 
 
-def _together(asks: Mapping[Key, Callable[[], Any]]) -> tuple[dict[Key, Any], dict[Key, ClientFailed]]:
+def together(asks: Mapping[Key, Callable[[], Any]]) -> tuple[dict[Key, Any], dict[Key, ClientFailed]]:
+    """Makes the calls in parallel, and returns their answers and their failures."""
     answers, failures = {}, {}
     threads = ThreadPoolExecutor(THREADS_MAX)
     try:

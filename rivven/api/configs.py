@@ -14,6 +14,7 @@ from typing import TypeVar
 from msgspec import structs
 
 from rivven.api.admin_address import ADMIN_RESOURCE, admin_entries
+from rivven.api.broker_loggers import alter_loggers, describe_loggers
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.hooks import BridgeAdmission
@@ -217,6 +218,10 @@ class ConfigHandlers:
                 if code := context.names.refusal(_DESCRIBE, asked):
                     raise RivvenError(DENIED, code)
                 wanted = set(asked.configuration_keys) if asked.configuration_keys else None
+                if asked.resource_type == ConfigResource.BROKER_LOGGER:
+                    self._check_loggers(context, asked.resource_name)
+                    result.configs = describe_loggers(wanted, request.include_documentation)
+                    continue
                 entries = self._entries(context, topics, asked.resource_type, asked.resource_name, wanted)
                 if context.names.prefix and asked.resource_type == ConfigResource.BROKER:
                     entries = shown_of_broker(entries)
@@ -227,6 +232,13 @@ class ConfigHandlers:
                 _encoded(entry, request.include_synonyms, request.include_documentation) for entry in entries
             ]
         return response
+
+    def _check_loggers(self, context: RequestContext, name: str) -> None:
+        _refuse_tenants(context)
+        if name != str(self._metadata.node_id):
+            raise InvalidRequest(
+                f"each broker answers for its own loggers, and this is {self._metadata.node_id}"
+            )
 
     async def _terms(
         self, context: RequestContext, asked: m.DescribeConfigsRequest.DescribeConfigsResource
@@ -299,7 +311,11 @@ class ConfigHandlers:
                 names = [] if context.names.prefix else list(self._metadata.image.of(ClientMetrics).by_name)
             else:
                 brokers = sorted(self._metadata.image.nodes.alive | {self._metadata.node_id})
-                names = list(map(str, brokers)) if kind == ConfigResource.BROKER else []
+                names = (
+                    list(map(str, brokers))
+                    if kind == ConfigResource.BROKER or not context.names.prefix
+                    else []
+                )
             async for some in this_turn().slices(names):
                 response.config_resources += [
                     _Listed(resource_name=name, resource_type=int(kind)) for name in some
@@ -380,6 +396,11 @@ class ConfigHandlers:
         elif kind == ConfigResource.BROKER:
             _refuse_tenants(context)
             await self._metadata.submit(AlterBrokerConfigs(name, changes, replace, validate_only))
+        elif kind == ConfigResource.BROKER_LOGGER:
+            self._check_loggers(context, name)
+            if replace:
+                raise InvalidRequest("log levels change only with IncrementalAlterConfigs")
+            alter_loggers(changes, validate_only)
         else:
             raise InvalidRequest("this broker has no settings of that kind of resource")
 

@@ -36,6 +36,7 @@ from rivven.server.transport import Transport, WouldBlock, blames_certificate, t
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.server")
+_requests = logging.getLogger("rivven.requests")
 
 WRITE_HIGH_WATER_BYTES = 1 << 20
 """Above this many unsent answer bytes the connection is not read and starts no further request."""
@@ -563,6 +564,12 @@ class ClientConnection:
         if key != _FETCH and self.session.authenticated:
             self._core.authenticated()
         seconds = self._clock.monotonic() - started
+        if key > _FETCH and _requests.isEnabledFor(logging.DEBUG):
+            subject = self.session.subject
+            who = "nobody" if subject is None else subject.principal.qualified
+            _requests.debug(
+                "%s of %s from %s took %.1f ms", ApiKey(key).name, who, self.session.host, seconds * 1000
+            )
         if lease is not None and buffers and FileSpan in map(type, buffers):
             self._begin_spans()
         self._complete(frame.sequence, buffers)

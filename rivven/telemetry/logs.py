@@ -13,6 +13,8 @@ import time
 from collections import deque
 from typing import IO
 
+from rivven.telemetry.log_levels import LEVELS, LIBRARY_LEVEL_MIN, is_ours
+from rivven.telemetry.recent_lines import RecentLines
 from rivven.telemetry.redaction import redact_fields, redact_text
 from rivven.text import cell, json_text, visible
 
@@ -107,6 +109,7 @@ class ThreadedHandler(logging.Handler):
         self._closing = False
         self._shared: dict[str, object] = {}
         self.dropped = 0
+        self.recent = RecentLines()
         self._thread = threading.Thread(target=self._run, name="log-writer", daemon=True)
         self._thread.start()
 
@@ -115,10 +118,13 @@ class ThreadedHandler(logging.Handler):
         self._shared = fields
 
     def emit(self, record: logging.LogRecord) -> None:
+        if record.levelno < LIBRARY_LEVEL_MIN and not is_ours(record):  # A library may set its own level.
+            return
         if self._shared:
             record.fields = {**getattr(record, "fields", {}), **self._shared}
         try:
             line = self.format(record)
+            self.recent.add(record, line, self.format)
         except Exception:  # noqa: BLE001 - a log line that cannot be built must not end a request
             self.handleError(record)
             return
@@ -172,8 +178,14 @@ def configure_logging(format: str, level: str, stream: IO[str] | None = None) ->
     handler = ThreadedHandler(stream if stream is not None else sys.stderr)
     handler.setFormatter(JsonFormatter() if format == "json" else HumanFormatter())
     root.addHandler(handler)
-    root.setLevel(_LEVELS[level])
+    LEVELS.configure(_LEVELS[level])
     return handler
+
+
+def recent_log() -> str:
+    """The newest lines of this process's log, as they may be given to others."""
+    handlers = logging.getLogger().handlers
+    return "".join(each.recent.text() for each in handlers if isinstance(each, ThreadedHandler))
 
 
 def _utc(seconds: float) -> str:

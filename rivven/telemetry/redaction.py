@@ -1,7 +1,7 @@
 """Removes secrets from log lines, as a last defence in case one is logged by mistake.
 
 This module is pure. It hides the values of fields with sensitive names, and any text that looks like a
-password assignment, a private key, a stored verifier or a SCRAM proof.
+password assignment, a private key, a stored verifier, a SCRAM proof, a JWT, or a URL's login or query.
 """
 
 from __future__ import annotations
@@ -39,6 +39,9 @@ _PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
         re.compile(r"(\bc=[A-Za-z0-9+/=]{1,64},r=[^,\s]{1,512},p=)[A-Za-z0-9+/=]+"),
         rf"\1{HIDDEN}",
     ),  # SCRAM proof
+    (re.compile(r"eyJ[\w-]{12,}[\w.-]*"), HIDDEN),  # JWT
+    (re.compile(r"://[^\s/]+@"), f"://{HIDDEN}@"),
+    (re.compile(r"(?<=[\w/])\?[\w%][^\s\"']*"), f"?{HIDDEN}"),  # A query may have an API key or a signature.
 )
 """Patterns of secrets. Repetitions before a match are bounded, so untrusted text costs linear time."""
 
@@ -55,6 +58,18 @@ def redact_text(text: str) -> str:
 def redact_fields(fields: Mapping[str, object]) -> dict[str, object]:
     """The fields, with values hidden where the name is sensitive, and other texts redacted."""
     return {name: HIDDEN if _SECRET_NAMES.search(name) else _clean(value) for name, value in fields.items()}
+
+
+def redact_configuration(value: object, key: str = "") -> object:
+    """A dump of the configuration for others. Its secrets are references already, except in extensions'
+    `options`, in URLs, and in Vault's `role_id`, which may be all that a login needs."""
+    if isinstance(value, Mapping):
+        if key == "options":
+            return dict.fromkeys(value, HIDDEN)
+        return {name: redact_configuration(inner, name) for name, inner in value.items()}
+    if isinstance(value, list):
+        return [redact_configuration(inner) for inner in value]
+    return HIDDEN if value and key == "role_id" else _clean(value)
 
 
 def _clean(value: object) -> object:

@@ -11,6 +11,7 @@ import gc
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from types import FrameType
 from typing import Literal
@@ -20,6 +21,7 @@ from rivven.telemetry.instruments import Histogram
 BEAT_SECONDS = 0.02  # 50 wake-ups a second cost half a percent of a core and see every stall that matters
 NOTICE_SECONDS = 0.02  # the p99.9 target; shorter stalls are counted, but their cause is not sampled
 CAUSES_MAX = 20  # distinct causes that are named; further ones count as "other"
+RECENT_STALLS = 200
 
 NOT_RUNNING = "waiting for a core, the interpreter or a system call"
 """The cause of a stall in which the loop's thread mostly used no CPU, so that its stack says nothing."""
@@ -40,6 +42,8 @@ class LoopStalls:
         """Seconds of the longest stall so far."""
         self.cause = ""
         """The cause of the longest stall whose stack was sampled."""
+        self.recent: deque[tuple[int, float, str]] = deque(maxlen=RECENT_STALLS)
+        """The latest stalls with a cause: their end in Unix milliseconds, their seconds, and the cause."""
         self.on_cause: Callable[[str, float], None] = lambda _cause, _seconds: None
         self._causes: dict[str, float] = {}
         self._due = float("inf")
@@ -86,6 +90,7 @@ class LoopStalls:
             self.cause = cause or self.cause
         if cause is None:
             return
+        self.recent.append((int(time.time() * 1000), seconds, cause))
         if cause not in self._causes and len(self._causes) >= CAUSES_MAX:
             cause = "other"
         if seconds > self._causes.get(cause, 0.0):

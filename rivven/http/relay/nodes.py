@@ -156,8 +156,15 @@ class AbortOngoing(Struct, tag="abort"):
     id: str
 
 
+class Diagnose(Struct, tag="diagnose"):
+    """Asks for the node's part of a support bundle, or only for its log levels."""
+
+    levels_only: bool
+
+
 Question = (
     ListIdsLikeStoredNames
+    | Diagnose
     | ReadHistory
     | ReadPrinted
     | KeepSource

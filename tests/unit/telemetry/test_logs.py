@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from rivven.telemetry.log_levels import LEVELS
 from rivven.telemetry.logs import LINES_WAITING_MAX, ThreadedHandler, configure_logging, get_logger
 from rivven.telemetry.redaction import HIDDEN, TEXT_CHARACTERS_MAX, redact_fields, redact_text
 
@@ -25,7 +26,7 @@ def stream() -> Iterator[io.StringIO]:
         if isinstance(handler, ThreadedHandler):
             root.removeHandler(handler)
             handler.close()
-    root.setLevel(logging.WARNING)
+    LEVELS.configure(logging.WARNING)
 
 
 def test_json_lines_hold_time_level_logger_event_and_fields(stream: io.StringIO) -> None:

@@ -1,0 +1,56 @@
+"""Reaches the routes under /v1/debug of every node: at its own Admin API, or else through the first node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import Any
+
+import click
+
+from rivven_cli.session import CliSession
+from rivven_client.admin import AdminApi
+from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.nodes import NodeFinder, together
+
+Results = tuple[dict[int, Any], dict[int, ClientFailed]]
+"""The answers and the failures, by node id."""
+
+
+class DebugNodes:
+    """The nodes `only`, or all nodes if that is empty. The constructor raises ClientFailed."""
+
+    def __init__(self, session: CliSession, only: Collection[int]) -> None:
+        if session.admin.realm:
+            raise click.UsageError("Nodes are the operator's: leave out --tenant and --namespace.")
+        self.status = session.admin.get("/v1/cluster")
+        self._first = first = self.status["node_id"]
+        self._finder = NodeFinder(session.admin, self.status, {first, *only} if only else None)
+        self._apis: dict[int, AdminApi] = self._finder.ask(lambda _node, api: api)
+        self.statuses = self._finder.statuses
+        self.members = {node["id"]: node for node in self.status["nodes"] if node["state"] != "replaced"}
+        self.ids = sorted(set(only) or {first, *self.members})
+
+    def ask(self, part: str, change: Mapping[str, Any] | None = None) -> Results:
+        """GETs that part of each node, or PATCHes it with `change`."""
+        return together({node: partial(self._ask, node, part, change) for node in self.ids})
+
+    def ask_directly(self, nodes: Collection[int], question: Callable[[AdminApi], Any]) -> Results:
+        """Asks those of `nodes` whose own Admin API answers."""
+        return together({node: partial(question, api) for node, api in self._apis.items() if node in nodes})
+
+    def _ask(self, node: int, part: str, change: Mapping[str, Any] | None) -> Any:
+        via = node if node in self._apis else self._first
+        api, path = self._apis[via], f"/v1/debug/nodes/{node}/{part}"
+        try:
+            return api.get(path) if change is None else api.patch(path, change)
+        except ClientFailed as failure:
+            reason = failure.reason
+            if failure.kind is FailureKind.NOT_FOUND:
+                reason = f"node {via} runs an older version, which cannot do this"
+            elif failure.kind in (FailureKind.DENIED, FailureKind.INVALID):
+                raise
+            if direct := self._finder.missing.get(node):
+                reason = f"{direct.reason}; through node {via}: {reason}"
+                raise ClientFailed(reason, FailureKind.UNREACHABLE) from None
+            raise ClientFailed(reason) from None
