@@ -201,7 +201,7 @@ def check(
     if output != "table":
         show_one(output, {"subject": subject, "compatible": not reasons, "reasons": reasons})
     else:
-        lines = [_plain_reason(reason) for reason in reasons if not reason.startswith("{oldSchema:")]
+        lines = [plain_reason(reason) for reason in reasons if not reason.startswith("{oldSchema:")]
         _print_lines(lines or [f"{file} is compatible with {subject}"])
     if reasons:
         hint = f"`rivven schema compatibility {subject}` shows the level that it has to meet"
@@ -346,7 +346,7 @@ def _setting(
     return registry.setting(kind, subject)
 
 
-def _plain_reason(reason: str) -> str:
+def plain_reason(reason: str) -> str:
     """Rewrites an incompatibility reason from the registry's `{errorType: ...}` format as plain text."""
     if found := re.fullmatch(
         r"\{errorType:.(\w+)., description:.(.*?).(, additionalInfo:.*)?\}", reason, re.DOTALL

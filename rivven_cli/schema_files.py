@@ -21,16 +21,16 @@ _MARKS = {
 }
 
 
-def read_schema(file: Path, given_type: str | None) -> tuple[str, str]:
+def read_schema(file: Path, given_type: str | None, option: str = "--type") -> tuple[str, str]:
     """Returns the text and the schema type of a file; `-` is standard input. Raises UsageError."""
     text = _text(file)
     if given_type is not None:
         return text, given_type.upper()
     found = _TYPES.get(file.suffix.lower())
     if found is None:
-        raise click.UsageError(f"{file}: the name does not end in .avsc, .proto or .json, so give --type.")
+        raise click.UsageError(f"{file}: the name does not end in .avsc, .proto or .json, so give {option}.")
     if found == "JSON" and _looks_like_avro(text):
-        raise click.UsageError(f"{file} looks like Avro, and .json means JSON Schema: give --type avro.")
+        raise click.UsageError(f"{file} looks like Avro, and .json means JSON Schema: give {option} avro.")
     return text, found
 
 
