@@ -443,6 +443,9 @@ class FetchHandler:
             used -= self._drop_refused(context, request, wanted)
         context.lease.settle(used)
         self._metrics.fetched(used)
+        for want in wanted:
+            if want.entry.records:
+                want.partition.traffic.fetched_bytes += want.read_bytes
         if used > HEAP_PIN_BYTES and not self._heap_pins:
             self._pin_heap()
 
@@ -476,6 +479,7 @@ class FetchHandler:
                 if found is None:
                     return done, used
                 entry.records = found[0] or b""  # type: ignore[assignment]  # The codec takes a bytearray too.
+                want.read_bytes = found[1]
                 used += found[1]
         return len(wanted), used
 
@@ -562,6 +566,7 @@ class FetchHandler:
             return 0
         want.entry = entry = _entry(partition, committed_only)
         entry.records = buffers or b""  # type: ignore[assignment]  # The codec takes a bytearray too.
+        want.read_bytes = size
         if aborted is not None:
             entry.aborted_transactions = [
                 _Aborted(producer_id=each.producer_id, first_offset=each.first_offset) for each in aborted

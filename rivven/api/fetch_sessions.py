@@ -80,6 +80,7 @@ class WantedPartition:
         "log_start_offset",
         "partition",
         "rank",
+        "read_bytes",
         "role",
         "session",
         "settled",
@@ -90,6 +91,8 @@ class WantedPartition:
     """The partition that passed the last check. It is set only while `role` is not None."""
     entry: Entry
     """The entry of the current response. Without a session id, a resting partition keeps it for the next."""
+    read_bytes: int
+    """The size of the records in `entry`, if it has any."""
 
     def __init__(self, session: FetchSession, topic: WantedTopic, asked: Asked, rank: int) -> None:
         self.session = session

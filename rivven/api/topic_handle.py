@@ -348,6 +348,8 @@ class TopicHandle:
                 partition.settle_when_committed(wait, position, appended)
         if count:
             shared.produced(count, size)
+            partition.traffic.produced_records += count  # All these partitions share it.
+            partition.traffic.produced_bytes += size
             if meter is not None:
                 meter.produced.total += size
                 meter.records.total += count

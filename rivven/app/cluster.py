@@ -299,7 +299,10 @@ class Cluster:
         Replication(
             replicas, metadata, self.membership, self.links, self._clock, self._tasks, metrics, session
         ).start()
-        _watch(self.membership, metadata, metrics)
+        membership, log, now = self.membership, self._log, self._clock.monotonic
+        assert log is not None
+        _watch(membership, metadata, metrics)
+        metrics.watch_quorum(lambda: log.leader_changes, lambda: now() - membership.informed_at)
         full = self._settings.balance_full_percent
         self.membership.survey = DiskSurvey(metadata, replicas, self.links, self._storage.usage, full)
         if self._settings.balance == "auto":

@@ -224,15 +224,14 @@ class Storage:
 
     def _journal(self, path: str, *, may_be_new: bool) -> LocalJournal:
         directory, encryption = self._opened(), self.encryption
-        if encryption is None:
-            return LocalJournal(directory.files, path, directory.committer, directory.threads)
         return LocalJournal(
             directory.files,
             path,
             directory.committer,
             directory.threads,
-            encryption.journal_key(),
-            was_sealed=encryption.journal_was_sealed and not may_be_new,
+            None if encryption is None else encryption.journal_key(),
+            was_sealed=encryption is not None and encryption.journal_was_sealed and not may_be_new,
+            compacted=self._metrics.snapshot_written,
         )
 
     async def metadata_opened(self) -> None:

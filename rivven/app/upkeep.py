@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
+from functools import cache, partial
+from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
 from rivven.cluster.retention import run_retention
@@ -12,6 +13,9 @@ from rivven.log.damage_check import LogChecker
 from rivven.log.partition_log import PartitionLog
 from rivven.log.upgrade_check import Examiner
 from rivven.telemetry.storage_metrics import COMPACTION_TOTALS
+
+if TYPE_CHECKING:
+    from rivven.app.topic_usage import TopicUsage
 
 
 def start_retention(s: Services) -> None:
@@ -98,7 +102,16 @@ def start_checking(s: Services) -> None:
 
 
 def watch_stored(s: Services) -> None:
-    """Report the stored data and the free space in the metrics."""
+    """Report the stored data, the metadata's commits and the free space in the metrics."""
+
+    @cache
+    def usage() -> TopicUsage:
+        from rivven.app.topic_usage import TopicUsage  # Only a scrape needs this.
+
+        return TopicUsage(s)
+
+    s.metrics.refreshers.append(lambda: usage().refresh())
+    s.metadata.commit_timed = s.metrics.metadata_commit_seconds.observe
     s.metrics.watch_log(
         lambda: len(s.replicas),
         lambda: sum(not partition.online for partition in s.replicas),

@@ -26,6 +26,7 @@ from rivven.log.threads import settle
 from rivven.log.writer import Appended
 from rivven.records.batch import BatchHeader, parse_header
 from rivven.records.control import Marker, build_marker
+from rivven.telemetry.topic_metrics import TopicTraffic
 
 if TYPE_CHECKING:
     from rivven.cluster.tiering.part import RemotePart
@@ -69,6 +70,7 @@ class Partition:
         "slots",
         "topic_id",
         "topic_name",
+        "traffic",
     )
 
     leads = True
@@ -84,6 +86,8 @@ class Partition:
         self.topic_name = topic_name
         self.topic_id = topic_id
         self.index = index
+        self.traffic = TopicTraffic()
+        """`Replicas` replaces it with the one that all partitions of the topic share."""
         self.deleted = False
         self.kept = is_kept(topic_name)
         """Whether the topic is soft-deleted and can be restored. Only the broker itself may use it then."""

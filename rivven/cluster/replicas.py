@@ -26,6 +26,7 @@ from rivven.log.encryption.sealing import SegmentKeys
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import Files
 from rivven.log.partition_files import REMOTE_START_NAME
+from rivven.telemetry.topic_metrics import TopicTraffic
 
 _log = logging.getLogger("rivven.replication")
 
@@ -73,7 +74,17 @@ class ReplicaKeys(SegmentKeys, Protocol):
 
 
 class _HostedTopic:
-    __slots__ = ("by_index", "configs", "era", "internal", "name", "partitions", "topic_id", "version")
+    __slots__ = (
+        "by_index",
+        "configs",
+        "era",
+        "internal",
+        "name",
+        "partitions",
+        "topic_id",
+        "traffic",
+        "version",
+    )
 
     def __init__(self, topic: TopicView) -> None:
         self.topic_id = topic.topic_id
@@ -81,6 +92,7 @@ class _HostedTopic:
         self.name = topic.name
         self.version = -1
         self.era = 0
+        self.traffic = TopicTraffic()
         self.configs = topic.configs
         self.partitions: list[Partition] = []
         self.by_index: dict[int, Partition] = {}
@@ -370,7 +382,7 @@ class Replicas:
         for log in logs:
             log.update_config(config)
             partition = self._kind(hosted.name, topic.topic_id, log.partition, log)
-            partition.offline_listener = self.changed
+            partition.offline_listener, partition.traffic = self.changed, hosted.traffic
             hosted.by_index[log.partition] = partition
         hosted.arrange()
         if missing or reconfigured or hosted.era != self.era_of(topic.topic_id):

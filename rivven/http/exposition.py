@@ -55,10 +55,11 @@ class Exposition:
 
     def __init__(self, metrics: Metrics, *, tenants: bool | None = None) -> None:
         def families() -> list[AnyFamily]:
-            shown = metrics.tenants_public if tenants is None else tenants
-            lag = metrics.tenant_lag.families() if metrics.tenant_lag else []
-            sources = metrics.tenant_sources.families() if metrics.tenant_sources else []
-            return metrics.families() + (metrics.of_tenants() + lag + sources if shown else [])
+            if not (metrics.tenants_public if tenants is None else tenants):
+                return metrics.families()
+            parts = filter(None, (metrics.tenant_topics, metrics.tenant_lag, metrics.tenant_sources))
+            named = [family for part in parts for family in part.families()]
+            return metrics.families() + metrics.of_tenants() + named
 
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(MetricsCollector(families))

@@ -18,7 +18,7 @@ import asyncio
 import errno
 import logging
 import struct
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from functools import partial
 
 from rivven.log.committer import Committer, SyncPlan
@@ -62,6 +62,7 @@ class LocalJournal(Journal):
 
     `path` is a file in the directory the committer serves. With a `key` what is written is sealed; with
     `was_sealed` as well it has to be there and sealed: a plain file in its place, or none, is refused.
+    `compacted` gets the file's size after each compaction, on the commit thread.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class LocalJournal(Journal):
         key: JournalKey | None = None,
         *,
         was_sealed: bool = False,
+        compacted: Callable[[int], None] = lambda _size: None,
     ) -> None:
         super().__init__()
         self._files = files
@@ -81,6 +83,7 @@ class LocalJournal(Journal):
         self._threads = threads
         self._key = key
         self._was_sealed = was_sealed
+        self._compacted = compacted
         self._form: Form = Plain()
         """How the present file stores payloads. Owned by the commit thread after `load`, as is `_end`."""
         self._file: File | None = None
@@ -354,6 +357,7 @@ class LocalJournal(Journal):
             self._form, self._file, self._end = written
             self._durable = self._end
             self._ahead = Ahead()
+            self._compacted(self._end)
         self._threads.post(partial(self._switched, fatal, done))
 
     def _switched(self, fatal: OSError | None, done: asyncio.Future[None]) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from rivven.telemetry.bridge_metrics import BridgeMetrics
+from rivven.telemetry.control_metrics import ControlMetrics
 from rivven.telemetry.instruments import LABEL_VALUES_MAX, Histogram
 from rivven.telemetry.lag_metrics import LagMetrics
 from rivven.telemetry.membership_metrics import MembershipMetrics
@@ -21,13 +22,16 @@ from rivven.telemetry.security_metrics import SecurityMetrics
 from rivven.telemetry.source_metrics import SourceMetrics
 from rivven.telemetry.stalls import STALL_BUCKETS, LoopStalls
 from rivven.telemetry.storage_metrics import StorageMetrics
+from rivven.telemetry.topic_metrics import TopicMetrics
 from rivven.telemetry.transaction_metrics import TransactionMetrics
 
 RULE_SERIES_MAX: Final = LABEL_VALUES_MAX - 1
 OTHER_RULES: Final = ("*", "*")
 
 
-class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMetrics, TransactionMetrics):
+class Metrics(
+    ControlMetrics, MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMetrics, TransactionMetrics
+):
     """The broker's metrics. Belongs to the event loop except `commit_round`, which the committer thread
     calls."""
 
@@ -44,6 +48,8 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         self.tenant_lag: LagMetrics | None = None
         self.sources = SourceMetrics()
         self.tenant_sources: SourceMetrics | None = None
+        self.topics = TopicMetrics()
+        self.tenant_topics: TopicMetrics | None = None
         self._define_network()
         self._define_requests()
         self._define_security()
@@ -52,7 +58,8 @@ class Metrics(MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMet
         self._define_transactions()
         self._define_loop()
         self._define_membership()
-        for part in (self.lag, self.bridges, self.sources):
+        self._define_control()
+        for part in (self.topics, self.lag, self.bridges, self.sources):
             self._families.update((family.name, family) for family in part.families())
 
     async def refresh(self) -> None:

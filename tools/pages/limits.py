@@ -688,6 +688,11 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "the series that was idle longest is dropped",
         ),
         L(
+            "topics in the metrics by topic, of the root and of all tenants",
+            "telemetry.topic_metrics:TOPICS_SHOWN_MAX",
+            "the smaller and quieter ones count as `(others)`",
+        ),
+        L(
             "schema text of a subject that is searched for masked fields",
             "cluster.metadata.registry.guards:SEARCHED_CHARACTERS_MAX",
             "under a mask, no version of a larger subject is deleted permanently",

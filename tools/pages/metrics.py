@@ -30,7 +30,7 @@ def metrics_page() -> str:
             "- `/healthz`: 200 and a JSON object while the log is online, 503 when it is not.",
             "- `/readyz`: 200 while clients are served, 503 before, while stopping and after a failed sync.",
             "",
-            "Labels hold names from the protocol and the configuration, never names chosen by clients.",
+            "Metrics that name topics or groups have a [bounded](../operate/monitoring.md) number of series.",
             "With [several processes](../operate/processes.md#one-service), "
             "every metric also has the label `node_id`.",
             "",

@@ -220,6 +220,8 @@ class Acquisition:
                     for run in finds[place].split(runs, 0 if command.exact else request.batch_size)
                 ]
                 self.sent[name] = self.sent.get(name, 0) + len(records)
+                if (partition := finds[place].partition) is not None:
+                    partition.traffic.fetched_bytes += len(records)
                 session.delivered(place)
                 if this_turn().over():
                     await this_turn().next()

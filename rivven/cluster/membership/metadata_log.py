@@ -108,6 +108,8 @@ class MetadataLog:
         self.member = RaftMember(member, journal, self.runner, self._tasks, self._send, failed)
         self.forwarded: Callable[[Peer, Any, Any], None] = lambda peer, command, reply: None
         """Called for each command that this controller has decided on behalf of another node."""
+        self.leader_changes = 0
+        """The number of terms in which this node has known a controller."""
         self.patience = PATIENCE_SECONDS
         self.stalls = Stalls(clock)
         self.stepped_at: dict[int, float] = {}
@@ -180,12 +182,15 @@ class MetadataLog:
     # -- Raft's messages -------------------------------------------------------------------------------------
 
     async def _tick(self) -> None:
-        leader = -1
+        leader = term = -1
         while True:
             await asyncio.sleep(TICK_SECONDS)
             busy = self.stalls.lost_since(self._clock.monotonic() - BUSY_SECONDS) > 0
             gone = self._links.refuses(self.leader)
             self.member.tick(0 if gone else BUSY_TICKS if busy else CALM_TICKS)
+            if self.member.term != term and self.member.leader:
+                term = self.member.term
+                self.leader_changes += 1
             if self.leader not in (leader, -1):
                 leader = self.leader
                 _log.info("node %d is the controller", leader)

@@ -9,6 +9,7 @@ import asyncio
 import base64
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from rivven.clock import Clock
@@ -81,6 +82,9 @@ class MetadataService:
                 lambda: MetadataMachine(BrokerValues(node_id, broker), topic_names), source, clock, tasks
             )
         self._runner: MetadataRunner = source
+        self._clock = clock
+        self.commit_timed: Callable[[float], None] = lambda _seconds: None
+        """Gets the seconds that each successful command has waited for its commit."""
         self.disk_is_full: Callable[[], bool] = lambda: False
         """Whether the disk is full, so that nothing may be created that needs more room."""
         self.realm_views: dict[str, list[Any]] | None = None
@@ -156,16 +160,19 @@ class MetadataService:
         futures = [self._submitted(command) for command in commands]
         return await asyncio.gather(*futures, return_exceptions=True)
 
-    def check(self, command: Any) -> None:
-        """Raises the RivvenError with which this node's image refuses a command. Changes nothing."""
-        self._runner.committed.decide(command, 0, self._clock.now_ms())
-
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
         if isinstance(command, CreateTopic | CreatePartitions) and self.disk_is_full():
             refused: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
             refused.set_exception(DiskFull())
             return refused
-        return self._runner.submit(command)
+        began, reply = self._clock.monotonic(), self._runner.submit(command)
+        if not reply.done():
+            reply.add_done_callback(partial(self._answered, began))
+        return reply
+
+    def _answered(self, began: float, reply: asyncio.Future[Any]) -> None:
+        if not reply.cancelled() and reply.exception() is None:
+            self.commit_timed(self._clock.monotonic() - began)
 
     def partition_count(self, name: str) -> int:
         """How many partitions a topic has, 0 if there is no such topic."""

@@ -398,7 +398,10 @@ class PartitionCopy:
         if taken and rules == self._rules():  # If the data rules changed, the batches are fetched again.
             assert self.mirror is not None
             context.rule_check.report(self.mirror.bridge, topic, verdict.outcomes)
-            await self._append(asked, records[: sum(header.size_bytes for header in taken)])
+            size, traffic = sum(header.size_bytes for header in taken), self.partition.traffic
+            await self._append(asked, records[:size])
+            traffic.produced_bytes += size
+            traffic.produced_records += sum(header.record_count for header in taken if not header.is_control)
             self._last_epoch, self._last_crc = epochs[len(taken) - 1], taken[-1].crc
         return self.partition.log_end_offset > end
 

@@ -5,6 +5,7 @@ This module makes no access decision: `hygiene` runs before it, and `dispatch` b
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
@@ -33,6 +34,9 @@ INVITATION_HEADER = "x-felix-bootstrap-token"
 Admit = Callable[[Route, Request, Mapping[str, str]], Awaitable[AdminRequest]]
 """Identifies and authorises the caller of a route, given the parameters of its path."""
 
+Answered = Callable[[str, int, float], None]
+"""Gets the route, the status and the seconds of each request."""
+
 
 def build_application(
     rows: Sequence[Route],
@@ -41,6 +45,7 @@ def build_application(
     names: Collection[str],
     version: str,
     build_console: Callable[[], AsgiApplication] | None = None,
+    answered: Answered | None = None,
 ) -> AsgiApplication:
     """The ASGI application that serves `rows` to callers that use one of the host `names`."""
 
@@ -52,7 +57,7 @@ def build_application(
             authorization = [f"Bearer {token}" for token in request.headers.getlist(INVITATION_HEADER)]
         return dispatch.admit(row, peer_in(request.scope), parameters, authorization, agent)
 
-    app = Router(rows, dispatch, admit)
+    app = Router(rows, dispatch, admit, answered)
     document.describe(rows, version)
     probes = [row.path for row in rows if isinstance(row.permission, Open)]
     return Hygiene(
@@ -63,21 +68,29 @@ def build_application(
 class Router:
     """The ASGI application that serves `rows` to the callers that `admit` accepts. Wrap it in `Hygiene`."""
 
-    def __init__(self, rows: Sequence[Route], dispatch: AdminDispatch, admit: Admit) -> None:
+    def __init__(
+        self, rows: Sequence[Route], dispatch: AdminDispatch, admit: Admit, answered: Answered | None = None
+    ) -> None:
         self._rows = [(row, row.path.split("/"), bool(other_paths(row))) for row in rows]
         self._dispatch = dispatch
         self._admit = admit
+        self._answered = answered
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        now = asyncio.get_running_loop().time
+        route, began = "other", now()
         try:
             path = scope["path"].removeprefix(DRY_RUN_ROOT)
             row, scope["path_params"] = self._find(scope["method"], path)
             if path != scope["path"]:
                 row = row.as_dry_run()
+            route = f"{row.method} {row.path}"
             serve = self._serve_form if row.oauth_form else self._serve
             answer = await serve(row, Request(scope, receive))
         except Problem as problem:
             answer = problem_response(problem)
+        if self._answered is not None:
+            self._answered(route, answer.status_code, now() - began)
         await answer(scope, receive, send)
 
     def _find(self, method: str, path: str) -> tuple[Route, dict[str, str]]:

@@ -1,0 +1,57 @@
+"""The metrics of the control plane: the metadata log and the Admin API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from rivven.telemetry.registry import Registry
+
+ADMIN_BUCKETS = (0.005, 0.025, 0.1, 0.5, 2.5, 10.0)
+"""There are few, because each route has its own histogram."""
+
+
+class ControlMetrics(Registry):
+    """A base class of `Metrics`."""
+
+    def snapshot_written(self, size: int) -> None:
+        """A snapshot has replaced the metadata's journal. The committer calls this on its thread."""
+        self._snapshots.value += 1
+        self._snapshot_bytes.set(size)
+
+    def admin_answered(self, route: str, status: int, seconds: float) -> None:
+        """`route` comes from the table of routes, and never from the request."""
+        self._admin_requests.labelled(str(status)).value += 1
+        self._admin_seconds.labelled(route).observe(seconds)
+
+    def watch_quorum(self, leader_changes: Callable[[], float], sync_lag: Callable[[], float]) -> None:
+        """Set the sources of the metrics that stay at zero on a single node."""
+        self._leader_changes.labelled().source, self._sync_lag.labelled().source = leader_changes, sync_lag
+
+    def _define_control(self) -> None:
+        self.metadata_commit_seconds = self._histogram(
+            "rivven_metadata_commit_seconds",
+            "Time from submitting a change of the metadata on this node until this node has applied it.",
+        ).labelled()
+        self._snapshots = self._counter(
+            "rivven_metadata_snapshots_total", "Snapshots that have compacted this node's metadata log."
+        ).labelled()
+        self._snapshot_bytes = self._read_gauge(
+            "rivven_metadata_snapshot_bytes",
+            "The size of the newest one; 0 if there was none since the start.",
+        )
+        self._leader_changes = self._total(
+            "rivven_metadata_leader_changes_total", "Elections of a controller that this node has learnt of."
+        )
+        self._sync_lag = self._gauge(
+            "rivven_metadata_sync_lag_seconds",
+            "This node has every change of the metadata that is older than this; infinite at first.",
+        )
+        self._admin_requests = self._counter(
+            "rivven_admin_requests_total", "Requests to the Admin API, by HTTP status.", ("status",)
+        )
+        self._admin_seconds = self._histogram(
+            "rivven_admin_request_seconds",
+            "Time from the head of a request to the Admin API to its answer, with the login.",
+            ("route",),
+            ADMIN_BUCKETS,
+        )
