@@ -13,6 +13,7 @@ from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import ENABLED, KEY, EncryptionRule
+from rivven.api.names import Names
 from rivven.api.offsets import wait_for_high_watermark
 from rivven.api.partition_shares import PartitionShares
 from rivven.api.rules import DENIED, Each, Split
@@ -300,7 +301,7 @@ class TopicHandlers:
             times = mentions.pop(_mention(name, topic_id), 0)
             if not times:
                 continue  # This topic is a repeat, and already has its result.
-            found = _twice() if times > 1 else self._deletable(context, item)
+            found = _twice() if times > 1 else self._deletable(context.names, context.api_version, item)
             if isinstance(found, Topic) and found.topic_id in seen:
                 found = _twice()
             if isinstance(found, RivvenError):
@@ -324,6 +325,16 @@ class TopicHandlers:
                     response.responses.append(_Deleted(name=topic.name, topic_id=topic.topic_id))
         return response
 
+    async def check_deletion(self, names: Names, name: str, now_ms: int) -> None:
+        """Raises the RivvenError that a deletion would get now. DeleteTopics has no `validate_only`."""
+        names.pin()
+        if isinstance(topic := self._deletable(names, 6, _Doomed(name=name)), RivvenError):
+            raise topic
+        if _overcome(topic) == WHILE_READ and (refusals := await self._readers([topic])):
+            raise refusals[topic.topic_id]
+        grace_ms = self._metadata.broker_number("delete.topic.grace.ms")
+        await self._metadata.rehearse(DeleteTopic(topic.topic_id, _overcome(topic), grace_ms), now_ms)
+
     async def _unread(
         self, context: RequestContext, topics: list[Topic], response: m.DeleteTopicsResponse
     ) -> list[Topic]:
@@ -339,16 +350,16 @@ class TopicHandlers:
         ]
         return [topic for topic in topics if topic.topic_id not in refusals]
 
-    def _deletable(self, context: RequestContext, item: _Doomed) -> Topic | RivvenError:
+    def _deletable(self, names: Names, version: int, item: _Doomed) -> Topic | RivvenError:
         if (item.name is None) == (item.topic_id == NULL_UUID):
             return InvalidRequest("a topic is named either by name or by id")
-        found = context.names.topic(_DELETE, item)
+        found = names.topic(_DELETE, item)
         if found is ErrorCode.UNKNOWN_TOPIC_ID:
             return RivvenError("there is no topic with this id", found)
         if found is ErrorCode.TOPIC_AUTHORIZATION_FAILED:
             return RivvenError(DENIED, found)
         if not self._metadata.broker_values["delete.topic.enable"]:
-            code = ErrorCode.INVALID_REQUEST if context.api_version < 3 else ErrorCode.TOPIC_DELETION_DISABLED
+            code = ErrorCode.INVALID_REQUEST if version < 3 else ErrorCode.TOPIC_DELETION_DISABLED
             return RivvenError("topic deletion is disabled", code)
         return found if isinstance(found, Topic) else topic_not_found(item.name or "")
 

@@ -23,6 +23,7 @@ from rivven.telemetry import Metrics
 from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
+    from rivven.api.names import Names
     from rivven.audit.event_reader import EventFilter
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.cluster.links import Membership
@@ -109,6 +110,7 @@ class AdminServices(Struct, frozen=True):
     changes: Callable[[], ChangeFeed]
     kafka: Callable[[], Kafka]
     """Sends Kafka requests in the caller's name, to whichever node leads the partition."""
+    check_topic_deletion: Callable[[Names, str, int], Awaitable[None]]
     nodes: Callable[[], NodeRelay]
     source_board: Callable[[], SourceBoard]
     regions: Callable[[], RegionGuard]

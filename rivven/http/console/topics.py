@@ -14,7 +14,6 @@ from rivven.api.rules import Filter, Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.topic_settings import KNOWN, TIERED
 from rivven.cluster.metadata.topics import Topic
-from rivven.config.amounts import plain_amount
 from rivven.config.settings import SettingKind
 from rivven.core.turns import this_turn
 from rivven.http.admin.large_answers import JSON
@@ -32,17 +31,16 @@ from rivven.http.console.answers import (
 )
 from rivven.http.console.consumers import Consumers
 from rivven.http.console.rates import SHORTEST_SECONDS, TopicRates
-from rivven.http.relay.kafka import RELAYED, Kafka, Place, checked, places_of, stored_topic
+from rivven.http.relay.kafka import RELAYED, Kafka, Place, places_of, stored_topic
+from rivven.http.relay.topics import TopicChanges
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 
-TIMEOUT_MS = 30_000
 READERS_MAX = 10
 """The groups that are shown with one partition."""
 
 _RETENTION = ("cleanup.policy", "retention.ms", "retention.bytes")
-_SET, _DELETE = 0, 1
 
 
 class TopicsQuery(SortedQuery):
@@ -130,41 +128,17 @@ class TopicRoutes:
         return answer(items=items, **position)
 
     async def create(self, call: AdminRequest) -> None:
-        body, kind = call.body, m.CreateTopicsRequest
-        configs = [
-            kind.CreatableTopicConfig(name=name, value=plain_amount(name, value))
-            for name, value in body.settings.items()
-        ]
-        topic = kind.CreatableTopic(
-            name=body.name,
-            num_partitions=body.partitions,
-            replication_factor=body.replicas or -1,
-            configs=configs,
-        )
-        request = kind(topics=[topic], timeout_ms=TIMEOUT_MS)
-        checked((await self._kafka.send(call, ApiKey.CREATE_TOPICS, request)).topics[0])
+        body = call.body
+        await TopicChanges(self._kafka, call, body.name).create(body.partitions, body.replicas, body.settings)
 
     async def grow(self, call: AdminRequest) -> None:
-        kind = m.CreatePartitionsRequest
-        topic = kind.CreatePartitionsTopic(
-            name=call.path["topic"], count=call.body.partitions, assignments=None
-        )
-        request = kind(topics=[topic], timeout_ms=TIMEOUT_MS)
-        checked((await self._kafka.send(call, ApiKey.CREATE_PARTITIONS, request)).results[0])
+        await TopicChanges(self._kafka, call, call.path["topic"]).grow(call.body.partitions)
 
     async def alter(self, call: AdminRequest) -> None:
-        kind, value = m.IncrementalAlterConfigsRequest, call.body.value
-        operation, value = (_DELETE, None) if value is None else (_SET, plain_amount(call.body.name, value))
-        change = kind.AlterableConfig(name=call.body.name, config_operation=operation, value=value)
-        resource = kind.AlterConfigsResource(
-            resource_type=ConfigResource.TOPIC, resource_name=call.path["topic"], configs=[change]
-        )
-        response = await self._kafka.send(call, ApiKey.INCREMENTAL_ALTER_CONFIGS, kind(resources=[resource]))
-        checked(response.responses[0])
+        await TopicChanges(self._kafka, call, call.path["topic"]).configure({call.body.name: call.body.value})
 
     async def delete(self, call: AdminRequest) -> None:
-        request = m.DeleteTopicsRequest(topic_names=[call.path["topic"]], timeout_ms=TIMEOUT_MS)
-        checked((await self._kafka.send(call, ApiKey.DELETE_TOPICS, request)).responses[0])
+        await TopicChanges(self._kafka, call, call.path["topic"]).delete()
 
     async def _visible(self, call: AdminRequest) -> list[Topic]:
         topics = await self._kafka.visible_topics(call)

@@ -210,7 +210,7 @@ class Kafka:
 
 def stored_topic(call: AdminRequest, name: str) -> str:
     """Returns the topic's stored name, with the namespace prefix that the metadata and authorization use."""
-    return name if call.translation is None else call.translation.stored_topic(name)
+    return call.stored_topic(name)
 
 
 def checked(entry: Any) -> Any:
