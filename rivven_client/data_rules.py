@@ -52,7 +52,7 @@ def _send(
 
 def lacks_member(failure: ClientFailed, member: str) -> bool:
     """Whether a node has refused a request because its version does not know this member of the body."""
-    return f"body.{member}: Extra inputs" in failure.reason
+    return any(f"body.{member}: {words}" in failure.reason for words in ("Extra inputs", "unknown key"))
 
 
 def replace_rules(

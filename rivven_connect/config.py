@@ -12,6 +12,7 @@ from msgspec import Meta, Struct
 
 from rivven.config.load import read_yaml
 from rivven.config.problems import ConfigError, ConfigProblem
+from rivven.config.wording import from_msgspec
 from rivven.core.extensions import how_to_install
 from rivven_connect.masking import Masking, token_keys
 from rivven_connect.postgres.settings import PostgresSettings
@@ -84,11 +85,9 @@ def section(written: object, kind: type[Section], file: str = "", key: str = "")
     try:
         return msgspec.convert(written, kind, strict=False, dec_hook=_reference)
     except msgspec.ValidationError as error:
-        reason, _, where = str(error).partition(" - at `$")
-        reason = re.sub(r"Object contains unknown field `(.*)`", r"unknown key \1", reason)
-        reason = re.sub(r"Object missing required field `(.*)`", r"\1 is required", reason)
-        reason = reason.replace("Invalid enum value", "there is no choice").replace("`object", "`mapping")
-        raise ConfigError([ConfigProblem(file, (key + where.rstrip("`")).lstrip("."), reason)]) from None
+        path, reason = from_msgspec(error)
+        where = key + "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in path)
+        raise ConfigError([ConfigProblem(file, where.lstrip("."), reason)]) from None
 
 
 def secrets_of(source: SourceEntry) -> list[SecretReference]:

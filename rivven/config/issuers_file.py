@@ -5,6 +5,7 @@ It only reads and checks. The broker watches the file for changes.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from rivven.config.load import PROBLEMS_MAX, parse_yaml, read_yaml
 from rivven.config.oidc import ISSUERS_MAX, OidcIssuerConfig
 from rivven.config.problems import ConfigError, ConfigProblem
 from rivven.config.values import Strict
+from rivven.config.wording import from_pydantic
 
 
 class _IssuersFile(Strict):
@@ -41,16 +43,11 @@ def _issuers(content: dict[str, Any], source: str) -> list[OidcIssuerConfig]:
     except ValidationError as error:
         details = error.errors(include_url=False, include_input=False)
     raise ConfigError(
-        [
-            ConfigProblem(source, key_path(detail["loc"]), _reason(detail["type"], detail["msg"]))
-            for detail in details[:PROBLEMS_MAX]
-        ]
+        [ConfigProblem(source, key_path(detail["loc"]), _reason(detail)) for detail in details[:PROBLEMS_MAX]]
     )
 
 
-def _reason(kind: str, message: str) -> str:
-    if kind == "extra_forbidden":
+def _reason(detail: Mapping[str, Any]) -> str:
+    if detail["type"] == "extra_forbidden":
         return f"unknown key; known here: {', '.join(OidcIssuerConfig.model_fields)}"
-    if kind == "missing":
-        return "is required"
-    return message.removeprefix("Value error, ")
+    return from_pydantic(detail)

@@ -18,6 +18,7 @@ from rivven.config.environment import ENVIRONMENT_PREFIX, overrides_from
 from rivven.config.key_paths import fields_at, key_path
 from rivven.config.models import Config
 from rivven.config.problems import ConfigError, ConfigProblem
+from rivven.config.wording import from_pydantic
 
 if TYPE_CHECKING:
     from pydantic_core import ErrorDetails
@@ -151,15 +152,9 @@ def _reason(detail: ErrorDetails, key: str) -> str:
     match detail["type"]:
         case "extra_forbidden":
             return _unknown_key(detail["loc"], key)
-        case "missing":
-            return "is required"
-        case "value_error":
-            return detail["msg"].removeprefix("Value error, ")
-        case "model_type" | "model_attributes_type":
-            return "must be a mapping of keys to values"
         case "list_type":
             return "must be a list: [one, two]"
-    return detail["msg"][0].lower() + detail["msg"][1:]
+    return from_pydantic(detail)
 
 
 def _unknown_key(location: tuple[int | str, ...], key: str) -> str:

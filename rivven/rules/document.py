@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec import Struct, ValidationError, convert, json, to_builtins
 
+from rivven.config.wording import from_msgspec
 from rivven.rules.masks import mask_pattern_problem
 from rivven.rules.rule import (
     RULE_PATTERNS_MAX,
@@ -33,7 +34,6 @@ TYPES: Mapping[str, type[Validate | MaskField | DetectPii]] = {
 _ENTRIES: Mapping[str, type[Struct]] = {"patterns": TextPattern, "actions": SeverityAction}
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,100}")
 _TOPICS = re.compile(r"[A-Za-z0-9._-]{1,249}\*?|\*")
-_PLACED = re.compile(r"(.*?)(?: - at (?:`key` in )?`\$(.*)`)?", re.DOTALL)
 _ALWAYS_SHOWN = ("action", "when")
 
 
@@ -121,10 +121,8 @@ def _config(
     except UnicodeError:
         raise RuleFault("config", "it holds half of a surrogate pair") from None
     except ValidationError as error:
-        found = _PLACED.fullmatch(str(error))
-        assert found is not None
-        path = re.sub(r"\[(\d+)\]", r".\1", found[2] or "").replace("[...]", "")
-        raise RuleFault(f"config{path}", found[1]) from None
+        path, reason = from_msgspec(error)
+        raise RuleFault(".".join(map(str, ("config", *path))), reason) from None
     return config
 
 

@@ -15,6 +15,7 @@ from rivven.cluster.metadata.registry.records import (
     split_subject,
 )
 from rivven.cluster.metadata.registry.subjects import NUMBER_MAX
+from rivven.config.wording import from_msgspec
 from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.imported import IMPORTED
 from rivven.features.registry.view import RegistryView
@@ -82,7 +83,9 @@ class RegistryRequest(RegistryView):
         try:
             return json.decode(self.body or b"null", type=shape, strict=False)
         except ValidationError as error:
-            raise RegistryRefusal(code, f"Invalid request: {error}") from None
+            path, reason = from_msgspec(error)
+            where = ".".join(map(str, path)) or "the body"
+            raise RegistryRefusal(code, f"Invalid request: {where} {reason}") from None
         except (MsgspecError, UnicodeError, RecursionError):
             raise RegistryRefusal(400, "The body is not JSON") from None
 

@@ -12,10 +12,12 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
+from rivven.config.wording import from_pydantic
 from rivven.errors import ErrorCode, RivvenError
 from rivven.text import json_shown
 
 MEDIA_TYPE = "application/problem+json"
+_WRONG_FIELDS = "a value is wrong or missing"
 
 FIELDS_MAX = 20
 """The most invalid fields that one response lists. More would bury the first."""
@@ -135,12 +137,14 @@ def from_error(error: RivvenError) -> Problem:
 
 
 def from_validation(errors: Sequence[Any]) -> Problem:
-    """The problem of a body or query that is not what the route takes (pydantic's list of errors)."""
+    """The problem for pydantic's list of errors about a body or query."""
     fields = [
-        FieldProblem(
-            field=".".join(str(part) for part in error.get("loc", ())),
-            reason=str(error.get("msg", "is wrong")).removeprefix("Value error, "),
-        )
-        for error in errors
+        FieldProblem(field=".".join(map(str, error["loc"])), reason=from_pydantic(error))
+        for error in errors[:FIELDS_MAX]
     ]
-    return Problem(422, "the request is not what this route takes", fields=fields)
+    return Problem(422, _WRONG_FIELDS, fields=fields)
+
+
+def wrong_field(field: str, reason: str) -> Problem:
+    """Returns the 422 problem for one field."""
+    return Problem(422, _WRONG_FIELDS, fields=[FieldProblem(field=field, reason=reason)])

@@ -21,7 +21,7 @@ from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, StoreScr
 from rivven.cluster.metadata.users import AlterUser, UserSettingsFamily, check_group, check_room
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
-from rivven.http.admin.problems import FieldProblem, Problem, not_found
+from rivven.http.admin.problems import Problem, not_found, wrong_field
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.http.admin.user_rights import rights_of_name
 from rivven.identity.authenticator import Entropy
@@ -150,7 +150,7 @@ class UserRoutes:
         try:
             check_user_name(name)
         except ValueError as error:
-            raise _wrong("body.name", str(error)) from None
+            raise wrong_field("body.name", str(error)) from None
         for group in call.body.groups:
             check_group(group)
         if self._users.find(name) is not None:
@@ -243,7 +243,7 @@ class UserRoutes:
             return lambda: verifiers_of(password, self._entropy)
         problems = complexity_problems(password)
         if problems:
-            raise _wrong("body.password", f"needs {', '.join(problems)}")
+            raise wrong_field("body.password", f"needs {', '.join(problems)}")
         return lambda: verifiers_of(password, self._entropy, self._iterations)
 
 
@@ -339,9 +339,3 @@ def _of_one_user(users: UserRoutes, change: Permission) -> list[Route]:
             status=204,
         ),
     ]
-
-
-def _wrong(field: str, reason: str) -> Problem:
-    return Problem(
-        422, "the request is not what this route takes", fields=[FieldProblem(field=field, reason=reason)]
-    )

@@ -8,7 +8,7 @@ from urllib.parse import parse_qs
 
 from pydantic import BaseModel, ValidationError
 
-from rivven.http.admin.problems import Problem, from_validation
+from rivven.http.admin.problems import Problem, from_validation, wrong_field
 from rivven.http.admin.routes import Route
 
 
@@ -26,7 +26,7 @@ def validated(row: Route, query: bytes, body: bytes) -> dict[str, BaseModel]:
         except ValidationError as error:
             errors += [{**wrong, "loc": (place, *wrong["loc"])} for wrong in error.errors(include_url=False)]
     if row.request is not None and not body and not row.optional_body:
-        errors.append({"loc": ("body",), "msg": "Field required"})
+        errors.append({"loc": ("body",), "type": "missing"})
     if errors:
         raise from_validation(errors)
     return models
@@ -50,6 +50,7 @@ def _parsed(body: bytes) -> Any:
     try:
         return json.loads(body)
     except json.JSONDecodeError as error:
-        raise from_validation([{"loc": ("body", error.pos), "msg": "JSON decode error"}]) from None
+        reason = f"is not JSON at line {error.lineno} column {error.colno}"
+        raise wrong_field(f"body.{error.pos}", reason) from None
     except (ValueError, RecursionError):
         raise Problem(400, "the body is not JSON") from None

@@ -160,7 +160,7 @@ def test_fields_that_no_table_has():
     [
         ({}, r"transforms\.0\.config: the rule selects nothing"),
         ({"field": ["a"]}, r"transforms\.0\.config\.field: there is no such key"),
-        ({"fields": "a"}, r"transforms\.0\.config\.fields: Expected `array`"),
+        ({"fields": "a"}, r"transforms\.0\.config\.fields: must be a list"),
         ({"tags": ["PII"]}, "for the broker's rules"),
         ({"patterns": [{"name": "a", "regex": "("}]}, r"config\.patterns"),
         ({"fields": ["a"], "mask_patterns": {"a": "{last5}"}}, "no placeholder"),

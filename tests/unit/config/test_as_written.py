@@ -71,7 +71,7 @@ def test_a_tilde_is_the_home_directory(tmp_path: Path, monkeypatch: pytest.Monke
     ("clean", "written", "reason"),
     [
         ("127.0.0.1:9093", '"*:9093"', "advertised must name"),
-        ("100,", "100x,", "max_connections: input should be a valid integer"),
+        ("100,", "100x,", "max_connections: must be a whole number"),
         ("100,", "1m,", "max_connections"),
         ("100,", "true,", "max_connections"),
         ("127.0.0.1:9093", "sasl_ssl://127.0.0.1:9093", "leave out what stands before //"),

@@ -45,12 +45,19 @@ def test_a_failure_without_a_text_is_named() -> None:
 
 def test_wrong_fields_are_named_but_not_repeated() -> None:
     problem = from_validation(
-        [{"loc": ("body", "password"), "msg": "Value error, too short", "input": "hunter2"}]
+        [
+            {
+                "loc": ("body", "password"),
+                "type": "value_error",
+                "msg": "Value error, too short",
+                "input": "hunter2",
+            }
+        ]
     )
     text = problem.body().decode()
     assert json.loads(text)["fields"] == [{"field": "body.password", "reason": "too short"}]
     assert "hunter2" not in text
-    assert len(from_validation([{"loc": (), "msg": "no"}] * 500).fields) == FIELDS_MAX
+    assert len(from_validation([{"loc": (), "type": "missing"}] * 500).fields) == FIELDS_MAX
 
 
 def test_what_callers_sent_is_not_quoted_without_end() -> None:
