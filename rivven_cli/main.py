@@ -13,6 +13,7 @@ from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_cli.lazy import CommandPlace, LazyGroup
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import ProfileError
+from rivven_client.wording import from_system
 
 SECTIONS = {
     "Everyday": {
@@ -169,13 +170,17 @@ def run(arguments: Sequence[str] | None = None) -> int:
         # The reader of our output has gone (`rivven ... | head`); Python would complain once more at exit.
         sys.stdout = None
         return Exit.OK
+    except OSError as error:
+        if error.filename is None:  # Only its traceback tells what failed.
+            raise
+        return _fail(CommandFailed(str(error)))
     return result if isinstance(result, int) else Exit.OK
 
 
 def _fail(failed: CommandFailed) -> int:
     from rivven.text import visible
 
-    click.echo(visible(f"rivven: {' '.join(failed.reason.split())}"), err=True)
+    click.echo(visible(f"rivven: {' '.join(from_system(failed.reason).split())}"), err=True)
     if failed.hint:
         click.echo(visible(f"  hint: {failed.hint}"), err=True)
     return failed.code

@@ -232,9 +232,11 @@ class AdminApi:
         if isinstance(error, TimeoutError):
             return ClientFailed(f"{self.url} did not answer in {self._timeout_s:g} s", FailureKind.TIMEOUT)
         if isinstance(error, ssl.SSLError):
-            reason = getattr(error, "verify_message", "") or error.reason or "the handshake failed"
+            words = (error.reason or "no reason given").lower().replace("_", " ").replace("eof", "EOF")
+            words = words.replace("wrong version number", "this port does not speak TLS")
+            reason = getattr(error, "verify_message", "") or f"TLS failed: {words}"
             return ClientFailed(f"{self.url}: {reason}", FailureKind.TLS)
-        reason = getattr(error, "strerror", None) or type(error).__name__
+        reason = getattr(error, "strerror", None) or "it gave no complete HTTP answer"
         return (OutcomeUnknown if sent else Unavailable)(
             f"cannot talk to the Admin API at {self.url} ({reason})", FailureKind.UNREACHABLE
         )

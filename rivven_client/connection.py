@@ -23,6 +23,7 @@ from rivven_client.outages import Outage
 from rivven_client.process import make, tell_of_fork
 from rivven_client.profile import Profile
 from rivven_client.watched import Watched
+from rivven_client.wording import from_librdkafka
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Producer, ShareConsumer
@@ -264,7 +265,7 @@ class Connection:
 
     def _failed(self, error: KafkaError) -> None:
         failure = from_kafka_error(error)
-        if named := _NAMED_BROKER.match(failure.reason):
+        if named := _NAMED_BROKER.match(error.str()):
             self.unreached.add(named[1])
         if isinstance(failure, NotAllowed):
             self._fatal = failure
@@ -282,14 +283,15 @@ class Connection:
         _silent.log(level, form, facility, client, line)
         if facility != "FAIL":
             return
-        reason = line.partition("]: ")[2] or line
+        original = line.partition("]: ")[2] or line
+        reason = from_librdkafka(original)
         if "in state UP" in line and "/bootstrap" not in line:
             self.outage.cut()
         elif "Disconnected" not in line:
             pass  # Only a listener that hangs up may speak another protocol.
-        elif "in state APIVERSION_QUERY" in line and "ssl" not in reason.lower():
+        elif "in state APIVERSION_QUERY" in line and "ssl" not in original.lower():
             reason += "; does the listener expect TLS?"
-        elif "in state SSL_HANDSHAKE" in line and "PLAINTEXT" not in line:
+        elif "in state SSL_HANDSHAKE" in line and "PLAINTEXT" not in reason:
             reason += "; is it a PLAINTEXT listener?"
         self._logged_reason = reason
 
@@ -306,6 +308,7 @@ class Connection:
     def unreachable(self) -> ClientFailed:
         """Returns an UNREACHABLE failure with the servers and the last connection error."""
         cause = self._logged_reason or (self._down_reason.reason if self._down_reason else "")
+        cause = cause.removeprefix(f"{self.profile.servers}: ")
         return ClientFailed(
             f"cannot connect to {self.profile.servers} ({cause or 'no answer'})", FailureKind.UNREACHABLE
         )
@@ -331,7 +334,7 @@ def _made(kind: Callable[[dict[str, Any]], Result], configuration: dict[str, Any
             for key, value in configuration.items()
             if key.endswith(".location") and not Path(str(value)).exists()
         ]
-        reason = ", ".join(missing) or error.args[0].str()
+        reason = ", ".join(missing) or from_librdkafka(error.args[0].str())
         if "GSSAPI" in reason and "sasl.mechanism" not in configuration:
             reason = "sasl.mechanism is missing, such as SCRAM-SHA-512"
         raise ClientFailed(f"the client settings are refused: {reason}", FailureKind.SETTINGS) from None

@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Self
 
+from rivven_client.wording import from_librdkafka
+
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
 
@@ -18,7 +20,7 @@ class FailureKind(Enum):
     CERTIFICATE = (
         "check the client's certificate (ssl.certificate.location): its dates, and who has signed it"
     )
-    DENIED = "the user lacks a right; `rivven authz explain --action ACTION --resource TYPE:NAME` says why"
+    DENIED = "the user lacks a right; `rivven authz describe` lists those that it has"
     NOT_FOUND = "check the name; names are case sensitive"
     EXISTS = "choose another name, or delete it first"
     BUSY = "wait until that is done, then try again"
@@ -131,11 +133,12 @@ def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
     from confluent_kafka import KafkaError
 
     code = error.code()
-    reason = error.str().removeprefix("Broker: ")
+    original = error.str()
+    reason = from_librdkafka(original)
     reason = f"{about}: {reason}" if about else reason
-    if "SSL alert number" in reason:  # TLS 1.3 reports this after the handshake, as a disconnect.
+    if "SSL alert number" in original:  # TLS 1.3 reports this after the handshake, as a disconnect.
         return ClientFailed(reason, FailureKind.CERTIFICATE)
-    if code == KafkaError._AUTHENTICATION and any(cause in reason for cause in _LOGIN_INTERRUPTED):
+    if code == KafkaError._AUTHENTICATION and any(cause in original for cause in _LOGIN_INTERRUPTED):
         return ClientFailed(reason, FailureKind.UNREACHABLE)
     if code == KafkaError.MSG_SIZE_TOO_LARGE:
         reason += " for the topic's max.message.bytes or the client's message.max.bytes"

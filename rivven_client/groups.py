@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
-from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+from rivven_client.failures import ClientFailed, FailureKind, WrongArgument, from_kafka_error
 from rivven_client.quorum import changed
 from rivven_client.topics import led_partitions, offsets_at, partition_numbers
 
@@ -136,7 +136,7 @@ def list_groups(connection: Connection) -> list[GroupSummary]:
     """The groups the user may describe, by name."""
     listed = connection.read(lambda admin: admin.list_consumer_groups())
     for error in listed.errors:
-        raise ClientFailed(str(error))
+        raise ClientFailed(from_kafka_error(error).reason)
     return sorted(
         (GroupSummary(group.group_id, _state(group), _name(group.type)) for group in listed.valid),
         key=lambda summary: summary.group,
@@ -203,7 +203,9 @@ def commit_offsets(connection: Connection, group: str, offsets: Mapping[TopicPar
     answer = connection.result(connection.admin().alter_consumer_group_offsets([request])[group], group)
     for part in answer.topic_partitions:
         if part.error is not None:
-            raise ClientFailed(f"{part.topic}-{part.partition}: {part.error.str()}", FailureKind.INVALID)
+            failure = from_kafka_error(part.error, f"{part.topic}-{part.partition}")
+            denied = failure.kind is FailureKind.DENIED
+            raise failure if denied else ClientFailed(failure.reason, FailureKind.INVALID)
 
 
 def positions(connection: Connection, group: str) -> tuple[dict[TopicPartitionKey, int], bool]:
