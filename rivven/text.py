@@ -125,3 +125,10 @@ def checked_region(name: str) -> str:
     if not re.fullmatch(r"[a-z0-9][a-z0-9._-]{0,62}", name):
         raise ValueError("a region is named by 1 to 63 lower-case letters, digits, '.', '_' and '-'")
     return name
+
+
+def shell_word(text: str) -> str:
+    """Quote text as one shell word. Backslashes go outside the quotes, where all shells agree on them."""
+    if text.isascii() and all(c.isalnum() or c in "._-:/@%+=," for c in text):
+        return text
+    return "'" + "".join(f"'\\{c}'" if c in "'\\" else c for c in text) + "'"

@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 import click
 
+from rivven_cli.exits import CommandFailed, from_client
+from rivven_client.failures import ClientFailed, FailureKind
+
 if TYPE_CHECKING:
     from rivven_client.admin import AdminApi
     from rivven_client.connection import Connection
@@ -108,10 +111,34 @@ class CliSession:
                 " revoked until it returns, you stop it, or `cluster.isolated: stop` takes effect."
             )
 
-    def _find_profile(self) -> Profile:
-        from rivven_client.profile import ProfileError, find_profile
+    def hint_for(self, failure: ClientFailed, ctx: click.Context) -> str:
+        """Returns a hint that fits what the command has tried, or "" if the failure's own must do."""
+        if failure.kind is FailureKind.DENIED:
+            from rivven_cli.hints import denial_hint, needs_of
 
-        found = find_profile(command_config=self._command_config, profile=self._profile, servers=self.servers)
+            command = " ".join([*ctx.command_path.split()[1:-1], ctx.command.name or ""])
+            if needs := needs_of(command, ctx.params, failure):
+                return denial_hint(self._find_profile(), self.timeout_s / 3, needs)
+        elif failure.kind is FailureKind.AUTHENTICATION and any(self._place):
+            user, own = self._stored_profile().login
+            if user and not own:
+                tenant = self._find_profile().realm.partition("/")[0]
+                return (
+                    f"--tenant and --namespace log in as the user {user} of the tenant {tenant}, and an "
+                    f"operator's login does not act inside a tenant: use a profile of one of its users, or "
+                    f"run `rivven tenant describe {tenant}` without these options"
+                )
+        return ""
+
+    def _stored_profile(self) -> Profile:
+        from rivven_client.profile import find_profile
+
+        return find_profile(command_config=self._command_config, profile=self._profile, servers=self.servers)
+
+    def _find_profile(self) -> Profile:
+        from rivven_client.profile import ProfileError
+
+        found = self._stored_profile()
         try:
             found = found.in_realm(*self._place)
         except ProfileError as error:
@@ -156,7 +183,12 @@ def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Call
         ctx = click.get_current_context()
         session = session_of(ctx)
         ctx.call_on_close(session.warn_of_unheard)
-        return function(session, *arguments, **options)
+        try:
+            return function(session, *arguments, **options)
+        except ClientFailed as failure:
+            if hint := session.hint_for(failure, ctx):
+                raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
+            raise
 
     vars(command)["connects"] = True
     return command

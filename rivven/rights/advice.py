@@ -19,6 +19,7 @@ from rivven.rights.authorizer import Action
 from rivven.rights.operations import ALLOWED_BITS, VALID_BITS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
+from rivven.text import shell_word
 from rivven.types import WILDCARD, Operation, PatternType, ResourceType
 
 ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
@@ -72,7 +73,7 @@ class Adviser:
         return replace(remedy, command=command)
 
     def _by_role(self, member: str, action: Action, may_create: bool) -> Iterator[Remedy]:
-        allows, who = f"allows {_described(action)}", _quoted(member)
+        allows, who = f"allows {_described(action)}", shell_word(member)
         for role in self._roles.roles():
             if _allows_exactly(role, action) and not self._named(role.name):
                 words = f"-- {role.name}" if role.name.startswith("-") else role.name
@@ -87,7 +88,7 @@ class Adviser:
             name = f"{_verb(action).lower()}-{TYPE_WORDS[action.resource_type]}-{digest}"
             bound = any(binding.role == name for binding in self._roles.bindings())
             if not (bound or self._roles.find(name) or self._named(name)):
-                command = f"rivven role create {name} --permission {_quoted(permission)} --grant {who}"
+                command = f"rivven role create {name} --permission {shell_word(permission)} --grant {who}"
                 yield Remedy("role", f"a new role that {allows}", command)
 
 
@@ -114,12 +115,12 @@ def _too_wide(member: str, action: Action) -> str:
 
 def _rule(member: str, action: Action, host: str) -> Remedy:
     text = f"an ACL that allows {_described(action)} to {member}"
-    command = f"rivven acl create --principal {_quoted(member)} --resource {_quoted(_resource(action))}"
+    command = f"rivven acl create --principal {shell_word(member)} --resource {shell_word(_resource(action))}"
     command += f" --action {_verb(action)} --allow"
     if WILDCARD in action.resource_name:
         command += " --pattern literal"
     if host != WILDCARD:
-        text, command = f"{text}, only from {host}", f"{command} --host {_quoted(host)}"
+        text, command = f"{text}, only from {host}", f"{command} --host {shell_word(host)}"
     return Remedy("acl", text, command, host)
 
 
@@ -153,10 +154,3 @@ def _verb(action: Action) -> str:
     word = TYPE_WORDS[action.resource_type]
     exact = (verb for verb, by_type in ACTIONS.items() if by_type.get(word) == (action.operation,))
     return next(exact, action.operation.name)
-
-
-def _quoted(text: str) -> str:
-    """Quote text as one shell word. Backslashes go outside the quotes, where all shells agree on them."""
-    if text.isascii() and all(c.isalnum() or c in "._-:/@%+=," for c in text):
-        return text
-    return "'" + "".join(f"'\\{c}'" if c in "'\\" else c for c in text) + "'"

@@ -8,6 +8,9 @@ import { principalOf } from "./rights.js";
 
 const DENIALS_SHOWN = 20;
 
+// A client looks a name up before it uses it. So the broker denies DESCRIBE, and never learns which of these was meant.
+const AIMS = new Map([["topic", ["produce", "consume"]], ["group", ["consume"]], ["transactional-id", ["produce"]]]);
+
 // A link that asks the question of an audit event again. In capitals, an action is exactly one operation.
 export function whyLink({ principal, action, resource, client_ip, listener, mechanism, details }) {
   if (details?.scope && details.engine === "scope") return link("Token's scope", "tokens");
@@ -77,8 +80,16 @@ export default function denials(page) {
   const explanation = view(async () => {
     const { principal, groups = "", ...values } = valuesOf(question);
     if (!values.resource) return null;
-    const answer = await get("/v1/authz/explain", { ...values, principal: principalOf(principal), groups: lines(groups) });
-    return answer.operations.map((operation) => account(page, answer, operation, explanation.reload));
+    const ask = (action) => get("/v1/authz/explain", { ...values, action, principal: principalOf(principal), groups: lines(groups) });
+    const cards = (answer) => answer.operations.map((operation) => account(page, answer, operation, explanation.reload));
+    const answer = await ask(values.action);
+    const aims = values.action === "DESCRIBE" && !answer.allowed && AIMS.get(answer.resource.split(":")[0]);
+    if (!aims || answer.operations[0].denials.length) return cards(answer);
+    return [
+      h("p", {}, "A client asks for DESCRIBE first, whatever it wants to do. Allow what it wants to do: that includes DESCRIBE."),
+      ...(await Promise.all(aims.map(ask))).map((aim) => section(`To ${aim.action}`, cards(aim))),
+      section("Only to see it", cards(answer)),
+    ];
   });
   return [
     heading("Why denied?", "What decides a request today, and what would allow it."),

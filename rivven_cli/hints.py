@@ -1,0 +1,96 @@
+"""The hint for a denied command: the rights that it lacks, and the commands that grant them.
+
+A Kafka client first looks a name up, so the broker denies Describe whatever was meant. Only the command knows
+what it needs. The broker then says which of that is missing, and what would grant it there.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from rivven.text import shell_word
+from rivven_client.admin import AdminApi
+from rivven_client.failures import ClientFailed
+from rivven_client.profile import Profile
+
+_SHOWN = 8
+"""How many of a command's rights a hint asks about."""
+
+_ALTER_CLUSTER = (("ALTER", "cluster", ""),)
+NEEDS: Mapping[str, tuple[tuple[str, str, str], ...]] = {
+    "produce": (("produce", "topic", "topic"),),
+    "consume": (("consume", "topic", "topics"), ("consume", "group", "group")),
+    "topic create": (("create", "topic", "name"), ("create", "topic", "more")),
+    "topic describe": (("describe", "topic", "name"),),
+    "topic alter": (("ALTER_CONFIGS", "topic", "name"),),
+    "topic add-partitions": (("ALTER", "topic", "name"),),
+    "topic trim": (("delete", "topic", "name"),),
+    "topic delete": (("delete", "topic", "names"),),
+    "group describe": (("describe", "group", "name"),),
+    "group alter": (("alter", "group", "name"),),
+    "group reset-offsets": (("consume", "group", "name"), ("consume", "topic", "topics")),
+    "group delete": (("delete", "group", "names"),),
+    "acl list": (("DESCRIBE", "cluster", ""),),
+    "acl create": _ALTER_CLUSTER,
+    "acl delete": _ALTER_CLUSTER,
+    "user list": (("DESCRIBE", "cluster", ""),),
+    "user create": _ALTER_CLUSTER,
+    "user delete": _ALTER_CLUSTER,
+}
+"""For commands that speak Kafka's protocol: the action, the resource type, and the parameter with the names."""
+
+_NAMED_BY_THE_BROKER = re.compile(r"you are not allowed to do this: it needs ([A-Z_]+) on (.+)", re.DOTALL)
+
+Need = tuple[str, str]
+"""An action and a resource."""
+
+
+def needs_of(command: str, parameters: Mapping[str, Any], failure: ClientFailed) -> list[Need]:
+    found = []
+    for action, kind, parameter in NEEDS.get(command, ()):
+        if not parameter:
+            return [(action, kind)]
+        names = parameters[parameter] or ()
+        found += [(action, f"{kind}:{name}") for name in ([names] if isinstance(names, str) else names)]
+    if named := _NAMED_BY_THE_BROKER.fullmatch(str(failure)):
+        if all(resource != named[2] for _, resource in found):
+            return [(named[1], named[2])]
+    elif command == "query" and (topic := re.fullmatch(r"([\w.-]+): Topic authorization .*", failure.reason)):
+        return [("consume", f"topic:{topic[1]}")]
+    return list(dict.fromkeys(found))[:_SHOWN]
+
+
+def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
+    try:
+        api = AdminApi(profile, timeout_s)
+        answers = [api.get("/v1/authz/explain", {"action": a, "resource": r}) for a, r in needs]
+    except ClientFailed:
+        answers = []
+    if any("realm" in each and each["resource"] == "cluster" for each in answers):
+        # The route may want the right in the whole tenant, which a grant in this namespace would not give.
+        return "an administrator of the tenant can do this, or grant the right"
+    lacking = [each for each in answers if not each["allowed"]]
+    if not lacking:
+        return f"it needs {_listed(needs)}; {_explain(profile, needs[0])}"
+    needs = [(each["action"], each["resource"]) for each in lacking]
+    hint = f"{lacking[0]['principal']} lacks {_listed(needs)}"
+    denied = [operation for each in lacking for operation in each["operations"] if not operation["allowed"]]
+    if all(operation["remedies"] for operation in denied):
+        commands = " && ".join(operation["remedies"][0]["command"] for operation in denied)
+        hint += f"; an administrator grants that with `{commands}`"
+    elif any(operation["denials"] for operation in denied):
+        hint += "; something denies it, and no grant overrides a denial"
+    return f"{hint}; {_explain(profile, needs[0])}"
+
+
+def _listed(needs: list[Need]) -> str:
+    return " and ".join(f"{action} on {shell_word(resource)}" for action, resource in needs)
+
+
+def _explain(profile: Profile, need: Need) -> str:
+    command = f"rivven authz explain --action {need[0]} --resource {shell_word(need[1])}"
+    if profile.realm:
+        command += f" --{'namespace' if '/' in profile.realm else 'tenant'} {profile.realm}"
+    return f"with this login, `{command}` says why"
