@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from rivven_cli.bench_batches import BatchProducer, read
 from rivven_client.connection import Connection
+from rivven_client.consuming import NO_GROUP
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.groups import target_offsets
 from rivven_client.topics import partition_numbers
@@ -179,7 +180,7 @@ def _consumer(connection: Connection, topic: str, place: str) -> Consumer:
     """A consumer of all partitions, from their `earliest` or `latest` record on."""
     from confluent_kafka import TopicPartition
 
-    consumer = connection.consumer({"group.id": f"rivven-bench-{uuid.uuid4()}", "enable.auto.commit": False})
+    consumer = connection.consumer({"group.id": NO_GROUP, "enable.auto.commit": False})
     begin = target_offsets(connection, [topic], to=place)
     consumer.assign([TopicPartition(*where, offset) for where, offset in begin.items()])
     return consumer

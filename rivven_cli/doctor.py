@@ -131,6 +131,7 @@ def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckF
 
 def _record(connection: Connection, topic: str | None, report: CheckReport) -> None:
     """Produces and consumes one test record, in `topic` or else in a temporary topic."""
+    from rivven_client.own_rights import may
     from rivven_client.topics import create_topic, partition_numbers
 
     if topic is not None:
@@ -143,6 +144,8 @@ def _record(connection: Connection, topic: str | None, report: CheckReport) -> N
         return
     made = f"rivven-doctor-{uuid.uuid4().hex[:12]}"
     try:
+        if not may(connection, "create", f"topic:{made}"):
+            raise ClientFailed("the user may not create one", FailureKind.DENIED)
         create_topic(connection, made, 1, {"message.timestamp.type": "LogAppendTime"}, validate_only=False)
     except ClientFailed as failure:
         report.add(_refused("a topic for a test", failure, SKIPPED))
@@ -197,7 +200,7 @@ def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal
 def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
     """Turns a failure into a finding. A denial gets the result `refusal`, FAILED only with --topic."""
     if failure.kind is FailureKind.DENIED:
-        needed = "give the user an ACL for it; `rivven authz explain` says which"
+        needed = "the user needs produce and consume on this topic; `rivven authz describe` lists its rights"
         cure = needed if refusal == FAILED else "name one for the test with --topic"
         return CheckFinding("record", tried, refusal, failure.reason, cure, Exit.DENIED)
     return CheckFinding(
@@ -207,10 +210,10 @@ def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
 
 def _clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> CheckFinding:
     """Checks the broker's clock: `stamp` is its time for a record sent between `before` and `after`."""
-    from rivven_client.topics import topic_settings
+    from rivven_client.own_rights import visible_settings
 
     try:
-        by = topic_settings(connection, topic)[1].get("message.timestamp.type")
+        by = visible_settings(connection, topic).get("message.timestamp.type")
     except ClientFailed:
         by = None
     if by != "LogAppendTime":

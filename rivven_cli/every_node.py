@@ -45,14 +45,8 @@ class EveryNode:
     def _nodes(self) -> Any:
         """Returns the nodes from the operator's `/v1/cluster`, or for tenants the newer `/v1/node-urls`."""
         admin = self._session.admin
-        if admin.realm:
-            return admin.get("/v1/node-urls")
-        try:
-            return admin.get("/v1/cluster")
-        except ClientFailed as failure:
-            if failure.kind is not FailureKind.DENIED or "tenant" not in admin.get("/v1/whoami"):
-                raise
-        return admin.get("/v1/node-urls")
+        of_a_tenant = admin.realm or "tenant" in admin.get("/v1/whoami")
+        return admin.get("/v1/node-urls" if of_a_tenant else "/v1/cluster")
 
     def _admin(self, prefix: str) -> AdminApi:
         url = self._urls.get(prefix, "")

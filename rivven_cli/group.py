@@ -80,14 +80,16 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
 def describe(session: CliSession, name: str, streams: bool, all_settings: bool, output: str) -> None:
     """Show a group's settings, members, offsets and lag."""
     from rivven_client.groups import group_settings
+    from rivven_client.own_rights import sees_group_settings
 
+    settings = None
     try:
-        own, everything = group_settings(session.connection, name)
-        settings = everything if all_settings else own
+        if all_settings or sees_group_settings(session.connection, name):
+            own, everything = group_settings(session.connection, name)
+            settings = everything if all_settings else own
     except ClientFailed as failure:  # Settings need a right of their own, and older brokers have none.
         if all_settings or failure.kind not in (FailureKind.DENIED, FailureKind.INVALID):
             raise
-        settings = None
     try:
         facts, members, offsets = (_streams_group if streams else _any_group)(session, name)
     except ClientFailed as failure:
@@ -150,15 +152,19 @@ def _warn_if_unusable(session: CliSession, topic: str) -> None:
     """The broker accepts any dead-letter topic, as Kafka does. Settings that are denied count as defaults."""
     from confluent_kafka.admin import ConfigResource
 
+    from rivven_client.own_rights import may
     from rivven_client.topics import cluster_info, topic_settings
 
     connection, stem, broker = session.connection, "errors.deadletterqueue.", {}
     with suppress(ClientFailed):
-        node = ConfigResource(ConfigResource.Type.BROKER, str(cluster_info(connection).controller))
-        entries = connection.read(lambda admin: admin.describe_configs([node])[node])
-        broker = {key: entry.value for key, entry in entries.items()}
+        if may(connection, "DESCRIBE_CONFIGS", "cluster"):
+            node = ConfigResource(ConfigResource.Type.BROKER, str(cluster_info(connection).controller))
+            entries = connection.read(lambda admin: admin.describe_configs([node])[node])
+            broker = {key: entry.value for key, entry in entries.items()}
     if not topic.startswith(prefix := broker.get(f"{stem}topic.name.prefix", "dlq.") or ""):
         warn(f"warning: dead letters wait while the broker requires their topic to begin with {prefix!r}")
+    if not may(connection, "DESCRIBE_CONFIGS", f"topic:{topic}"):
+        return
     try:
         if topic_settings(connection, topic)[1].get(f"{stem}group.enable") != "true":
             warn(f"warning: dead letters wait until {topic} has {stem}group.enable=true")

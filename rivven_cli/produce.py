@@ -133,12 +133,12 @@ def produce(
 
 def _too_large(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
     """Returns a "too large" error that names the topic's limit, since librdkafka drops the broker's text."""
-    from rivven_client.topics import topic_settings
+    from rivven_client.own_rights import visible_settings
 
     try:
-        limit = topic_settings(session.connection, topic)[1]["max.message.bytes"]
+        limit = visible_settings(session.connection, topic)["max.message.bytes"]
         reason = f"{topic}: Message size too large: a batch may have {limit} bytes (max.message.bytes)"
-    except ClientFailed:  # The user may write, but not read the settings.
+    except (ClientFailed, KeyError):  # The user may write, but not read the settings.
         reason = failure.reason
     hint = f"raise it with `rivven topic alter {topic} --set max.message.bytes=SIZE`, or use --compression"
     return CommandFailed(reason, hint, from_client(failure).code)

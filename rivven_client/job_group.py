@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from rivven_client.connection import Connection
 from rivven_client.failures import FailureKind, NotAllowed, Refused
 from rivven_client.groups import alter_group, group_settings
+from rivven_client.own_rights import sees_group_settings
 from rivven_client.topics import partition_numbers
 
 _START = "share.auto.offset.reset"
@@ -29,15 +31,17 @@ def prepare_group(connection: Connection, group: str, topics: Sequence[str]) -> 
     """Raises ClientFailed if the broker cannot be reached, refuses the login, or lacks a topic."""
     for topic in topics:
         partition_numbers(connection, topic)
-    try:
-        own, everything = group_settings(connection, group)
-    except NotAllowed:
+    found = None
+    with suppress(NotAllowed):
+        found = group_settings(connection, group) if sees_group_settings(connection, group) else None
+    if found is None:
         _log.warning(
             "the worker lacks DescribeConfigs on group %s. It assumes locks of %g s, and cannot check that "
             "the group has a dead-letter topic and %s=earliest",
             *(group, GroupTerms().lock_s, _START),
         )
         return GroupTerms()
+    own, everything = found
     if _START not in everything:
         raise Refused("this broker has no share groups", FailureKind.INVALID)
     if _START not in own:

@@ -12,7 +12,6 @@ import logging
 import math
 import threading
 import time
-import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -24,6 +23,7 @@ from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
 from rivven_client.consumer_options import ConsumerOptions, Hook, check_consumer_arguments
 from rivven_client.consumer_options import ReadingOptions as ReadingOptions
 from rivven_client.consumer_options import check_batch_size as check_batch_size
+from rivven_client.consuming import NO_GROUP
 from rivven_client.credentials import profile_for
 from rivven_client.failures import (
     ClientFailed,
@@ -883,7 +883,7 @@ def _settings(
 ) -> dict[str, Any]:
     start = options.get("start", "earliest")
     found = {
-        "group.id": group or f"rivven-client-{uuid.uuid4()}",  # librdkafka demands one; nothing is committed
+        "group.id": group or NO_GROUP,
         "auto.offset.reset": start if isinstance(start, str) else "earliest",
         "enable.auto.commit": by_itself,
         "enable.auto.offset.store": False,

@@ -70,9 +70,19 @@ def list_topics(connection: Connection, *, internal: bool = False) -> list[Topic
 def describe_topic(connection: Connection, name: str) -> TopicInfo:
     """One topic with offsets and settings; raises ClientFailed (NOT_FOUND) when it does not exist."""
     description = _described(connection, name)
+    parts = _partitions(connection, name, description)
+    return TopicInfo(name, str(description.topic_id), parts, *topic_settings(connection, name))
+
+
+def describe_partitions(connection: Connection, name: str) -> tuple[PartitionInfo, ...]:
+    """A topic's partitions with their offsets. Unlike `describe_topic`, it needs no DescribeConfigs."""
+    return _partitions(connection, name, _described(connection, name))
+
+
+def _partitions(connection: Connection, name: str, description: Any) -> tuple[PartitionInfo, ...]:
     numbers = _led(description)
     earliest, latest = _offsets(connection, name, numbers)
-    parts = tuple(
+    return tuple(
         PartitionInfo(
             part.id,
             part.leader.id if part.leader is not None else -1,
@@ -83,8 +93,6 @@ def describe_topic(connection: Connection, name: str) -> TopicInfo:
         )
         for part in sorted(description.partitions, key=lambda part: part.id)
     )
-    own, everything = topic_settings(connection, name)
-    return TopicInfo(name, str(description.topic_id), parts, own, everything)
 
 
 def topic_settings(connection: Connection, name: str) -> tuple[dict[str, str], dict[str, str]]:

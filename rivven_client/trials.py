@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
-from rivven_client.failures import ClientFailed, FailureKind, NotAllowed
+from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.groups import describe_group
+from rivven_client.own_rights import visible_settings
 from rivven_client.quorum import changed, current_admin, limits
 from rivven_client.security import allowed_on_cluster
-from rivven_client.topics import describe_topic, topic_settings
+from rivven_client.topics import describe_partitions, topic_settings
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,17 +57,14 @@ def add_partitions(connection: Connection, name: str, total: int) -> int:
         lambda admin: admin.create_partitions(wanted, validate_only=True, **limits(connection)),
         name,
     )
-    return len(describe_topic(connection, name).partitions)
+    return len(describe_partitions(connection, name))
 
 
 def delete_topic(connection: Connection, name: str) -> tuple[int, int]:
     """Validates a deletion, and returns the partition and record counts. Does not check for readers."""
     found = _deletable(connection, name)
-    with suppress(NotAllowed):  # The right to delete does not include the right to see the settings.
-        if topic_settings(connection, name)[0].get("deletion.protection") == "always":
-            raise ClientFailed(
-                f"{name}: deletion.protection is always: change that first", FailureKind.INVALID
-            )
+    if visible_settings(connection, name).get("deletion.protection") == "always":
+        raise ClientFailed(f"{name}: deletion.protection is always: change that first", FailureKind.INVALID)
     return found
 
 
@@ -79,14 +76,14 @@ def _deletable(connection: Connection, name: str) -> tuple[int, int]:
         lambda admin: admin.describe_topics(TopicCollection([name]), include_authorized_operations=True)
     )
     _require_delete(connection.result(asked[name], name), name)
-    partitions = describe_topic(connection, name).partitions
+    partitions = describe_partitions(connection, name)
     return len(partitions), sum(max(0, part.latest - part.earliest) for part in partitions)
 
 
 def trim_topic(connection: Connection, name: str) -> None:
     """Raises ClientFailed unless the topic's records may be deleted, which needs DELETE on the topic."""
     _deletable(connection, name)
-    if topic_settings(connection, name)[1]["cleanup.policy"] == "compact":
+    if visible_settings(connection, name).get("cleanup.policy") == "compact":
         raise ClientFailed(f"{name}: records of a topic that is only compacted stay", FailureKind.INVALID)
 
 

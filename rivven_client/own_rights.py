@@ -1,0 +1,47 @@
+"""Asks what the caller may do, so that an optional request is not sent only to be denied and audited.
+
+Where the broker does not tell, the request is sent and decides.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rivven_client.connection import Connection
+from rivven_client.failures import ClientFailed
+from rivven_client.topics import topic_settings
+
+
+def visible_settings(connection: Connection, name: str) -> dict[str, str]:
+    """All settings of a topic, or none without that right. Raises ClientFailed."""
+    from confluent_kafka import TopicCollection
+
+    asked = connection.read_each(
+        lambda admin: admin.describe_topics(TopicCollection([name]), include_authorized_operations=True)
+    )
+    return topic_settings(connection, name)[1] if _sees_settings(connection.result(asked[name], name)) else {}
+
+
+def sees_group_settings(connection: Connection, name: str) -> bool:
+    """Raises ClientFailed unless the group may be described."""
+    asked = connection.read_each(
+        lambda admin: admin.describe_consumer_groups([name], include_authorized_operations=True)
+    )
+    return _sees_settings(connection.result(asked[name], name))
+
+
+def _sees_settings(described: Any) -> bool:
+    held = {operation.name for operation in described.authorized_operations or ()}
+    return not held or "DESCRIBE_CONFIGS" in held
+
+
+def may(connection: Connection, action: str, resource: str) -> bool:
+    """Asks the Admin API, which also answers about a resource that is missing or may not be described."""
+    from rivven_client.admin import AdminApi
+
+    question = {"action": action, "resource": resource}
+    try:
+        api = AdminApi(connection.profile, connection.timeout_s / 3)
+        return bool(api.get("/v1/authz/explain", question)["allowed"])
+    except ClientFailed:
+        return True
