@@ -52,7 +52,7 @@ _OF_PARTITIONS = {
     "stalled": ("moves that wait for a node that is down", "start that node"),
     "stranded": (
         "partitions that cannot leave a drained node",
-        "add or start a node, or lower the replication factor: rivven topic alter NAME --replication-factor N",
+        "add or start a node, or keep fewer replicas: rivven topic alter NAME --replication-factor N",
     ),
     "few_copies": (
         "topics with fewer than three replicas",

@@ -98,6 +98,8 @@ def test_a_topic_starts_over_when_its_keys_are_given_up(place: Place) -> None:
     with place.client() as client:
         assert outcome(client, "lost") == (REFUSED, REFUSED)
     assert "nothing to give up" in place.keys("start-over", "--topic", "whole", "--yes", code=16)
+    assert "nothing to give up" in place.keys("start-over", "--topic", "whole", "--dry-run", code=16)
+    assert place.keys.json("start-over", "--topic", "lost", "--dry-run")["dry_run"]
     made = place.keys.json("start-over", "--topic", "lost", "--yes")
     shown = place.keys.topic("lost")
     assert (made["topic_key"], shown["problem"]) == (shown["topic_key"], "")

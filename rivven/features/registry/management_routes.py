@@ -58,9 +58,9 @@ async def delete(request: RegistryRequest) -> Any:
             raise
         # A permanent deletion follows a soft one, which a dry run has not made.
         numbers = await request.submit(DeleteVersions(request.subject, number, False))
-        every = request.registry.versions(request.subject)
+        every = request.own.versions(request.subject)
         chosen = [each for each in every if number is None or each.version in numbers]
-        request.registry.check_unused(request.subject, chosen, request.metadata.image, permanent=True)
+        request.own.check_unused(request.subject, chosen, request.metadata.image, permanent=True)
         numbers = [each.version for each in chosen]
     request.call.outcome = {"permanent": permanent, "versions": [str(each) for each in numbers[-20:]]}
     return numbers if number is None else numbers[0]

@@ -167,6 +167,9 @@ def test_a_consent_covers_the_offsets_of_its_topics_unless_it_names_no_group(sou
     file = tmp_path / "login/client.properties"
     target.rivven("bridge", "create", "plain", "--from", file, "--topics", "plain", "--groups", "*")
     target.until(lambda: target.committed("plain-reader") == {("plain", 0): 2})
+    assert "would promote" in target.rivven("bridge", "promote", "plain", "--force", "--dry-run")
+    assert "would delete" in target.rivven("bridge", "delete", "plain", "--dry-run")
+    assert "following" in target.rivven("bridge", "describe", "plain")
     target.rivven("bridge", "delete", "plain", "--yes")
     said = source.rivven("bridge", "allow", "none", "--topics", "plain", "--groups", "", "-o", "json")
     assert json.loads(said)["groups"] == []

@@ -174,6 +174,7 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
 
     def change(method: Method, path: str, handler: Handler, summary: str, **more: Any) -> Route:
         more = {"status": 204 if method == "DELETE" else 201, "audited": "policy_change", **more}
+        more.setdefault("rehearses", method == "DELETE")
         return row(method, path, Reach.NAMESPACE, Permission(Operation.ALTER), handler, summary, **more)
 
     public, of_runners = Self_("the key is public"), Permission(Operation.CLUSTER_ACTION)
@@ -192,13 +193,7 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
             facts=lambda call: {"name": call.body.name},
         ),
         change(
-            "DELETE",
-            vendor,
-            on.distrust,
-            "Stop trusting a vendor",
-            target="vendor:{key_id}",
-            revokes=True,
-            rehearses=True,
+            "DELETE", vendor, on.distrust, "Stop trusting a vendor", target="vendor:{key_id}", revokes=True
         ),
         listing(modules, on.modules, "The imported Wasm modules", Listing[WasmModuleInfo]),
         change(
@@ -213,9 +208,7 @@ def routes(root: MetadataService, feature: TransformsFeature) -> list[Route]:
             reads_body=True,
         ),
         read(module, of_runners, on.piece, "A countersigned module, in pieces", wasm, query=WasmPieceQuery),
-        change(
-            "DELETE", module, on.remove, "Remove a module", target="module:{name}/{version}", rehearses=True
-        ),
+        change("DELETE", module, on.remove, "Remove a module", target="module:{name}/{version}"),
         listing(revocations, on.revocations, "The revoked modules", Listing[WasmRevocationInfo]),
         change(
             "POST",

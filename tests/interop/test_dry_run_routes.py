@@ -1,0 +1,168 @@
+"""--dry-run changes nothing, needs no --yes, and ends as the command itself would."""
+
+import json
+import socket
+
+import pytest
+
+from rivven_cli.exits import Exit
+from rivven_client.failures import ClientFailed
+from tests.features.transforms.modules import import_module
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.connection import Account
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
+
+pytestmark = pytest.mark.slow
+
+EXTRA = {
+    "tenants": {"issuer_networks": ["127.0.0.1/32"]},
+    "storage": {"encryption": {"enabled": True}},
+    "auth": {"scram": {"iterations": 4096}},
+    "authorization": {"authorizers": ["acl", "rbac"]},
+}
+POLICY = "r stream.subscribe stream:acme/prod/t"
+
+
+def typed(broker, line, account=None, code=0):
+    done = rivven_as(broker, account, *line.split(), cwd=broker.directory)
+    assert code is None or done.returncode == code, f"{line}: {done.stderr}"
+    return done
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    settings = {"delete.topic.grace.ms": 3_600_000}
+    with ShippedBroker(tmp_path_factory.mktemp("dry"), settings=settings, extra=EXTRA).unharmed() as started:
+        (started.directory / "s.avsc").write_text('{"type": "record", "name": "S", "fields": []}')
+        yield started
+
+
+@pytest.fixture(scope="module")
+def rehearse(broker):
+    made = json.loads(typed(broker, "user create stranger --generate -o json").stdout)
+
+    def check(setup, line, look, account=None):
+        for step in filter(None, setup.split(";")):
+            typed(broker, step, account)
+        dry, before = line.replace(" --yes", "") + " --dry-run", typed(broker, look, account).stdout
+        assert typed(broker, dry, account).stdout.startswith("would ")
+        typed(broker, dry, Account("stranger", made["password"]), Exit.DENIED)
+        assert typed(broker, look, account).stdout == before
+        typed(broker, line, account)
+        assert typed(broker, look, account, None).stdout != before
+        assert typed(broker, dry, account, None).returncode == typed(broker, line, account, None).returncode
+
+    return check
+
+
+@pytest.fixture
+def issuer():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        yield f"https://127.0.0.1:{unused.getsockname()[1]}"
+
+
+def test_a_tenant_and_a_subject(rehearse):
+    rehearse("tenant create gone", "tenant delete gone --yes", "tenant list")
+    rehearse("schema create s s.avsc", "schema delete s --permanent --yes", "schema list")
+
+
+def test_a_route_without_a_dry_run_does_nothing(broker):
+    with pytest.raises(ClientFailed, match="has no dry run"):
+        api_of(broker).dry_run().post("/v1/tenants", {"name": "never"})
+    assert "never" not in str(api_of(broker).get("/v1/tenants"))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("setup", "line", "look"),
+    [
+        ("tenant create a", "tenant erase a --yes", "tenant list"),
+        ("tenant create b", "tenant suspend b", "tenant list"),
+        ("tenant create c; namespace create c/n", "namespace delete c/n --yes", "namespace list c"),
+        ("schema create v s.avsc", "schema delete v --version 1 --yes", "schema list"),
+        ("topic create p; topic delete p --yes", "topic purge p --yes", "topic list --deleted"),
+        ("topic create k; produce k v", "keys shred --topic k --yes", "topic list"),
+        ("cache create c --ttl 1h", "cache delete c --yes", "cache list"),
+        ("cache create d --ttl 1h; cache put d k v", "cache remove d k", "cache get d k"),
+        ("role grant role:consumer user:u", "role revoke consumer user:u", "role describe consumer"),
+        (
+            "quota alter --user u request_percentage=5",
+            "quota delete --user u request_percentage",
+            "quota list",
+        ),
+        ("bridge allow b --topics t", "bridge revoke b --yes", "bridge consents"),
+    ],
+)
+def test_the_operators_commands(rehearse, setup, line, look):
+    rehearse(setup, line, look)
+
+
+@pytest.mark.nightly
+def test_a_tenants_commands(broker, rehearse, issuer):
+    acme = make_tenant(broker, "acme", ("prod", "dev"))
+    prod, dev = acme.account(), acme.account("dev")
+    grant = f"rbac create {POLICY}; rbac grant r user:u"
+    rehearse(grant, "rbac revoke role:r user:u", "rbac list --groupings", prod)
+    rehearse("", f"rbac delete {POLICY}", "rbac list", prod)
+    typed(broker, "topic create t", prod)
+    typed(broker, "topic export t --to acme/dev", prod)
+    rehearse("topic import acme/prod/t", "topic unimport t", "topic imports", dev)
+    rehearse("", "topic unexport t --to acme/dev", "topic exports", prod)
+    trust = f"tenant issuer create acme {issuer} --audience a"
+    rehearse(trust, f"tenant issuer delete acme {issuer} --yes", "tenant issuer list acme", prod)
+    first = acme.api().post("/v1/tenants/acme/rotate-key")["generation"]
+    typed(broker, "tenant rotate-key acme --now --dry-run", prod)
+    assert acme.api().post("/v1/tenants/acme/rotate-key")["generation"] == first + 1
+    assert "add --yes" in typed(broker, "tenant suspend acme").stderr
+
+
+@pytest.mark.nightly
+def test_modules_transforms_sources_and_credentials(broker, rehearse):
+    api = api_of(broker)
+    with admin_of(broker) as admin:
+        for name in ("m", "n"):
+            import_module(admin, b"\0asm\1\0\0\0", name)
+    typed(broker, "topic create i o")
+    typed(broker, "transform create m --input-topic i --output-topic o")
+    typed(broker, "wasm delete m --version 1 --dry-run", code=Exit.EXISTS)
+    rehearse("", "transform delete m --yes", "transform list")
+    rehearse("", "wasm delete m --version 1", "wasm list")
+    rehearse("", "wasm revoke n", "wasm list --revoked")
+    rehearse("", f"wasm distrust {next(api.listing('/v1/wasm/vendors'))['key_id']}", "wasm vendors")
+    made = json.loads(typed(broker, "revocation create --serial 0a --issuer CN=X -o json").stdout)
+    rehearse("", f"revocation delete {made['id']} --yes", "revocation list")
+    api.post("/v1/sources/s/reports", {"runner": "r", "state": "stopped"})
+    typed(broker, "source delete s --dry-run")
+    typed(broker, "source delete s")
+    typed(broker, "user demote admin --dry-run")
+    assert api.get("/v1/users/admin")["super_user"]
+
+
+@pytest.mark.nightly
+@pytest.mark.cluster
+def test_every_node_of_a_cluster_answers(tmp_path):
+    with ShippedCluster(tmp_path, extra=EXTRA) as cluster:
+        make_tenant(cluster[1], "acme")
+        cluster.create_topic(name="t")
+        for node in cluster.nodes.values():
+            cluster.until(lambda node=node: "acme" in typed(node, "tenant list").stdout)
+            typed(node, "tenant erase acme --dry-run")
+            typed(node, "keys shred --topic t --dry-run")
+        assert api_of(cluster[1]).get("/v1/tenants/acme")["state"] == "active"
+        typed(cluster[1], "produce t v")
+
+
+@pytest.mark.nightly
+def test_a_released_broker_refuses_and_deletes_nothing(tmp_path):
+    old = ShippedBroker(tmp_path / "broker")
+    old.program = program_of(RELEASED, tmp_path)
+    with old:
+        make_tenant(old, "acme")
+        (old.directory / "s.avsc").write_text('"string"')
+        typed(old, "schema create s s.avsc")
+        for noun, name in (("tenant", "acme"), ("schema", "s")):
+            assert "too old" in typed(old, f"{noun} delete {name} --dry-run", code=Exit.REFUSED).stderr
+            typed(old, f"{noun} describe {name}")
