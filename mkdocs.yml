@@ -72,6 +72,8 @@ nav:
       - operate/kubernetes.md
       - operate/kustomize.md
       - operate/apply.md
+      - operate/apply-schemas.md
+      - operate/apply-strimzi.md
       - operate/processes.md
       - operate/speed.md
       - operate/regions.md

@@ -10,7 +10,7 @@ import click
 from rivven_cli.output import dry_run_option, output_option, show_one
 from rivven_cli.session import CliSession, pass_session
 
-GUARDED = ("topics", "tenants", "namespaces", "masks", "denials", "bridges")
+GUARDED = ("topics", "tenants", "namespaces", "masks", "denials", "bridges", "schemas")
 
 
 def _guarded(_context: click.Context, _option: click.Parameter, given: tuple[str, ...]) -> set[str]:
@@ -27,10 +27,17 @@ def _guarded(_context: click.Context, _option: click.Parameter, given: tuple[str
     "paths",
     type=click.Path(path_type=Path, exists=True, allow_dash=True),
     multiple=True,
-    required=True,
     metavar="FILE|DIR|-",
     help="YAML or JSON, a directory of such files, or - for stdin; repeatable.",
 )
+@click.option("-R", "--recursive", is_flag=True, help="Also read the subfolders of a directory.")
+@click.option(
+    "--secrets",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    metavar="DIR",
+    help="The passwords of Strimzi's KafkaUsers, as DIR/SECRET/KEY.",
+)
+@click.option("--list-sets", is_flag=True, help="Only list the sets, or with --name what one has made.")
 @click.option("--name", metavar="SET", help="The cluster remembers what this set makes.")
 @click.option("--prune", is_flag=True, help="Remove what the set has made and the files lack.")
 @click.option(
@@ -47,20 +54,32 @@ def _guarded(_context: click.Context, _option: click.Parameter, given: tuple[str
 def apply(
     session: CliSession,
     paths: tuple[Path, ...],
+    recursive: bool,
+    secrets: Path | None,
+    list_sets: bool,
     name: str | None,
     prune: bool,
     allowed: set[str],
     dry_run: bool,
     output: str,
 ) -> None:
-    """Make topics, users, roles, ACLs, quotas, tenants, rules on data and bridges match a file."""
+    """Make topics, schemas, users, roles, ACLs, quotas, tenants, data rules and bridges match a file."""
     if name is not None and not re.fullmatch("[A-Za-z0-9._-]{1,100}", name):
         raise click.UsageError("--name is up to 100 letters, digits, '.', '_' and '-'.")
     if prune and name is None:
         raise click.UsageError("--prune needs --name: it removes only what that set has made.")
-    from rivven_cli.applying.run import apply_files
+    if list_sets and (paths or recursive or secrets or prune or allowed):
+        raise click.UsageError("--list-sets takes only --name and --output.")
+    if not list_sets and not paths:
+        raise click.UsageError("Missing option '-f' / '--file'.")
+    from rivven_cli.applying.files import read_entries
+    from rivven_cli.applying.run import apply_entries, show_sets
 
-    apply_files(session, paths, name, allowed, output, prune=prune, dry_run=dry_run)
+    if list_sets:
+        show_sets(session, name, output)
+    else:
+        entries = read_entries(paths, recursive=recursive, secrets=secrets)
+        apply_entries(session, entries, name, allowed, output, prune=prune, dry_run=dry_run)
 
 
 @click.command()

@@ -12,6 +12,7 @@ import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
 
 import yaml
@@ -24,6 +25,9 @@ except ImportError:  # PyYAML built without libyaml
 KeyPath = tuple[str | int, ...]
 
 NESTING_MAX = 20  # the file needs five levels; some ten thousand exhaust the stack of libyaml's composer
+
+ALIASED_VALUES_MAX = 200_000
+"""The most values that a file's aliases may stand for. A text counts once for each 100 characters."""
 
 
 class YamlProblem(ValueError):
@@ -94,22 +98,49 @@ def parse_mapping(content: bytes, *, typed: bool = False) -> dict[str, Any]:
 
 
 def parse_documents(content: bytes) -> list[tuple[dict[str, Any], dict[KeyPath, int]]]:
-    """What `parse_mapping` and `lines_of` give, for each document of a file. Raises YamlProblem."""
+    """What `parse_mapping` and `lines_of` give for each document, with aliases. Raises YamlProblem."""
     found: list[tuple[dict[str, Any], dict[KeyPath, int]]] = []
-    with _checked(content) as text:
+    with _checked(content, aliases=True) as text:
         for node in yaml.compose_all(text, _Loader):
+            _merge_keys(node)
             found.append((_mapping(_Loader("").construct_document(node)), {}))
             _collect_lines(node, (), found[-1][1])
     return found
 
 
+def _merge_keys(node: yaml.Node) -> None:
+    """Replaces each `<<` with the keys that it brings. A mapping's own keys win, then the earlier ones."""
+    if isinstance(node, yaml.SequenceNode):
+        for item in node.value:
+            _merge_keys(item)
+    elif isinstance(node, yaml.MappingNode):
+        own, sources = [], []
+        for key, value in node.value:
+            if not isinstance(key, yaml.ScalarNode):
+                raise YamlProblem(_where(key.start_mark), "a key must be a plain text")
+            _merge_keys(value)
+            if key.value != "<<" or key.style:
+                own.append((key, value))
+            elif sources:
+                raise YamlProblem(_where(key.start_mark), "<< is given twice: write <<: [*one, *other]")
+            else:
+                sources += value.value if isinstance(value, yaml.SequenceNode) else [value]
+        taken = {key.value for key, _ in own}
+        for source in sources:
+            if not isinstance(source, yaml.MappingNode):
+                raise YamlProblem(_where(node.start_mark), "<< takes a mapping, or a list of mappings")
+            own += [pair for pair in source.value if pair[0].value not in taken]
+            taken.update(key.value for key, _ in source.value)
+        node.value = own
+
+
 @contextmanager
-def _checked(content: bytes) -> Iterator[str]:
+def _checked(content: bytes, *, aliases: bool = False) -> Iterator[str]:
     text = decoded(content)
     if text.lstrip().startswith("{"):  # YAML refuses JSON's escaped surrogate pairs.
         text = _ESCAPED_PAIR.sub(lambda found: json.loads(f'"{found[0]}"') if found[1] else found[0], text)
     try:
-        _check_shape(text)
+        _check_shape(text, aliases)
         yield text
     except yaml.MarkedYAMLError as error:
         raise _explained(text, error) from None
@@ -148,20 +179,45 @@ def _collect_lines(node: yaml.Node | None, path: KeyPath, found: dict[KeyPath, i
             _collect_lines(value, below, found)
 
 
-def _check_shape(text: str) -> None:
-    """Refuse deep nesting and aliases (a small file could unfold to a huge one) before anything is built."""
-    depth = 0
+@dataclass
+class _Unfolded:
+    """The size of a value with its aliases written out."""
+
+    anchor: str | None
+    values: int = 1
+    levels: int = 0
+
+
+def _check_shape(text: str, aliases: bool) -> None:
+    """Refuse deep nesting, and aliases that unfold a small file to a huge one, before anything is built."""
+    begun, anchors, aliased = list[_Unfolded](), dict[str | None, _Unfolded](), 0
     for event in yaml.parse(text, _Loader):
-        if isinstance(event, yaml.AliasEvent):
-            raise YamlProblem(_where(event.start_mark), "aliases are not accepted")
-        if isinstance(event, yaml.ScalarEvent) and not event.style and event.value != event.value.strip():
-            raise YamlProblem(_where(event.start_mark), f"{_UNUSUAL_SPACE}, or put the text in quotes")
-        if isinstance(event, yaml.CollectionStartEvent):
-            depth += 1
+        ended, reason = None, ""
+        if isinstance(event, yaml.DocumentStartEvent):
+            anchors.clear()
+        elif isinstance(event, yaml.AliasEvent):
+            if not aliases:
+                reason = "aliases are not accepted"
+            elif (ended := anchors.get(event.anchor)) is None:
+                reason = "this alias needs an anchor whose value ends before it, in the same document"
+            elif (aliased := aliased + ended.values) > ALIASED_VALUES_MAX:
+                reason = f"the aliases stand for more than {ALIASED_VALUES_MAX} values"
+        elif isinstance(event, yaml.ScalarEvent):
+            ended = _Unfolded(event.anchor, 1 + len(event.value) // 100)
+            if not event.style and event.value != event.value.strip():
+                reason = f"{_UNUSUAL_SPACE}, or put the text in quotes"
+        elif isinstance(event, yaml.CollectionStartEvent):
+            begun.append(_Unfolded(event.anchor, levels=1))
         elif isinstance(event, yaml.CollectionEndEvent):
-            depth -= 1
-        if depth > NESTING_MAX:
-            raise YamlProblem(_where(event.start_mark), f"nested deeper than {NESTING_MAX} levels")
+            ended = begun.pop()
+        if len(begun) + (ended.levels if ended else 0) > NESTING_MAX:
+            reason = f"nested deeper than {NESTING_MAX} levels"
+        if reason:
+            raise YamlProblem(_where(event.start_mark), reason)
+        if ended and begun:
+            anchors[ended.anchor] = ended
+            begun[-1].values += ended.values
+            begun[-1].levels = max(begun[-1].levels, ended.levels + 1)
 
 
 _UNUSUAL_SPACE = "holds a non-breaking space, as copied from a page: type a plain one"
@@ -169,6 +225,11 @@ _IN_OUR_WORDS = {
     "mapping values are not allowed": "no place for a colon: a text with one needs quotes, a key a line",
     "unknown escape character": "between double quotes \\ begins an escape: use single quotes",
     "found another document": "a second document begins here: a file holds one",
+    "second occurrence": "this anchor's name is taken: give it another",
+    "did not find expected alphabetic or numeric": "a text that begins with * or & needs quotes",
+    "could not determine a constructor": "tags are not accepted: a text that begins with ! needs quotes",
+    "did not find expected ',' or": "a comma or a closing bracket is missing before this place",
+    "did not find expected node content": "a value or a closing bracket is missing before this place",
     "did not find expected key": "does not line up with the lines before it",
     "did not find expected '-' indicator": "does not line up with the lines before it",
 }

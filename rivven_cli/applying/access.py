@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, astuple
@@ -16,8 +17,9 @@ from rivven.cluster.metadata.roles import DESCRIPTION_LENGTH_MAX, PERMISSIONS_MA
 from rivven.cluster.metadata.users import check_group, settings_in
 from rivven.config.amounts import truth_of
 from rivven.core.actions import Permit, check_role_name, grants_of, only_in_tenants, parse_member
-from rivven.identity.passwords import require_complexity
+from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity
 from rivven.identity.users import check_user_name
+from rivven.protocol.scram import ScramMechanism
 from rivven.text import is_address
 from rivven_cli.acl import rules_of_words
 from rivven_cli.actions import RESOURCE_TYPES, parse_principal
@@ -36,7 +38,7 @@ from rivven_cli.output import warn
 from rivven_cli.unheard import revoking
 from rivven_client import security, trials
 from rivven_client.admin import path
-from rivven_client.failures import Refused
+from rivven_client.failures import NotAllowed, Refused
 from rivven_client.security import Rule
 
 Actions = Annotated[list[str], Meta(min_length=1)]
@@ -45,6 +47,16 @@ Actions = Annotated[list[str], Meta(min_length=1)]
 class UserFileEntry(LoginEntry, frozen=True, kw_only=True):
     groups: list[str] | None = None
     enabled: bool | str | None = None
+    iterations: Annotated[int, Meta(ge=4096, le=1_000_000)] | None = None
+
+
+class MovedUserEntry(UserFileEntry, frozen=True, kw_only=True):
+    """The user of a `KafkaUser`. Its clients may have a password that Strimzi has generated."""
+
+
+def _looks_generated(password: str) -> bool:
+    """Whether a password is like Strimzi's: 32 or more random letters and digits."""
+    return bool(re.fullmatch("[A-Za-z0-9]{32,256}", password)) and len(set(password)) >= 16
 
 
 class UserHandler(Handler):
@@ -57,7 +69,7 @@ class UserHandler(Handler):
 
     def wanted(self, entry: UserFileEntry, folder: Path) -> Iterator[WantedThing]:
         check_user_name(entry.name)
-        members: Members = {}
+        members = entry.given("iterations")
         if entry.groups is not None:
             for group in entry.groups:
                 check_group(group)
@@ -67,7 +79,11 @@ class UserHandler(Handler):
             if not isinstance(members["enabled"], bool):
                 raise ValueError("enabled is true or false")
         key = ThingKey(self.kind, self.site.tenant, entry.name)
-        yield WantedThing(key, members, password=entry.password(folder))
+        password = entry.password(folder)
+        if entry.iterations and password is None:
+            raise ValueError("iterations needs password_file or password_env, to hash the password with them")
+        generated = isinstance(entry, MovedUserEntry) and _looks_generated(password or "")
+        yield WantedThing(key, members, password=password, more={"generated": generated})
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
         self.known = {each["name"]: each for each in self.site.api.listing(path("users"))}
@@ -81,17 +97,25 @@ class UserHandler(Handler):
         }
 
     def complete(self, wanted: WantedThing, before: Members | None) -> None:
+        if before is not None and "iterations" in wanted.members:
+            rounds, asked = self.known[wanted.key.name]["mechanisms"].values(), wanted.members["iterations"]
+            before["iterations"] = max(set(rounds) - {asked}, default=asked)
         if wanted.password is not None:
             route, body = path("users", wanted.key.name, "password", "compare"), {"password": wanted.password}
             if before is None or not self.site.api.post(route, body)["same"]:
                 wanted.members["password"] = "(new)"  # noqa: S105 - what the diff shows
+                if wanted.more["generated"]:
+                    wanted.members["iterations"] = GENERATED_ITERATIONS
 
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
         self.site.require(self.site.tenant)
         if change.before is not None and self.known[change.key.name]["source"] == "file":
             raise ValueError("the user is in the users file, and is changed there")
         if change.wanted and change.wanted.password and "password" in change.differing:
-            require_complexity(change.wanted.password)
+            if not change.wanted.more["generated"]:
+                require_complexity(change.wanted.password)
+        elif "iterations" in change.differing:
+            change.note = "its sessions end"
         elif change.before is None:
             change.note = "nobody knows its password until `rivven user passwd`"
         if change.before is None:
@@ -106,18 +130,29 @@ class UserHandler(Handler):
         if change.wanted is None:
             api.delete(route)
             return
-        password = {"password": change.wanted.password}
+        # Only Kafka's API takes a number of rounds. Until that call, a new user has a random password.
+        name, rounds = change.key.name, change.after.get("iterations")
+        password = {"password": None if rounds else change.wanted.password}
         if change.before is None:
-            api.post(path("users"), {"name": change.key.name, "groups": new.get("groups", []), **password})
+            api.post(path("users"), {"name": name, "groups": new.get("groups", []), **password})
             if new.get("enabled") is False:
                 api.patch(route, {"enabled": False})
-            return
-        old, groups = set(change.before["groups"]), set(change.after["groups"])
-        if new.keys() - {"password"}:
-            moves = {"add_groups": sorted(groups - old), "remove_groups": sorted(old - groups)}
-            api.patch(route, {"enabled": new.get("enabled"), **moves})
-        if "password" in new:
-            api.put(f"{route}/password", password)
+        else:
+            old, groups = set(change.before["groups"]), set(change.after["groups"])
+            if new.keys() & {"groups", "enabled"}:
+                moves = {"add_groups": sorted(groups - old), "remove_groups": sorted(old - groups)}
+                api.patch(route, {"enabled": new.get("enabled"), **moves})
+            if "password" in new and not rounds:
+                api.put(f"{route}/password", password)
+        if rounds and change.wanted.password and new.keys() & {"password", "iterations"}:
+            session, mechanisms = self.site.session, [each.value for each in ScramMechanism]
+            try:
+                with revoking(session):
+                    security.put_user(session.connection, name, change.wanted.password, mechanisms, rounds)
+            except (Refused, NotAllowed):
+                if change.before is None:  # The runner takes a refused creation as not made.
+                    api.delete(route)
+                raise
 
 
 class PermitEntry(FileEntry, frozen=True, kw_only=True):
@@ -125,10 +160,20 @@ class PermitEntry(FileEntry, frozen=True, kw_only=True):
     actions: Actions
 
 
+def _permit_entry(given: str | PermitEntry) -> PermitEntry:
+    if isinstance(given, PermitEntry):
+        return given
+    resource, _, actions = given.rpartition(":")
+    if not actions or not resource or (resource in RESOURCE_TYPES and resource != "cluster"):
+        how = "RESOURCE:ACTION,ACTION, as in topic:orders:consume, and in quotes if it has a comma"
+        raise ValueError(f"{given!r} is no permission: write {how}")
+    return PermitEntry(resource=resource, actions=[each.strip() for each in actions.split(",")])
+
+
 class RoleFileEntry(FileEntry, frozen=True, kw_only=True):
     name: str
     description: Annotated[str, Meta(max_length=DESCRIPTION_LENGTH_MAX)] | None = None
-    permissions: Annotated[list[PermitEntry], Meta(max_length=PERMISSIONS_MAX)] | None = None
+    permissions: Annotated[list[str | PermitEntry], Meta(max_length=PERMISSIONS_MAX)] | None = None
     members: list[str] = []
 
 
@@ -141,12 +186,13 @@ class RoleHandler(Handler):
 
     def wanted(self, entry: RoleFileEntry, folder: Path) -> Iterator[WantedThing]:
         realm, members = self.site.realm, entry.given("description")
-        for each in entry.permissions or ():
+        permissions = [*map(_permit_entry, entry.permissions or ())]
+        for each in permissions:
             grants_of(permit := Permit(each.resource, tuple(each.actions)))
             if only_in_tenants(permit) and not realm:
                 raise ValueError(f"{each.resource}:{','.join(each.actions)} is only for a tenant's roles")
         if entry.permissions is not None:
-            members["permissions"] = [each.given("resource", "actions") for each in entry.permissions]
+            members["permissions"] = [each.given("resource", "actions") for each in permissions]
         yield WantedThing(ThingKey(self.kind, realm, check_role_name(entry.name)), members)
         for member in entry.members:
             yield WantedThing(ThingKey("member", realm, f"{entry.name} {parse_member(member)}"), {})
@@ -290,7 +336,7 @@ class AclHandler(Handler):
         if not self._may_alter:
             trials.change_rules(self.site.session.connection)
             self._may_alter = True
-        if change.wanted is None and self.is_early(change.key):
+        if change.wanted is None and rule_of(change.key).permission == "deny":
             change.needs = "denials"
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
@@ -306,8 +352,8 @@ class AclHandler(Handler):
         host = "" if rule.host == "*" else f" from {rule.host}"
         return f"{rule.permission} {rule.principal} {rule.operation} {_resource(rule)}{host}"
 
-    def is_early(self, key: ThingKey) -> bool:
-        return rule_of(key).permission == "deny"
+    def place(self, key: ThingKey) -> int:
+        return 0 if rule_of(key).permission == "deny" else 1
 
 
 def _resource(rule: Rule) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -11,10 +10,20 @@ from typing import Any, NamedTuple
 from msgspec import ValidationError, convert, inspect
 
 from rivven.config.strict_yaml import KeyPath, YamlProblem, parse_documents
+from rivven.config.wording import from_msgspec
 from rivven_cli.applying.felix import API_VERSION, DOCUMENTS, NO_MEANING
 from rivven_cli.applying.kinds import SECTIONS
-from rivven_cli.applying.things import FileEntry, no_such
+from rivven_cli.applying.strimzi import (
+    NO_MEANING_OF_STRIMZI,
+    STRIMZI_KINDS,
+    STRIMZI_VERSIONS,
+    StrimziReader,
+    declared_part,
+)
+from rivven_cli.applying.subjects import SubjectEntry
+from rivven_cli.applying.things import EntryFault, FileEntry, no_such
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import warn
 
 APPLY_FILE_BYTES_MAX = 16 << 20
 
@@ -27,32 +36,51 @@ class PlacedEntry(NamedTuple):
     """The directory against which a relative `password_file` is resolved."""
 
 
-class EntryFault(ValueError):
-    def __init__(self, path: KeyPath, reason: str) -> None:
-        self.path, self.reason = path, reason
-
-
-def read_entries(paths: Sequence[Path]) -> list[PlacedEntry]:
+def read_entries(
+    paths: Sequence[Path], *, recursive: bool = False, secrets: Path | None = None
+) -> list[PlacedEntry]:
     """Parses the given files, and those in the given directories, into entries. Raises CommandFailed."""
-    found: list[PlacedEntry] = []
+    found, faults, strimzi = list[PlacedEntry](), dict[Path, CommandFailed](), StrimziReader(secrets)
     try:
-        for file in dict.fromkeys(file for path in paths for file in _files(path)):
-            found += _entries(file)
+        for file in dict.fromkeys(file for path in paths for file in _files(path, paths, recursive)):
+            try:
+                found += list(_entries(file, strimzi))
+            except CommandFailed as fault:
+                if file in paths or file.suffix.lower() != ".json":
+                    raise
+                faults[file.resolve()] = fault
     except OSError as error:
         raise _refused(f"{error.filename}: {error.strerror}") from None
+    for _, entry, _, folder in found if faults else ():  # A directory's .json file may be a schema.
+        for version in (entry, *entry.earlier) if isinstance(entry, SubjectEntry) else ():
+            faults.pop((folder / (version.file or "")).resolve(), None)
+    if faults:
+        raise next(iter(faults.values()))
     return found
 
 
-def _files(path: Path) -> list[Path]:
+def _files(path: Path, given: Sequence[Path], recursive: bool) -> list[Path]:
     if str(path) == "-" or not path.is_dir():
         return [path]
-    fitting = (each for each in path.iterdir() if each.suffix.lower() in (".yaml", ".yml", ".json"))
-    if not (files := sorted(each for each in fitting if not each.name.startswith("."))):
+    files, folders, seen = [], [path], {each.resolve() for each in given}
+    while folders:
+        for each in sorted(folders.pop(0).iterdir()):
+            if each.name.startswith("."):
+                continue
+            if not each.is_dir():
+                files += [each] if each.suffix.lower() in (".yaml", ".yml", ".json") else []
+            elif each.resolve() not in seen:  # A link may lead in a circle.
+                seen.add(each.resolve())
+                if recursive:
+                    folders.append(each)
+                else:
+                    warn(f"skipped the folder {each}; --recursive reads it")
+    if not files:
         raise _refused(f"{path} holds no file that ends in .yaml, .yml or .json")
     return files
 
 
-def _entries(file: Path) -> Iterator[PlacedEntry]:
+def _entries(file: Path, strimzi: StrimziReader) -> Iterator[PlacedEntry]:
     name = "standard input" if str(file) == "-" else str(file)
     with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
         content = stream.read(APPLY_FILE_BYTES_MAX + 1)
@@ -66,7 +94,7 @@ def _entries(file: Path) -> Iterator[PlacedEntry]:
         raise _refused(f"{name} is empty")
     for document, lines in documents:
         try:
-            for section, entry, path in _of_document(document):
+            for section, entry, path in _of_document(document, strimzi):
                 yield PlacedEntry(section, entry, f"{name}, line {lines[path]}", file.parent)
         except EntryFault as fault:
             known = (fault.path[:length] for length in range(len(fault.path), 0, -1))
@@ -74,19 +102,42 @@ def _entries(file: Path) -> Iterator[PlacedEntry]:
             raise _refused(f"{name}, line {line}: {fault.reason}") from None
 
 
-def _of_document(document: dict[str, Any]) -> Iterator[tuple[str, FileEntry, KeyPath]]:
+def _of_kind(document: dict[str, Any], strimzi: StrimziReader) -> Iterator[tuple[str, FileEntry, KeyPath]]:
+    version, kind = document.get("apiVersion"), str(document.get("kind", ""))
+    rest = {key: value for key, value in document.items() if key not in ("apiVersion", "kind")}
+    if kind.endswith("List") and kind.removesuffix("List") in ("", *STRIMZI_KINDS):  # from `kubectl get`
+        if not isinstance(items := rest.get("items"), list) or not items:
+            raise EntryFault(("items",), "the list has no items")
+        for number, item in enumerate(items):
+            try:
+                for section, entry, path in _of_kind(item if isinstance(item, dict) else {}, strimzi):
+                    yield section, entry, ("items", number, *path)
+            except EntryFault as fault:
+                raise EntryFault(("items", number, *fault.path), fault.reason) from None
+        return
+    if kind not in DOCUMENTS and kind not in STRIMZI_KINDS:
+        raise EntryFault(("kind",), _unknown("kind", kind, [*DOCUMENTS, *STRIMZI_KINDS]))
+    if version not in (versions := STRIMZI_VERSIONS if kind in STRIMZI_KINDS else (API_VERSION,)):
+        raise EntryFault(("apiVersion",), f"a {kind} has the apiVersion {' or '.join(versions[:2])}")
+    if kind in STRIMZI_KINDS:
+        for section, entry in strimzi.entries(_converted(declared_part(rest), STRIMZI_KINDS[kind], ())):
+            yield section, entry, ("kind",)
+        return
+    shape, section, translated = DOCUMENTS[kind]
+    checked = _converted(rest, shape, ())
+    try:
+        yield section, translated(checked), ("kind",)
+    except ValueError as error:
+        raise EntryFault(("spec",), str(error)) from None
+
+
+def _of_document(
+    document: dict[str, Any], strimzi: StrimziReader
+) -> Iterator[tuple[str, FileEntry, KeyPath]]:
+    # Keys that begin with x- only hold anchors. A document of nothing else is refused, like an empty file.
+    document = {key: value for key, value in document.items() if not key.startswith("x-")} or document
     if "apiVersion" in document or "kind" in document:
-        version, kind = document.pop("apiVersion", None), str(document.pop("kind", ""))
-        if version != API_VERSION:
-            raise EntryFault(("apiVersion",), f"a document with a kind has the apiVersion {API_VERSION}")
-        if kind not in DOCUMENTS:
-            raise EntryFault(("kind",), _unknown("kind", kind, list(DOCUMENTS)))
-        shape, section, translated = DOCUMENTS[kind]
-        checked = _converted(document, shape, ())
-        try:
-            yield section, translated(checked), ("kind",)
-        except ValueError as error:
-            raise EntryFault(("spec",), str(error)) from None
+        yield from _of_kind(document, strimzi)
         return
     for section, items in document.items():
         if section not in SECTIONS:
@@ -102,11 +153,7 @@ def _converted(item: Any, shape: type[FileEntry], path: KeyPath) -> FileEntry:
     try:
         return convert(item, shape, strict=False)
     except ValidationError as error:
-        reason, _, place = str(error).partition(" - at `$")
-        steps = [int(each) if each.isdigit() else each for each in re.findall(r"\w+", place)]
-        if re.match("Expected `str.*got `(bool|null)`", reason):
-            reason = "a text is needed; true, false and null are texts only in quotes"
-        reason = reason.replace("Object missing required field", "it lacks").replace("`", "")
+        steps, reason = from_msgspec(error)
         raise EntryFault((*path, *steps), f"{'.'.join(map(str, (*path[:1], *steps)))}: {reason}") from None
 
 
@@ -114,11 +161,14 @@ def _check_keys(value: Any, shape: inspect.Type, path: KeyPath) -> None:
     if isinstance(shape, inspect.UnionType):
         for each in shape.types:
             _check_keys(value, each, path)
+    elif isinstance(shape, inspect.LiteralType) and value not in shape.values:
+        key = next(step for step in reversed(path) if isinstance(step, str))
+        raise EntryFault(path, f"{key}: must be one of {', '.join(map(str, shape.values))}")
     elif isinstance(shape, inspect.ListType) and isinstance(value, list):
         for number, item in enumerate(value):
             _check_keys(item, shape.item_type, (*path, number))
     elif isinstance(shape, inspect.StructType) and isinstance(value, dict):
-        fields = {field.name: field.type for field in shape.fields}
+        fields = {field.encode_name: field.type for field in shape.fields}
         for key, item in value.items():
             if key not in fields:
                 raise EntryFault((*path, key), _unknown("key", key, list(fields)))
@@ -128,11 +178,8 @@ def _check_keys(value: Any, shape: inspect.Type, path: KeyPath) -> None:
 
 
 def _unknown(what: str, name: str, known: list[str]) -> str:
-    return (
-        f"{name} has no meaning here: {NO_MEANING[name]}"
-        if name in NO_MEANING
-        else no_such(what, name, known)
-    )
+    reason = (NO_MEANING | NO_MEANING_OF_STRIMZI).get(name)
+    return f"{name} has no meaning here: {reason}" if reason else no_such(what, name, known)
 
 
 def _refused(reason: str) -> CommandFailed:

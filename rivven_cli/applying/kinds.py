@@ -5,6 +5,7 @@ from __future__ import annotations
 from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, UserHandler
 from rivven_cli.applying.bridges import BridgeHandler
 from rivven_cli.applying.limits import QuotaHandler, RuleHandler
+from rivven_cli.applying.subjects import SubjectHandler
 from rivven_cli.applying.tenants import NamespaceHandler, TenantHandler
 from rivven_cli.applying.things import Handler
 from rivven_cli.applying.topics import TopicHandler
@@ -12,6 +13,7 @@ from rivven_cli.applying.topics import TopicHandler
 HANDLERS: tuple[type[Handler], ...] = (
     TenantHandler,
     NamespaceHandler,
+    SubjectHandler,
     RuleHandler,
     AclHandler,
     TopicHandler,

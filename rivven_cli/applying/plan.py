@@ -43,7 +43,7 @@ class ApplyPlan:
         with _refusing(""):
             guard_quotas(site, planned)
             guard_rights(site, planned.values())
-        self.changes = self._ordered(planned)
+            self.changes = self._ordered(planned)
 
     def shown(self, key: ThingKey) -> str:
         return f"{key.kind} {self.handlers[key.kind].shown(key)}"
@@ -110,13 +110,14 @@ class ApplyPlan:
             ):
                 own.add(key)
 
-        def rank(change: PlannedChange) -> tuple[bool, bool, bool, int, bool, str]:
+        def rank(change: PlannedChange) -> tuple[bool, bool, bool, int, int, str]:
             key, deleting = change.key, change.wanted is None
-            place, early = list(self.handlers).index(key.kind), self.handlers[key.kind].is_early(key)
+            place, within = list(self.handlers).index(key.kind), self.handlers[key.kind].place(key)
             if deleting and key.kind == "member":  # Before users: deleting one removes its memberships.
                 place = len(self.handlers)
             last = key in own, key in own and key.kind == "user"
-            return *last, deleting, -place if deleting else place, early == deleting, change.action
+            sign = -1 if deleting else 1
+            return *last, deleting, sign * place, sign * within, change.action
 
         return sorted(planned.values(), key=rank)
 

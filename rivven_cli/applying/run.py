@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
-from pathlib import Path
 from typing import Any
 
 import click
@@ -14,12 +13,12 @@ import click
 from rivven.cluster.metadata.ownership.labels import MARKS_PER_STEP_MAX
 from rivven.text import json_text, visible
 from rivven_cli.applying.bridges import BridgeHandler
-from rivven_cli.applying.files import read_entries
-from rivven_cli.applying.kinds import SECTIONS
+from rivven_cli.applying.files import PlacedEntry
+from rivven_cli.applying.kinds import HANDLERS, SECTIONS
 from rivven_cli.applying.plan import ApplyPlan
 from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingKey
 from rivven_cli.exits import CommandFailed, Exit, from_client
-from rivven_cli.output import show_one, warn
+from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client.admin import path
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
@@ -49,6 +48,8 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
     if found.get("bridges"):  # Omit mirror topics: a topic created before its bridge never becomes a mirror.
         mirrors = BridgeHandler(site).mirrors()
         found["topics"] = [each for each in found["topics"] if each["name"] not in mirrors]
+        if mirrors and found.pop("schemas", None):
+            warn("the file leaves out schemas, because they would take the ids that a bridge has to copy")
     for line in _left_out(site):
         warn(f"the file leaves out {line}")
     return {section: entries for section, entries in found.items() if entries} or {"topics": []}
@@ -69,9 +70,29 @@ def _left_out(site: ApplySite) -> Iterator[str]:
             yield from (f"what is inside the namespace {name}" for name in others if name != site.namespace)
 
 
-def apply_files(
+def show_sets(session: CliSession, name: str | None, output: str) -> None:
+    """Prints the named sets of the caller's realm, or the resources of one."""
+    site = ApplySite(session)
+    labels = site.api.listing(site.route(site.realm, "marks"))
+    made = [
+        (each["set"], ThingKey(*each["name"].split(":", 2))) for each in labels if each["state"] == "made"
+    ]
+    if name is None:
+        counts = sorted(Counter(own for own, _ in made).items())
+        show_rows(output, [{"name": own, "resources": count} for own, count in counts], ("name", "resources"))
+        return
+    if not (keys := [key for own, key in made if own == name]):
+        raise CommandFailed(
+            f"there is no set {name}", "`rivven apply --list-sets` lists them", Exit.NOT_FOUND
+        )
+    shown = {handler.kind: handler(site).shown for handler in HANDLERS}
+    rows = [{"kind": key.kind, "name": shown.get(key.kind, str)(key)} for key in keys]
+    show_rows(output, rows, ("kind", "name"))
+
+
+def apply_entries(
     session: CliSession,
-    paths: Sequence[Path],
+    entries: Sequence[PlacedEntry],
     name: str | None,
     allowed: Collection[str],
     output: str,
@@ -79,7 +100,6 @@ def apply_files(
     prune: bool,
     dry_run: bool,
 ) -> None:
-    entries = read_entries(paths)
     plan = ApplyPlan(ApplySite(session), entries, name, prune=prune)
     runner, counts = ApplyRunner(plan), Counter(change.action for change in plan.changes)
     unchanged = len(plan.wanted) - counts["create"] - counts["change"]

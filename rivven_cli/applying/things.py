@@ -90,7 +90,7 @@ class ApplySite:
         self.logins: dict[str, tuple[str, str | None]] = {}
         """By tenant: the login of the administrator that the operator's file names or this apply creates."""
         self._connections = {self.namespace: session.connection}
-        self._granted: set[tuple[str, str]] = set()
+        self._granted: set[tuple[str, str, str]] = set()
 
     @property
     def api(self) -> AdminApi:
@@ -114,14 +114,21 @@ class ApplySite:
         inside = ("namespaces", namespace) if namespace else ()
         return path("tenants", tenant, *inside, *parts) if realm else path(*parts)
 
-    def require(self, realm: str, operation: str = "ALTER") -> None:
-        """Raises ClientFailed unless the caller may perform `operation` on the realm's cluster resource."""
-        if (realm, operation) not in self._granted:
-            question = {"action": operation, "resource": "cluster"}
+    def require(self, realm: str, operation: str = "ALTER", resource: str = "cluster") -> None:
+        """Raises ClientFailed unless the caller may perform `operation` on a resource of the realm."""
+        if (realm, operation, resource) not in self._granted:
+            question = {"action": operation, "resource": resource}
             if not self.api.get(self.route(realm, "authz", "explain"), question)["allowed"]:
-                reason = f"it needs {operation} on the cluster" + (f" of {realm}" if realm else "")
-                raise ClientFailed(reason, FailureKind.DENIED)
-            self._granted.add((realm, operation))
+                reason = f"it needs {operation} on the {resource.replace(':', ' ', 1)}"
+                raise ClientFailed(reason + (f" of {realm}" if realm else ""), FailureKind.DENIED)
+            self._granted.add((realm, operation, resource))
+
+
+class EntryFault(ValueError):
+    """A fault in a document, with the keys that lead to it."""
+
+    def __init__(self, path: tuple[str | int, ...], reason: str) -> None:
+        self.path, self.reason = path, reason
 
 
 class FileEntry(Struct, frozen=True, kw_only=True):
@@ -198,9 +205,9 @@ class Handler(ABC):
     def shown(self, key: ThingKey) -> str:
         return key.name
 
-    def is_early(self, key: ThingKey) -> bool:
-        """Whether the resource is created before the others of its kind, and deleted after them."""
-        return False
+    def place(self, key: ThingKey) -> int:
+        """Within a kind, resources with a lower place are created earlier, and deleted later."""
+        return 0
 
 
 def filled(members: Members) -> Members:

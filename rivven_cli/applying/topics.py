@@ -18,6 +18,7 @@ from rivven.cluster.metadata.topic_settings import KNOWN, canonical
 from rivven.config.amounts import plain_amount, truth_of
 from rivven.config.settings import SettingKind
 from rivven.protocol.namespaces import local, realm_of
+from rivven_cli.applying.losses import losing_settings
 from rivven_cli.applying.things import (
     Amount,
     ApplySite,
@@ -36,6 +37,12 @@ from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_client.quorum import current_admin
 
 _THROTTLE = ".replication.throttled."
+_GONE = {
+    "message.format.version": "records have the format of Kafka 0.11 and later",
+    "message.downconversion.enable": "records are never converted for older clients",
+    "message.timestamp.difference.max.ms": "set message.timestamp.before.max.ms and .after.max.ms",
+}
+"""Settings that Kafka 4 has removed, and older files still have."""
 
 Count = Annotated[int, Meta(ge=1, le=1_000_000)]
 
@@ -45,6 +52,7 @@ class TopicEntry(FileEntry, frozen=True, kw_only=True):
     namespace: str | None = None
     partitions: Count | None = None
     replicas: Annotated[int, Meta(ge=1, le=1_000)] | None = None
+    replication_factor: Annotated[int, Meta(ge=1, le=1_000)] | None = None
     config: dict[str, Amount | bool | list[str]] | None = None
 
 
@@ -74,6 +82,8 @@ class TopicHandler(Handler):
         if (other := self._names.setdefault((realm, collision_key(name)), name)) != name:
             raise ValueError(f"the name collides with {other}, because . and _ count as the same")
         members = entry.given("partitions", "replicas")
+        if (factor := entry.replication_factor) and members.setdefault("replicas", factor) != factor:
+            raise ValueError("replicas is another name of replication_factor: give one of them")
         if entry.config is not None:
             members["config"] = {key: _value(key, value) for key, value in entry.config.items()}
         more = {"merged": isinstance(entry, StreamTopicEntry)}
@@ -149,7 +159,7 @@ class TopicHandler(Handler):
             trials.delete_topic(site.connection(realm), name)
         elif change.before is not None:
             self._change(change, change.before, trial=True)
-            if shorter := _keeping_less(change.before["config"], change.after["config"]):
+            if shorter := losing_settings(site, change.key, change.before["config"], change.after["config"]):
                 warn(f"warning: {self.shown(change.key)} may lose records because of {', '.join(shorter)}")
         elif realm in self._namespaces:
             self._create(change, realm, trial=True)
@@ -218,28 +228,14 @@ class TopicHandler(Handler):
         return key.name if key.realm == self.site.namespace else f"{key.realm}/{key.name}"
 
 
-def _keeping_less(before: Members, after: Members) -> list[str]:
-    """Returns the changed settings that may shorten retention. Unset ones count: their default is unknown."""
-
-    def keeps(name: str) -> bool:
-        old, new = before.get(name), after.get(name)
-        if old == new or (name != "cleanup.policy" and new == "-1"):
-            return True
-        if old is None or new is None:
-            return False
-        if name == "cleanup.policy":
-            return set(new.split(",")) <= {"", *old.split(",")}
-        return 0 <= int(old) <= int(new)
-
-    return [name for name in ("cleanup.policy", "retention.bytes", "retention.ms") if not keeps(name)]
-
-
 def _is_the_brokers(setting: str, realm: str) -> bool:
     """Whether the topic's owner does not manage a setting: reassignment throttles, a tenant's encryption."""
     return _THROTTLE in setting or (bool(realm) and setting.startswith("encryption."))
 
 
 def _value(name: str, given: Amount | bool | list[str]) -> str:
+    if name in _GONE:
+        raise ValueError(f"{name} has no meaning here: {_GONE[name]}")
     if name not in KNOWN:
         raise ValueError(no_such("setting", name, KNOWN))
     given = truth_of(given) if KNOWN[name].type is SettingKind.BOOLEAN else given

@@ -294,7 +294,7 @@ def test_it_warns_of_settings_that_may_delete_records(broker):
         return run(broker, {"topics": [{"name": "kept", "config": config}]}, *words)
 
     shown({"retention.ms": -1, "retention.bytes": "1GiB"})
-    diff = shown({"retention.bytes": "2GiB", "cleanup.policy": "compact"}, "--dry-run")
+    diff = shown({"retention.bytes": "2GiB", "cleanup.policy": "compact,delete"}, "--dry-run")
     assert "warning: kept may lose records because of cleanup.policy, retention.ms\n" in diff
 
 

@@ -896,6 +896,11 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
     "Configuration": (
         L("configuration file", "config.load:CONFIG_BYTES_MAX", START, "bytes"),
         L("nesting depth of a configuration file", "config.strict_yaml:NESTING_MAX", START),
+        L(
+            "values behind the aliases of a file for `rivven apply`",
+            "config.strict_yaml:ALIASED_VALUES_MAX",
+            "exit code 16",
+        ),
         L("`RIVVEN_` variables", "config.environment:OVERRIDES_MAX", START),
         L("file of a secret", "rivven_keys.secret_reference:SECRET_BYTES_MAX", START, "bytes"),
         L("listeners", "config.models:LISTENERS_MAX", START, "", "listeners"),

@@ -7,10 +7,19 @@ import json
 import pytest
 
 from rivven_cli.applying.files import read_entries
+from rivven_cli.applying.losses import keeping_less
 from rivven_cli.exits import CommandFailed
 
 TOPICS = "topics:\n  - name: no\n    partitions: 3\n  - name: 010\n  - name: 1e3\n"
 STREAM = "apiVersion: felix.io/v1\nkind: Stream\nmetadata: {name: a}\nspec:\n"
+USER = """apiVersion: kafka.strimzi.io/v1
+kind: KafkaUser
+metadata: {name: till, labels: {strimzi.io/cluster: main}}
+"""
+SECRET = """spec:
+  authentication: {type: scram-sha-512, password: {valueFrom: {secretKeyRef: {name: %s, key: key}}}}
+"""
+ACL = "spec: {authentication: {type: tls}, authorization: {type: simple, acls: [%s]}}"
 
 
 def read(tmp_path, content):
@@ -52,8 +61,26 @@ def test_names_stay_as_typed_however_the_file_is_saved(tmp_path, content):
         ("topics:\n  - name: true\n", "only in quotes"),
         ("topics:\n  - name: a\n    config:\n", "line 3: config has no value"),
         ("topics:\n  - name: a\n    partitions: many\n", "line 3: topics.partitions"),
-        ("topics:\n  - partitions: 1\n", "it lacks name"),
-        ("a: &a [x, x]\nb: &b [*a, *a]\n", "aliases are not accepted"),
+        ("topics:\n  - partitions: 1\n", "topics.name: is required"),
+        ("0: &0 x\n" + "".join(f"{n + 1}: &{n + 1} [{f'*{n}, ' * 9}]\n" for n in range(9)), "stand for more"),
+        ("0: &0 x\n" + "".join(f"{n + 1}: &{n + 1} [*{n}]\n" for n in range(30)), "nested deeper"),
+        pytest.param(f"a: &a {'x' * 100_000}\nb: [{'*a, ' * 300}]", "stand for more", id="long-alias"),
+        ("topics: &a [*a]", "needs an anchor"),
+        ("topics: &a []\n---\nusers: *a", "in the same document"),
+        ("topics: [{<<: a}]", "<< takes a mapping"),
+        ("x-only: &a {}", "there is no key 'x-only'"),
+        ("topics: [orders]", "topics: must be"),
+        ("apiVersion: v1\nkind: List\nitems: []", "no items"),
+        ("apiVersion: v1\nkind: Secret\nstringData: {password: Canary}", "--secrets DIR"),
+        (USER + "spec:\n  template: {secret: {}}", "line 5: template has no meaning here"),
+        (USER + "spec: {authentication: {type: oauth}}", "type: must be one of scram-sha-512, tls"),
+        (USER + SECRET % "own", "DIR/own/key"),
+        (USER + SECRET % "../own", "only letters"),
+        (USER + ACL % "{resource: {type: topic}, operation: Read}", "needs a name"),
+        (USER + ACL % "{resource: {type: cluster}}", "either operations or operation"),
+        (USER.replace("till", "'*'"), "not the name of a user"),
+        (USER + "---\n" + USER.replace("main", "test"), "clusters main and test"),
+        (USER.replace("till", "a, annotations: {strimzi.io/managed: 'false'}"), "leave the document out"),
         ("- name: a\n", "must hold a mapping"),
         ("users: [{name: a, password: Canary-1}]", "use password_file or password_env"),
         (
@@ -61,7 +88,7 @@ def test_names_stay_as_typed_however_the_file_is_saved(tmp_path, content):
             "line 2: ShardPlacement has no meaning here: the",
         ),
         ("apiVersion: felix.io/v1\nkind: Broker\n", "a node registers itself"),
-        ("apiVersion: kafka.strimzi.io/v1beta2\nkind: KafkaTopic\n", "the apiVersion felix.io/v1"),
+        ("apiVersion: kafka.strimzi.io/v1beta2\nkind: Stream\n", "the apiVersion felix.io/v1"),
         (STREAM + "  durability: ephemeral\n", "every topic is on disk"),
         (STREAM + "  retention: {time: 7}\n", "needs a unit"),
     ],
@@ -81,6 +108,70 @@ def test_a_directory_is_read_as_kubernetes_mounts_it(tmp_path):
         (tmp_path / "..data" / name).write_text(json.dumps({"topics": [{"name": name}]}))
         (tmp_path / name).symlink_to(f"..data/{name}")
     assert [each.entry.name for each in read_entries([tmp_path])] == ["a.yml", "b.json"]
+
+
+def test_subfolders_are_named_or_read(tmp_path, capsys):
+    (tmp_path / "team" / "deep").mkdir(parents=True)
+    (tmp_path / "team" / "circle").symlink_to(tmp_path)
+    (tmp_path / "a.yaml").write_text("topics: [{name: a}]")
+    (tmp_path / "team" / "deep" / "b.yaml").write_text("topics: [{name: b}]")
+    assert [each.entry.name for each in read_entries([tmp_path], recursive=True)] == ["a", "b"]
+    assert not capsys.readouterr().err
+    assert len(read_entries([tmp_path])) == 1
+    assert f"{tmp_path / 'team'}; --recursive" in capsys.readouterr().err
+
+
+def test_a_json_file_is_a_schema_only_if_an_entry_names_it(tmp_path):
+    (tmp_path / "a.json").write_text('{"type": "object"}')
+    with pytest.raises(CommandFailed, match="no key 'type'"):
+        read_entries([tmp_path])
+    (tmp_path / "b.yaml").write_text("schemas: [{subject: a, file: a.json}]")
+    assert [each.section for each in read_entries([tmp_path])] == ["schemas"]
+
+
+def test_aliases_repeat_values_and_own_keys_win(tmp_path):
+    anchors = "x-a: &a {partitions: 3, replicas: 2}\nx-b: &b {<<: *a, partitions: 4}\n"
+    found = read(tmp_path, anchors + "topics: [{name: a, replicas: 1, <<: *a}, {<<: [*b, *a], name: b}]")
+    assert [(each.entry.partitions, each.entry.replicas) for each in found] == [(3, 1), (4, 2)]
+
+
+def test_what_kubectl_prints_of_strimzi_is_read(tmp_path):
+    topic = {
+        "apiVersion": "kafka.strimzi.io/v1beta2",
+        "kind": "KafkaTopic",
+        "metadata": {"name": "a", "namespace": "kafka", "uid": "1", "finalizers": ["f"], "labels": None},
+        "spec": {"topicName": "A_b", "config": None},
+        "status": {"topicId": "x"},
+    }
+    [found] = read(tmp_path, json.dumps({"apiVersion": "v1", "kind": "List", "items": [topic]}))
+    assert (found.entry.name, found.entry.namespace) == ("A_b", None)
+
+
+def test_a_kafka_user_has_its_certificates_name_or_its_secret(tmp_path):
+    acl = "{resource: {type: transactionalId, name: t*}, operation: DescribeConfigs, type: deny}"
+    [(_, rule, _, _)] = read(tmp_path, USER + ACL % acl)
+    assert (rule.principal, rule.resource, rule.pattern) == ("user:CN=till", "transactional-id:t*", "literal")
+    assert (rule.actions, rule.permission) == (["DESCRIBE_CONFIGS"], "deny")
+    (tmp_path / "f.yaml").write_text(USER + SECRET % "own")
+    [user] = read_entries([tmp_path], secrets=tmp_path)
+    assert user.entry.password_file == str(tmp_path / "own" / "key")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "losing"),
+    [
+        (("delete", "7", "-1"), ("delete", "30", "-1"), []),
+        (("delete", "7", "-1"), ("delete", "6", "9"), ["retention.bytes", "retention.ms"]),
+        (("delete", "7", "-1"), ("delete", None, "-1"), ["retention.ms"]),
+        (("delete", "7", "-1"), ("compact", "1", "-1"), ["cleanup.policy"]),
+        (("compact", "7", "-1"), ("compact", "1", "1"), []),
+        (("compact", "7", "-1"), ("delete", "-1", "-1"), []),
+        (("compact", "7", "-1"), ("compact,delete", "7", "-1"), ["cleanup.policy"]),
+    ],
+)
+def test_only_a_setting_that_removes_more_is_a_loss(old, new, losing):
+    names = ("cleanup.policy", "retention.ms", "retention.bytes")
+    assert keeping_less(dict(zip(names, old, strict=True)), dict(zip(names, new, strict=True))) == losing
 
 
 def test_json_may_escape_any_character(tmp_path):

@@ -16,6 +16,8 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import BridgeDropped
 from rivven.cluster.metadata.ownership.labels import Marks, SetMarked
 from rivven.cluster.metadata.quotas import QuotasChanged
+from rivven.cluster.metadata.registry.records import SubjectVersion
+from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.roles import RoleDeleted, RoleRevoked, Roles
 from rivven.cluster.metadata.tenants.realms import RealmDropped, RealmEvent
 from rivven.cluster.metadata.topics import TopicDeleted, Topics
@@ -44,7 +46,8 @@ def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[An
             | ScramDeleted
             | QuotasChanged
             | RulesRevision
-            | BridgeDropped,
+            | BridgeDropped
+            | SubjectVersion,
         ):
             by_realm.setdefault("", []).append(event)
     for realm, own in by_realm.items():
@@ -64,6 +67,12 @@ def dropped_labels(events: tuple[Any, ...], image: MetadataImage) -> Iterator[An
 def _removed(events: list[Any], image: Image) -> Iterator[tuple[str, str]]:
     """Yields the kind and the name of each resource that these events of one realm delete."""
     yield from (("user", user) for user in deleted_users(image, events))
+    going = {
+        (each.subject, each.version) for each in events if isinstance(each, SubjectVersion) and each.deleted
+    }
+    for subject in sorted({subject for subject, _ in going}):
+        if all((subject, each.version) in going for each in image.of(Subjects).live(subject)):
+            yield "schema", subject
     for event in events:
         match event:
             case TopicDeleted(topic_id):

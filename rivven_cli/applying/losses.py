@@ -1,0 +1,55 @@
+"""Finds the changes of a topic's settings that make it keep fewer records."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY, TIERED
+from rivven_cli.applying.things import ApplySite, ThingKey
+from rivven_client import topics
+from rivven_client.failures import ClientFailed
+
+_LIMITS = ("retention.bytes", "retention.ms")
+_KEEPING = (CLEANUP_POLICY, *_LIMITS)
+_MS_PER_UNIT = {"ms": 1, "minutes": 60_000, "hours": 3_600_000}
+
+
+def losing_settings(
+    site: ApplySite, key: ThingKey, before: Mapping[str, str], after: Mapping[str, str]
+) -> list[str]:
+    """Returns the settings by which a topic may lose records, if its own settings become `after`."""
+    if all(before.get(name) == after.get(name) for name in (*_KEEPING, TIERED)):
+        return []
+    old = topics.topic_settings(site.connection(key.realm), key.name)[1]
+    removed = [name for name in _KEEPING if name in before and name not in after]
+    defaults = _defaults(site) if removed else {}
+    return keeping_less(old, {**old, **{name: defaults.get(name) for name in removed}, **after})
+
+
+def keeping_less(old: Mapping[str, str], new: Mapping[str, str | None]) -> list[str]:
+    """Compares effective settings. None is a default that is unknown, and may be any value."""
+    policy = new[CLEANUP_POLICY]
+    policies = {"compact", "delete"} if policy is None else set(policy.split(","))
+    added = policies - set(old[CLEANUP_POLICY].split(","))
+    limits = {name: limit for name in _LIMITS if "delete" in policies and (limit := int(new[name] or 0)) >= 0}
+    found = [CLEANUP_POLICY] if "compact" in added or ("delete" in added and limits) else []
+    found += [name for name, limit in limits.items() if not 0 <= int(old[name]) <= limit]
+    return [*found, TIERED] if (old.get(TIERED), new.get(TIERED)) == ("true", "false") else found
+
+
+def _defaults(site: ApplySite) -> dict[str, str | None]:
+    """Returns the broker's defaults for topics, or nothing if the caller may not see them."""
+    from confluent_kafka.admin import ConfigResource
+
+    connection = site.session.connection
+    with suppress(ClientFailed):
+        if connection.profile.admin_url:  # Ask first, so that the audit trail gets no denial.
+            site.require(site.namespace, "DESCRIBE_CONFIGS")
+        nodes = connection.read(lambda admin: admin.describe_cluster()).nodes
+        node = ConfigResource(ConfigResource.Type.BROKER, str(nodes[0].id))
+        entries = connection.read(lambda admin: admin.describe_configs([node])[node], "the broker")
+        values = {name.removeprefix("log."): entry.value for name, entry in entries.items()}
+        times = ((values.get(f"retention.{unit}"), ms) for unit, ms in _MS_PER_UNIT.items())
+        return values | {"retention.ms": next((str(int(count) * ms) for count, ms in times if count), None)}
+    return {}

@@ -1,0 +1,56 @@
+"""Writes the subjects of the schema registry as entries of a file for `rivven apply`."""
+
+from __future__ import annotations
+
+from rivven_cli.applying.things import ApplySite, Members, filled
+from rivven_cli.output import warn
+from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+from rivven_client.registry import RegistryApi
+
+SUBJECT_SETTINGS = {"compatibility": "compatibilityLevel", "policy": "compatibilityPolicy"}
+"""The registry's name of each setting that a file can hold."""
+
+_DEFAULTS = {"compatibility": "BACKWARD", "policy": "STRICT"}
+
+
+def subject_settings(config: Members) -> Members:
+    return {name: config.get(theirs) or _DEFAULTS[name] for name, theirs in SUBJECT_SETTINGS.items()}
+
+
+def exported_subjects(site: ApplySite) -> list[Members]:
+    try:
+        registry = site.session.registry
+        subjects = sorted(registry.subjects(":*:"))
+    except WrongArgument as failure:
+        warn(f"the file leaves out schemas, because {failure}")
+        return []
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.SETTINGS:
+            raise
+        return []  # The broker serves no registry.
+    if subjects:
+        warn("the file leaves out the ids of schemas, which stored records need; see `rivven schema import`")
+    return [entry for subject in subjects if (entry := _entry(registry, subject))]
+
+
+def _entry(registry: RegistryApi, subject: str) -> Members:
+    """Lists all versions: references may name any of them, and masks collect tags from all."""
+    config = registry.setting("config", subject)
+    if others := sorted(config.keys() - SUBJECT_SETTINGS.values()):
+        warn(f"the file leaves out the settings {', '.join(others)} of the subject {subject}")
+    if config.get("alias"):
+        return {}
+    settings, versions = subject_settings(config), list[Members]()
+    for number in registry.versions(subject):
+        found = registry.version(subject, number)
+        version = {"version": number, "type": found["schemaType"], "schema": found["schema"]}
+        version |= filled({"references": found["references"]})
+        for name, theirs in (("metadata", "metadata"), ("rule_set", "ruleSet")):
+            # A version that names none would inherit that of the version before it.
+            if theirs in found or (versions and versions[-1].get(name)):
+                version[name] = found.get(theirs, {})
+        compared = versions if settings["compatibility"].endswith("_TRANSITIVE") else versions[-1:]
+        if any(registry.incompatibilities(subject, found, each["version"]) for each in compared):
+            version["breaking"] = True  # It was registered under another level.
+        versions.append(version)
+    return {"subject": subject, **settings, **versions[-1], **filled({"earlier": versions[:-1]})}
