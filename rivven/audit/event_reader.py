@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from rivven.audit.events import AUTHENTICATION, CHANGES, DENIED, FAILURE, INTENT
+from rivven.audit.events import AUTHENTICATION, CHANGES, DENIED, FAILURE, INTENT, VIEW_AS
 from rivven.audit.verify import lines_of
 from rivven.log.files import Files
 from rivven.protocol.namespaces import realm_of
@@ -67,7 +67,7 @@ def is_notable(event: Event) -> bool:
     kind, result = event.get("event_type"), event.get("result")
     return (
         result != INTENT
-        if kind in CHANGES
+        if kind in CHANGES or event.get("action") == VIEW_AS
         else result == DENIED or (kind, result) == (AUTHENTICATION, FAILURE)
     )
 

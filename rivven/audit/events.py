@@ -36,6 +36,8 @@ SESSION = "session"
 LIFECYCLE = "lifecycle"
 DATA_RULE = "data_rule"
 """The event type for data rules: records withheld, refused or warned about, and findings."""
+VIEW_AS = "view_as"
+"""The action of a `data_rule` event: somebody has viewed a topic under another reader's masks."""
 RESIDENCY = "residency"
 """The event type for data residency: refused nodes, buckets and bridges, and what bridges read."""
 CHANGES: Final = AUDITED_CHANGES

@@ -20,6 +20,7 @@ Path = tuple[str, ...]
 PATHS_MAX: Final = 2_000
 """The most field paths of one schema or value that are searched for the most similar name."""
 
+_STEPS_MAX: Final = 50_000
 _FOR_ITEMS: Final = ("items", "prefixItems", "additionalItems", "unevaluatedItems", "contains")
 _FOR_ENTRIES: Final = ("patternProperties", "additionalProperties", "unevaluatedProperties")
 _FOR_NO_VALUE: Final = ("properties", "definitions", "$defs", "propertyNames", "not")
@@ -62,6 +63,31 @@ class SchemaGraph:
                     waiting.append(
                         (inner, spot.item(), (*path, "*")) if kind == "item" else (inner, spot, path)
                     )
+        return paths
+
+    def masked(self, root: Spot) -> list[Path]:
+        """Returns the paths of the masked fields that have no fields of their own. Raises NotUnderstood.
+
+        Unlike `visit`, this follows a type on each path to it. It follows a recursive type once.
+        """
+        waiting = deque[tuple[Any, Spot, Path, tuple[Any, ...]]]((each, root, (), ()) for each in self._roots)
+        paths: list[Path] = []
+        steps = 0
+        while waiting and len(paths) < PATHS_MAX and steps < _STEPS_MAX:
+            node, spot, path, within = waiting.popleft()
+            edges = [] if (node, spot) in within or len(path) > NESTING_MAX else list(self._edges(node))
+            paths += [path] if path and not edges and spot.mask is not None else []
+            steps, within = steps + len(edges), (*within, (node, spot))
+            for kind, inner, names, identities in edges:
+                if kind == "field":
+                    waiting.append((inner, spot.field(names, identities), (*path, names[0]), within))
+                elif kind == "entry":
+                    for key in sorted({b"*", *spot.pointed}):
+                        waiting.append((inner, spot.member(key, 0, len(key)), (*path, key.decode()), within))
+                elif kind == "item":
+                    waiting.append((inner, spot.item(), (*path, "*"), within))
+                else:
+                    waiting.append((inner, spot, path, within))
         return paths
 
 

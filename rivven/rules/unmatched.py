@@ -1,13 +1,13 @@
-"""The worker job that finds a mask's fields and tags that match nothing in one topic. Pure.
+"""The worker jobs that find what a mask selects in one topic, and which of its entries match nothing. Pure.
 
-The job runs the engine's own selection and walkers, so its result agrees with what consumers get.
+The jobs run the engine's own selection and walkers, so their results agree with what consumers get.
 """
 
 from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from difflib import SequenceMatcher
 from typing import Any, Final
@@ -33,6 +33,7 @@ SECONDS_MAX: Final = 5.0
 """The limit on the processor time of one job."""
 
 _HINTS_MAX: Final = 20
+_PATH_CHARACTERS_MAX: Final = 500
 _CLOSE: Final = 0.85
 _RENAMED: Final = 0.5
 _PLAIN_JSON: Final = Shape(JSON, ("{}", ()))
@@ -40,10 +41,21 @@ _PLAIN_JSON: Final = Shape(JSON, ("{}", ()))
 
 def unmatched_in_topic(comparison: bytes) -> bytes:
     """Takes a `Comparison`, and returns a `MaskVerdict` for each of its masks. Raises InvalidRequest."""
+    return _for_each_mask(comparison, _TopicFields.verdict)
+
+
+def masked_in_topic(comparison: bytes) -> bytes:
+    """Takes a `Comparison`, and returns the paths that each of its masks hides. Raises InvalidRequest."""
+    return _for_each_mask(comparison, _TopicFields.masked)
+
+
+def _for_each_mask(
+    comparison: bytes, ask: Callable[[_TopicFields, MaskField, tuple[int, ...]], Any]
+) -> bytes:
     given = msgpack.decode(comparison, type=Comparison)
     try:
         topic = _TopicFields(given)
-        return msgpack.encode([topic.verdict(config, ids) for config, ids in given.masks])
+        return msgpack.encode([ask(topic, config, ids) for config, ids in given.masks])
     except (InvalidSchema, MissingExtra) as error:
         raise InvalidRequest(f"a schema cannot be used: {error}") from None
     except NotUnderstood as error:
@@ -94,6 +106,16 @@ class _TopicFields:
             any(not excepts for excepts, _ in reached) or config.except_ is not None or bool(config.patterns)
         )
         return MaskVerdict(misses, selects, bool(selections[0].overruled), self._outdated(config, ids))
+
+    def masked(self, config: MaskField, ids: tuple[int, ...]) -> list[Path]:
+        selection = self._selection(config, [self._shapes[each] for each in ids])
+        leaves = self._sampled - {path[:end] for path in self._sampled for end in range(len(path))}
+        paths = [path for path in sorted(leaves) if _masks(selection, path)]
+        for schema_id in (*ids, *self._given.others):
+            self._keep_time()
+            paths += self._graphs[schema_id].masked(selection.root)
+        short = (path for path in paths if sum(map(len, path)) <= _PATH_CHARACTERS_MAX)
+        return list(dict.fromkeys(short))[: PATHS_MAX // len(self._given.masks)]
 
     def _outdated(self, config: MaskField, ids: tuple[int, ...]) -> list[Miss]:
         """Returns the masked fields that the newest schema has probably renamed. Nothing links the old and

@@ -12,11 +12,13 @@ from msgspec import msgpack
 from rivven.schemas.schema import (
     FlawedSchema,
     InvalidSchema,
+    InvalidValue,
     MissingExtra,
     SchemaFormat,
     SchemaSource,
     format_of,
 )
+from rivven.schemas.written import sample_text
 
 SCHEMA_MEMORY_MAX = 512 << 20
 """The data segment limit (RLIMIT_DATA) of a worker process, in bytes."""
@@ -72,6 +74,13 @@ def resolves_to(source: Plain, text: str, normalize: bool) -> Answer:
 
 def field_names(source: Plain) -> Answer:
     return _answer(source[0], lambda functions: functions.field_names(SchemaSource(*source)))
+
+
+def sample_value(source: Plain) -> Answer:
+    try:
+        return _answer(source[0], lambda _functions: sample_text(SchemaSource(*source)))
+    except InvalidValue as error:
+        return 42201, f"This schema has no sample value: {error}"
 
 
 def _answer(schema_type: str, work: Callable[[SchemaFormat], Any]) -> Answer:

@@ -85,6 +85,10 @@ class SchemaFormat(Protocol):
         """The reverse of `decode`. Both raise InvalidValue."""
         ...
 
+    def sample(self, source: SchemaSource) -> Any:
+        """Returns a value for `encode`, with optional fields filled in. Raises InvalidValue."""
+        ...
+
 
 def format_of(schema_type: str) -> SchemaFormat:
     """The functions for a type of schema. It imports libraries, so a broker leaves it to its workers."""

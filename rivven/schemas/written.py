@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from rivven.schemas.schema import JSON, SchemaSource, format_of
+from rivven.schemas.schema import JSON, SCHEMA_BYTES_MAX, InvalidValue, SchemaSource, format_of
 
 
 def payload_of(source: SchemaSource, text: str) -> bytes:
@@ -13,6 +13,15 @@ def payload_of(source: SchemaSource, text: str) -> bytes:
     value = json.loads(text, object_pairs_hook=_members, parse_float=_WrittenNumber)
     payload = format_of(source.type).encode(source, value)
     return text.encode() if source.type == JSON else payload
+
+
+def sample_text(source: SchemaSource) -> str:
+    """Returns a sample value as JSON text that `payload_of` has accepted. Raises as that does."""
+    text = json.dumps(format_of(source.type).sample(source), indent=2, ensure_ascii=False)
+    if len(text.encode()) > SCHEMA_BYTES_MAX:
+        raise InvalidValue("its values are too large")
+    payload_of(source, text)
+    return text
 
 
 class _WrittenNumber(float):

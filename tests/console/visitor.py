@@ -29,8 +29,9 @@ class Visitor:
         return self.do("GET", route, **query)
 
     def pages(self, topic: str, **wanted: object):
+        route = "search-as" if "reader" in wanted else "search"
         while wanted.get("left") != {}:
-            page = self.do("POST", f"/topics/{topic}/search", **wanted)
+            page = self.do("POST", f"/topics/{topic}/{route}", **wanted)
             assert not page["unavailable"] and not page["unreadable"], page
             yield page
             wanted |= {"left": page["left"], "paused_at": page["paused_at"]}

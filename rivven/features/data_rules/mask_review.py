@@ -110,6 +110,18 @@ class MaskReview:
             for warning in islice(review.warnings(), _WARNINGS_OF_A_RULE_MAX)
         ]
 
+    async def masked_fields(self, topic: str, rules: Sequence[DataRule]) -> list[list[list[str]]]:
+        """Returns the paths that each rule masks in a topic's schemas and records. Raises RivvenError."""
+        masks, records = list(filter(_names_fields, rules)), []
+        if not masks:
+            return [[] for _ in rules]
+        if self._may(Operation.READ, topic):
+            sample = RecordSample(self._kafka, self._workers, self._call, topic)
+            records = [record for _, record in await sample.newest(SAMPLE_RECORDS, spread=True)]
+        comparison, _ = await self._comparison(topic, masks, records)
+        paths = iter(msgpack.decode(await self._workers.run("masked_in_topic", msgpack.encode(comparison))))
+        return [next(paths) if _names_fields(rule) else [] for rule in rules]
+
     async def _topics(self, masks: Sequence[DataRule], cover: TopicCover, has_records: bool) -> list[str]:
         """Returns the masked topics that the caller may describe, even if only their subject exists."""
         call, image = self._call, self._kafka.metadata.image
@@ -186,9 +198,10 @@ class MaskReview:
             for each in reasons
         }
 
-    async def _compared(
+    async def _comparison(
         self, topic: str, rules: Sequence[DataRule], records: Sequence[Record]
-    ) -> list[_Result]:
+    ) -> tuple[Comparison, list[bool]]:
+        """Returns the input of a worker's job, and for each mask whether it has a schema of values."""
         registry = self._view.own
         plan = TopicPlan(0, self._kafka.metadata.image, stored_topic(self._call, topic), tuple(rules), b"")
         comparison, has_schema = Comparison(), []
@@ -210,12 +223,17 @@ class MaskReview:
                 comparison.samples.append((-1 if schema is None else schema.id, payload))
                 others |= set() if schema is None else {schema.id}
         await self._add_schemas(comparison, plan, others)
+        return comparison, [own or bool(others) for own in has_schema]
+
+    async def _compared(
+        self, topic: str, rules: Sequence[DataRule], records: Sequence[Record]
+    ) -> list[_Result]:
+        comparison, has_schema = await self._comparison(topic, rules, records)
         answer = await self._workers.run("unmatched_in_topic", msgpack.encode(comparison))
         this_turn().again()
         sampled = f"{len(comparison.samples)} sampled record{'s' * (len(comparison.samples) != 1)}"
         bases = (
-            " and ".join(["the schemas"] * bool(own or others) + [sampled] * bool(comparison.samples))
-            for own in has_schema
+            " and ".join(["the schemas"] * own + [sampled] * bool(comparison.samples)) for own in has_schema
         )
         return [
             _Result(topic, *each)

@@ -131,7 +131,7 @@ def _for_the_gate(row: RegistryRoute) -> Route:
         REGISTRY_ROOT + row.path,
         Reach.DATA,
         Filter("the rights of the subject's topic"),
-        partial(_handle, row),
+        partial(handle, row),
         "",
         Media(MEDIA_TYPES[0]),
         audited="schema_change" if row.changes else None,
@@ -158,12 +158,17 @@ def _authorize(row: RegistryRoute, request: RegistryRequest) -> None:
         request.call.access.about_oneself()
 
 
-async def _handle(row: RegistryRoute, call: AdminRequest) -> Raw:
+async def handle(row: RegistryRoute, call: AdminRequest) -> Raw:
+    """Authorizes and answers the `RegistryRequest` in `call.body`."""
     try:
         answer = await _on_the_newest_state(row, call.body)
     except RegistryRefusal as refusal:
-        raise Problem(int(str(refusal.code)[:3]), refusal.message, error=str(refusal.code)) from None
+        raise problem_of(refusal) from None
     return answer if isinstance(answer, Raw) else Raw(_json(answer))
+
+
+def problem_of(refusal: RegistryRefusal) -> Problem:
+    return Problem(int(str(refusal.code)[:3]), refusal.message, error=str(refusal.code))
 
 
 async def _on_the_newest_state(row: RegistryRoute, request: RegistryRequest) -> Any:

@@ -5,6 +5,7 @@ The registry's own code decides what the caller may read.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -14,6 +15,9 @@ from rivven.api.rules import Filter, Reach
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import RegistryRefusal, StoredSchema, SubjectVersion, in_context
 from rivven.cluster.metadata.service import MetadataService
+from rivven.features.registry import console_forms
+from rivven.features.registry.application import problem_of
+from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.view import RegistryView
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import not_found
@@ -33,6 +37,10 @@ class SubjectQuery(Input):
 
 class SubjectVersionQuery(SubjectQuery):
     version: int = Field(ge=1, lt=2**31)
+
+
+class SampleQuery(SubjectQuery):
+    version: int | None = Field(default=None, ge=1, lt=2**31)
 
 
 class MessageSchemas:
@@ -130,7 +138,8 @@ async def _subject(root: MetadataService, call: AdminRequest) -> Raw:
     if is_imported:
         return answer(versions=versions)
     level = index.config(subject)["compatibilityLevel"]
-    return answer(versions=versions, compatibility=level, mode=index.mode(subject))
+    may_register = RegistryView(call, root).sees(subject, Operation.WRITE)
+    return answer(versions=versions, compatibility=level, mode=index.mode(subject), may_register=may_register)
 
 
 async def _version(root: MetadataService, call: AdminRequest) -> Raw:
@@ -150,8 +159,8 @@ async def _version(root: MetadataService, call: AdminRequest) -> Raw:
 class RegistryPages:
     """Implements `http.console.schemas.ConsoleSchemas`."""
 
-    def __init__(self, root: MetadataService) -> None:
-        self._root = root
+    def __init__(self, root: MetadataService, backend: Callable[[], RegistryBackend]) -> None:
+        self._root, self._backend = root, backend
 
     def for_search(self, call: AdminRequest, topic: str) -> MessageSchemas:
         return MessageSchemas(self._root, call, topic)
@@ -167,13 +176,22 @@ class RegistryPages:
             return None
         return schema.id, tuple(index.source(schema))
 
+    async def _sample(self, call: AdminRequest) -> Raw:
+        if (found := self.find(call, call.query.name, call.query.version or -1)) is None:
+            raise not_found("there is no such subject or version")
+        try:
+            return answer(text=await self._backend().work("sample_value", found[1]))
+        except RegistryRefusal as refusal:
+            raise problem_of(refusal) from None
+
     def routes(self) -> list[Route]:
         rights = Filter("the rights of the subject's topic")
-        return [
-            Route("GET", path, Reach.DATA, rights, partial(handler, self._root), summary, JSON, query=query)
+        return console_forms.routes(self._backend) + [
+            Route("GET", path, Reach.DATA, rights, handler, summary, JSON, query=query)
             for path, handler, summary, query in (
-                ("/subjects", _list, "Subjects of the registry", ListQuery),
-                ("/subject", _subject, "The versions of a subject", SubjectQuery),
-                ("/subject/version", _version, "The schema of a version", SubjectVersionQuery),
+                ("/subjects", partial(_list, self._root), "Subjects of the registry", ListQuery),
+                ("/subject", partial(_subject, self._root), "The versions of a subject", SubjectQuery),
+                ("/subject/version", partial(_version, self._root), "A version", SubjectVersionQuery),
+                ("/subject/sample", self._sample, "A sample value", SampleQuery),
             )
         ]

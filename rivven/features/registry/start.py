@@ -19,14 +19,19 @@ class RegistryFeature:
         self._backends: list[RegistryBackend] = []
 
     def application(self, dispatch: AdminDispatch, host_names: Collection[str]) -> AsgiApplication:
-        """Builds the ASGI application; call it on a thread. If two threads race, both use one backend."""
+        """Builds the ASGI application; call it on a thread."""
         from rivven.features.registry.application import build_registry
+
+        return build_registry(dispatch, self.backend(), host_names)
+
+    def backend(self) -> RegistryBackend:
+        """Returns the one backend, also if two threads race to create it."""
         from rivven.features.registry.backend import RegistryBackend
 
         s = self._s
         if not self._backends:
             self._backends.append(RegistryBackend(s.metadata, s.membership, s.metrics.worker_start_failed))
-        return build_registry(dispatch, self._backends[0], host_names)
+        return self._backends[0]
 
     async def close(self) -> None:
         for backend in self._backends:

@@ -94,8 +94,8 @@ class RegistryView:
         """Raises the 403 problem unless the caller may do this to the subject's topic."""
         self.call.require(operation, ResourceType.TOPIC, self._topic(subject))
 
-    def sees(self, subject: str) -> bool:
-        return self.call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, self._topic(subject))
+    def sees(self, subject: str, operation: Operation = Operation.DESCRIBE) -> bool:
+        return self.call.access.sees(operation, ResourceType.TOPIC, self._topic(subject))
 
     async def visible(self, subjects: Iterable[str]) -> AsyncIterator[str]:
         turn = this_turn()

@@ -208,5 +208,5 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
         target = call.made or (route.named_target(call.path) if route.names is None else route.names(call))
         facts = {} if route.facts is None else route.facts(call)
         details = {"route": str(self), "client_id": call.subject.client_id, **facts}
-        what = route.audited, action, target, result, reason, details
+        what = route.audited, route.action or action, target, result, reason, details
         return [change_event(call.subject, call.request_id, *what, self._concerned)]

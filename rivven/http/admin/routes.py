@@ -153,6 +153,8 @@ class Route:
     facts: Callable[[AdminRequest], Mapping[str, Fact]] | None = None
     concerns: Callable[[AdminRequest], str] | None = None
     """Returns the tenant or namespace whose audit trail also gets the events of a root caller."""
+    action: str = ""
+    """The action of the audit event, if the method does not imply it."""
     relayed: bool = False
     """The handler acts only through Kafka requests, which are audited in place of the route."""
     only_asks: bool = False

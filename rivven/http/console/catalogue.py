@@ -14,6 +14,7 @@ from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.admin.services import AdminServices, TenantTrailAccess
 from rivven.http.console import (
     acls,
+    broker_settings,
     groups,
     messages,
     node_routes,
@@ -24,6 +25,7 @@ from rivven.http.console import (
     transactions,
 )
 from rivven.http.console.answers import ROWS_MAX, answer, rights
+from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import Kafka
 from rivven.identity.token_service import may_manage_tokens
@@ -34,7 +36,7 @@ _READINGS = (
     *("/v1/bridges", "/v1/bridges/{name}", "/v1/cluster"),
     *("/v1/keys", "/v1/keys/topics", "/v1/listeners", "/v1/revocations", "/v1/sources", "/v1/transforms"),
 )
-_RULES = ("/v1/rules", "/v1/rules/revisions", "/v1/rules/findings")
+_RULES = ("/v1/rules", "/v1/rules/revisions", "/v1/rules/findings", "/v1/topics/{topic}/masks")
 _TENANT = "/v1/tenants/{tenant}"
 _ABOUT_TENANTS = {
     *(("GET", path) for path in ("/v1/tenants", "/v1/namespaces", _TENANT, f"{_TENANT}/usage")),
@@ -69,6 +71,7 @@ def console_routes(
     admin_rows: Sequence[Route],
     services: AdminServices,
     schemas: ConsoleSchemas,
+    rules: ConsoleRules,
     trails: Callable[[], TenantTrailAccess],
     key_rotation_days: int,
 ) -> list[Route]:
@@ -85,6 +88,7 @@ def console_routes(
             may=may,
             may_in_tenant=_in_tenant(call),
             creates_topics=creates or Operation.CREATE.name in may,
+            writes_topics=chain.authorize_any(call.subject, Operation.WRITE, ResourceType.TOPIC).allowed,
             grace_ms=services.metadata.static_broker_values["delete.topic.grace.ms"],
             manages_tokens=may_manage_tokens(call.subject, call.identity.credential),
             kinds=[],  # A browser tab that was opened before an upgrade still reads this key.
@@ -109,9 +113,10 @@ def console_routes(
             query=OwnersQuery,
         ),
         *topics.routes(kafka),
-        *messages.routes(kafka, nodes.workers, schemas),
+        *messages.routes(kafka, nodes.workers, schemas, rules),
         *records.routes(kafka, nodes.workers, schemas),
         *schemas.routes(),
+        *rules.routes(),
         *groups.routes(kafka),
         *acls.routes(kafka),
         *quotas.routes(kafka),
@@ -120,6 +125,7 @@ def console_routes(
     return [
         *(replace(row, in_realms=True) for row in everywhere),
         *overview.routes(kafka, nodes),
+        *broker_settings.routes(kafka),
         *node_routes.routes(nodes, key_rotation_days, trails),
         *(row for row in admin_rows if row.path.startswith(_FOLDERS)),
         *(row for row in admin_rows if row.path in readings and row.method == "GET"),

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections import Counter, deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from pydantic import Field, field_validator
@@ -20,12 +20,14 @@ from pydantic import Field, field_validator
 from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.rules import Permission, Reach
+from rivven.audit.events import DATA_RULE, VIEW_AS
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, from_error, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
+from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import Kafka, checked, places_of, stored_topic
 from rivven.log.workers import WorkerPool
@@ -67,6 +69,10 @@ class MessageQuery(Input):
         return text
 
 
+class ReaderQuery(MessageQuery):
+    reader: Name = Field(description="Whose masks apply beside the caller's: user:NAME or group:NAME.")
+
+
 @dataclass(slots=True)
 class _Scan:
     """The offsets from `low` to before `high` are still unread in a partition."""
@@ -96,7 +102,7 @@ class _Search:
         self._unavailable: dict[int, str] = {}
         self._bytes = self._searched = self._unreadable = self._undecoded = 0
 
-    async def run(self) -> Raw:
+    async def run(self, **more: Any) -> Raw:
         scans, backwards = await self._scans(), self._query.newest_first
         share = min(self._limit, 2 * self._limit // (len(scans) or 1) + 1)
         now = asyncio.get_running_loop().time
@@ -133,6 +139,7 @@ class _Search:
             paused_at=empty[0].partition
             if empty and (self._bytes >= SEARCH_BYTES_MAX or now() >= deadline)
             else None,
+            **more,
         )
 
     async def _scans(self) -> list[_Scan]:
@@ -213,22 +220,45 @@ class _Search:
         return SearchResult(*found)
 
 
-def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> list[Route]:
+def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: ConsoleRules) -> list[Route]:
     running = Counter[Principal]()
 
-    async def search(call: AdminRequest) -> Raw:
+    async def search(call: AdminRequest, **more: Any) -> Raw:
         who = call.subject.principal
         if running[who] >= SEARCHES_PER_PRINCIPAL_MAX:
             raise Problem(429, "wait for your other searches to end")
         running[who] += 1
         try:
-            return await _Search(kafka, workers, schemas, call).run()
+            return await _Search(kafka, workers, schemas, call).run(**more)
         finally:
             running[who] -= 1
             if not running[who]:
                 del running[who]
 
+    async def search_as(call: AdminRequest) -> Raw:
+        view = rules.view_as(call, call.body.reader)
+        call.outcome = {"may_read": view.may_read, "masks": view.masks, "own_masks": view.own_masks}
+        query = call.body if view.may_read else call.body.model_copy(update={"left": {}})
+        reader = {**call.outcome, "imported": view.imported}
+        return await search(replace(call, subject=view.subject, body=query), reader=reader)
+
     read = Permission(Operation.READ, ResourceType.TOPIC, "{topic}")
     # It is a POST because the ranges of many partitions do not fit into a URL.
     path = "/topics/{topic}/search"
-    return [Route("POST", path, Reach.DATA, read, search, "Find messages", JSON, MessageQuery, relayed=True)]
+    return [
+        Route("POST", path, Reach.DATA, read, search, "Find messages", JSON, MessageQuery, relayed=True),
+        Route(
+            "POST",
+            f"{path}-as",
+            Reach.DATA,
+            read,
+            search_as,
+            "Find messages as another reader would",
+            JSON,
+            ReaderQuery,
+            audited=DATA_RULE,
+            action=VIEW_AS,
+            target="topic:{topic}",
+            facts=lambda call: {"as": call.body.reader, **call.outcome},
+        ),
+    ]

@@ -8,6 +8,7 @@ from typing import Any
 from rivven.schemas.avro.checks import check, wrong_default
 from rivven.schemas.avro.compatibility import problems
 from rivven.schemas.avro.model import AvroType, model_of
+from rivven.schemas.avro.sample import sample_of
 from rivven.schemas.avro.table import shape_of
 from rivven.schemas.avro.text import text_of
 from rivven.schemas.avro.values import decoded, encoded
@@ -51,6 +52,10 @@ def encode(source: SchemaSource, value: Any) -> bytes:
     if root.kind == "bytes":
         return payload[next(at for at, byte in enumerate(payload) if byte < 128) + 1 :]
     return payload
+
+
+def sample(source: SchemaSource) -> Any:
+    return sample_of(_root(source))
 
 
 def shape(source: SchemaSource) -> Shape:

@@ -12,6 +12,7 @@ import msgspec
 
 from rivven.schemas.json.comparison import SchemaComparison
 from rivven.schemas.json.documents import SchemaDocuments
+from rivven.schemas.json.sample import sample_of
 from rivven.schemas.json.tags import tagged_fields
 from rivven.schemas.json.validation import PayloadValidator, read_payload
 from rivven.schemas.schema import InvalidValue, Parsed, SchemaSource
@@ -71,6 +72,10 @@ def encode(source: SchemaSource, value: Any) -> bytes:
     if misfit is not None:
         raise InvalidValue(f"field {misfit.field}: {misfit.problem}" if misfit.field else misfit.problem)
     return payload
+
+
+def sample(source: SchemaSource) -> Any:
+    return sample_of(_validator(source))
 
 
 def shape(source: SchemaSource) -> Shape:

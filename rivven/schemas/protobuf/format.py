@@ -10,6 +10,7 @@ from rivven.schemas.protobuf.compatibility import differences
 from rivven.schemas.protobuf.files import load, refusing
 from rivven.schemas.protobuf.nodes import shape_of
 from rivven.schemas.protobuf.printing import printed
+from rivven.schemas.protobuf.sample import sample_of
 from rivven.schemas.protobuf.values import decoded, encoded
 from rivven.schemas.schema import SCHEMA_BYTES_MAX, InvalidSchema, Parsed, SchemaSource
 from rivven.schemas.shape import Shape
@@ -52,6 +53,10 @@ def decode(source: SchemaSource, payload: bytes) -> Any:
 
 def encode(source: SchemaSource, value: Any) -> bytes:
     return encoded(load(source), value)
+
+
+def sample(source: SchemaSource) -> Any:
+    return sample_of(load(source))
 
 
 def shape(source: SchemaSource) -> Shape:

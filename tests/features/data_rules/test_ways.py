@@ -329,6 +329,17 @@ def console_search(w):
     ]
 
 
+def console_view_as(w):
+    """A mask holds whether it is the viewer's or the chosen reader's."""
+    w.home.fill(topics := named("console-as-{}"))
+    found, people = [b""] * len(topics), (w.home.analyst, w.home.broker.admin)
+    for viewer, reader in (people, people[::-1]):
+        visitor = Visitor(web_of(w.home.broker).as_user(viewer))
+        for at, topic in enumerate(topics):
+            found[at] += CARD * len(visitor.found(topic, text=CARD.decode(), reader=f"user:{reader.user}"))
+    return found
+
+
 def cache_get(w):
     w.home.fill(topics := named("cache.get-{}"), cleanup_policy="compact,delete")
     with web(w.home.broker, w.home.analyst) as http:

@@ -1,0 +1,84 @@
+"""The console's view of a topic's data rules: the rules, the masked fields, and another reader's masks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from rivven.api.rules import Permission, Reach
+from rivven.core.actions import WordError
+from rivven.errors import RivvenError
+from rivven.features.data_rules.mask_review import MaskReview
+from rivven.features.data_rules.review import is_imported
+from rivven.features.data_rules.topic_rules import TopicRules
+from rivven.http.admin.authz import explainer_for
+from rivven.http.admin.large_answers import JSON
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest, Raw, Route
+from rivven.http.admin.services import AdminServices
+from rivven.http.console.answers import answer
+from rivven.http.console.data_rules import ReaderView
+from rivven.http.relay.kafka import stored_topic
+from rivven.rights.authorizer import Action
+from rivven.rights.explain import Explainer
+from rivven.rules.document import document_of
+from rivven.types import Operation, ResourceType
+
+
+class RulePages:
+    """Implements `http.console.data_rules.ConsoleRules`. `explainer` is that of the root."""
+
+    def __init__(
+        self, services: AdminServices, rules_of: Callable[[str], TopicRules | None], explainer: Explainer
+    ) -> None:
+        self._services, self._rules_of, self._explainer = services, rules_of, explainer
+
+    def _rules(self, call: AdminRequest) -> tuple[TopicRules | None, bool]:
+        """Returns the topic's data rules, and whether it is imported. An exporter's rules are not shown."""
+        stored = stored_topic(call, self._services.kafka().topic(call, call.path["topic"]).name)
+        return (None, True) if is_imported(call, stored) else (self._rules_of(stored), False)
+
+    def view_as(self, call: AdminRequest, reader: str) -> ReaderView:
+        """Narrows a caller who may read the topic by a scope, which lifts only masks that both may lift.
+
+        The leader then applies all other masks in one pass. A second pass here would mask tokens again.
+        """
+        call.require(Operation.ALTER, ResourceType.CLUSTER)
+        topic, explainer = call.path["topic"], explainer_for(call, self._explainer)
+
+        def may(operation: Operation, kind: ResourceType, name: str) -> bool:
+            try:
+                return explainer.holds(reader, Action(operation, kind, name)).allowed
+            except WordError as error:
+                raise Problem(422, str(error)) from None
+
+        rules, imported = self._rules(call)
+        names = {rule.name for rule in rules.masks} if rules else set()
+        own = {rule.name for rule in rules.masks_for(call.access, audited=False)} if rules else set()
+        masks = {name for name in names if not may(Operation.UNMASK, ResourceType.RULE, name)}
+        subject = call.subject
+        if masks - own:
+            lifted = (f"rule:{name}:unmask" for name in sorted(names - masks - own))
+            subject = replace(subject, scope=(f"topic:{topic}:consume", *lifted))
+        may_read = may(Operation.READ, ResourceType.TOPIC, topic)
+        return ReaderView(subject, may_read, sorted(masks), sorted(own - masks), imported)
+
+    async def _describe(self, call: AdminRequest) -> Raw:
+        call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
+        found, imported = self._rules(call)
+        rules = (*found.on_write, *found.masks) if found else ()
+        own = found.masks_for(call.access, audited=False) if found else ()
+        review = MaskReview(self._services.kafka(), self._services.nodes().workers, call)
+        try:
+            fields, problem = await review.masked_fields(call.path["topic"], rules), None
+        except RivvenError as error:
+            fields, problem = [[] for _ in rules], error.message
+        items = [
+            document_of(rule) | {"masks_caller": rule in own, "fields": paths}
+            for rule, paths in zip(rules, fields, strict=True)
+        ]
+        return answer(items=items, imported=imported, problem=problem)
+
+    def routes(self) -> list[Route]:
+        needs = Permission(Operation.DESCRIBE, ResourceType.TOPIC, "{topic}")
+        return [Route("GET", "/topics/{topic}/rules", Reach.DATA, needs, self._describe, "Its rules", JSON)]

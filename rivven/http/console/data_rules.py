@@ -1,0 +1,25 @@
+"""How the console calls data rules. `features.data_rules.console` implements this interface."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Protocol
+
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.rights.authorizer import Subject
+
+
+class ReaderView(NamedTuple):
+    """How a caller reads a topic to see it as another reader would."""
+
+    subject: Subject
+    """The caller, without the right to lift the reader's masks."""
+    may_read: bool
+    masks: list[str]
+    own_masks: list[str]
+    """The masks that the reader may lift, but the caller may not."""
+    imported: bool
+
+
+class ConsoleRules(Protocol):
+    def routes(self) -> list[Route]: ...
+    def view_as(self, call: AdminRequest, reader: str) -> ReaderView: ...
