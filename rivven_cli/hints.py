@@ -39,7 +39,7 @@ NEEDS: Mapping[str, tuple[tuple[str, str, str], ...]] = {
     "user create": _ALTER_CLUSTER,
     "user delete": _ALTER_CLUSTER,
 }
-"""For commands that speak Kafka's protocol: the action, the resource type, and the parameter with the names."""
+"""For commands that speak Kafka's protocol: action, resource type, and the parameter with the names."""
 
 _NAMED_BY_THE_BROKER = re.compile(r"you are not allowed to do this: it needs ([A-Z_]+) on (.+)", re.DOTALL)
 

@@ -10,8 +10,9 @@ import re
 _OF_LIBRDKAFKA = (
     (r" \(after \d+ms in state [A-Z_]+(?:, \d+ identical error\(s\) suppressed)?\)", ""),
     (r"(?:\b(?:sasl_)?(?:ssl|plaintext)://)?(?<![\w.-])([\w.:\[\]-]+:\d+)/(?:bootstrap|\d+): ", r"\1: "),
+    (r"\b(?:Group|Txn)Coordinator(?:/\d+)?: |SASL authentication error: ", ""),
     (
-        r"\b(?:Group|Txn)Coordinator(?:/\d+)?: |SASL authentication error: |\bFindCoordinator response error: ",
+        r"\bFindCoordinator response error: ",
         "",
     ),
     (r"\b[A-Z]+ worker (?:coordinator request failed|failed to parse response): ", ""),

@@ -26,7 +26,7 @@ from rivven.http.admin.authentication import RequestAuthentication, unauthentica
 from rivven.http.admin.isolation import Isolation
 from rivven.http.admin.places import PlaceFinder
 from rivven.http.admin.problems import Problem, from_error, not_found, unexpected
-from rivven.http.admin.routes import AdminRequest, Raw, Route, denied, filled
+from rivven.http.admin.routes import AdminRequest, Raw, Route, filled, lacks
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.authorizer import Subject
@@ -169,7 +169,8 @@ class _RouteRequest(GatedRequest[BaseModel | Raw | Problem | None]):
         return [(name, None)]
 
     def deny(self, rule: Permission | Split, _denied: list[Any], _allowed: list[Any]) -> None:
-        raise denied()
+        assert isinstance(rule, Permission)
+        raise lacks(rule.operation, rule.resource_type, filled(rule.name, self._call.path))
 
     async def handle(self) -> Any:
         try:

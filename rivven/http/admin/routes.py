@@ -17,11 +17,12 @@ from pydantic import BaseModel, ConfigDict, Field
 from rivven.api.rules import Filter, Open, Permission, Reach, Self_
 from rivven.api.session import Session
 from rivven.audit.events import Fact
+from rivven.core.actions import pattern_text
 from rivven.http.admin.problems import Problem
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
-from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven.types import CLUSTER_NAME, Operation, PatternType, ResourceType
 
 if TYPE_CHECKING:
     from rivven.api.realms import Realm
@@ -125,7 +126,8 @@ class AdminRequest:
     def require(self, operation: Operation, resource_type: ResourceType, name: str = CLUSTER_NAME) -> None:
         """Raises the 403 problem unless the caller has the permission. Routes with a `Filter` call this."""
         if not self.access.allowed(operation, resource_type, name):
-            raise denied()
+            # Another name may be one that the caller has not sent, and must not learn.
+            raise lacks(operation, resource_type, name) if resource_type is ResourceType.CLUSTER else denied()
 
 
 Handler = Callable[[AdminRequest], Awaitable[BaseModel | Raw | None]]
@@ -223,5 +225,11 @@ def filled(template: str, parameters: Mapping[str, str]) -> str:
 
 
 def denied() -> Problem:
-    """Returns the 403 problem, which is the same for every denial."""
+    """Returns the 403 problem, which says nothing about the denial."""
     return Problem(403, "you are not allowed to do this; the audit log says why")
+
+
+def lacks(operation: Operation, resource_type: ResourceType, name: str) -> Problem:
+    """Returns the 403 problem that names the missing right. `name` must come from the caller's request."""
+    resource = pattern_text(resource_type, name, PatternType.LITERAL)
+    return Problem(403, f"you are not allowed to do this: it needs {operation.name} on {resource}")
