@@ -87,6 +87,6 @@ def from_pydantic(detail: Mapping[str, Any]) -> str:
 def _bound(sign: str, limit: str, unit: str) -> str:
     if not unit:
         return f"must be {_BOUNDS[sign]} {limit.removesuffix('.0')}"
-    return (
-        "must not be empty" if (sign, limit) == (">=", "1") else f"must have {_BOUNDS[sign]} {limit} {unit}"
-    )
+    if limit == "1":
+        unit = "entry" if unit == "entries" else "character"
+    return f"must have {_BOUNDS[sign]} {limit} {unit}"

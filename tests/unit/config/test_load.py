@@ -66,7 +66,7 @@ def test_required_certificates_are_authentication(tmp_path: Path) -> None:
     ("text", "key", "reason"),
     [
         ("", "listeners", "is required"),
-        ("listeners: []\n", "listeners", "at least 1 item"),
+        ("listeners: []\n", "listeners", "at least 1 entry"),
         ("listenrs: 3\n" + GOOD, "listenrs", "did you mean listeners?"),
         (GOOD + "limits: {max_conections: 3}\n", "limits.max_conections", "did you mean max_connections?"),
         (GOOD + "num.partitions: 3\n", "num.partitions", "stand under broker:"),
@@ -75,7 +75,7 @@ def test_required_certificates_are_authentication(tmp_path: Path) -> None:
         (GOOD + "broker: {max.connections: 3}\n", "broker.max.connections", "limits.max_connections"),
         (GOOD + "broker: {num.partitions: {a: 1}}\n", "broker", "text, number, boolean"),
         (GOOD + "broker: 3\n", "broker", "must be a mapping"),
-        (GOOD + "limits: {max_connections: five}\n", "limits.max_connections", "valid integer"),
+        (GOOD + "limits: {max_connections: five}\n", "limits.max_connections", "whole number"),
         (GOOD + "limits: 5\n", "limits", "must be a mapping"),
         (GOOD + "data_dir: [a]\n", "data_dir", "path"),
         (GOOD + "dev: true\n", "dev", "rivven server --dev"),

@@ -54,9 +54,9 @@ def test_paths_count_from_the_file(load, tmp_path):
     [
         ("", "there is nothing to run"),
         (PINNED + PINNED, "given twice"),
-        (PINNED + "source: {}", "unknown key source"),
+        (PINNED + "source: {}", "source: unknown key"),
         ("transforms: {cluster_id: abc}", "transforms.cluster_key: is required"),
-        (PINNED.replace("}", ", allow_unsigned: true}"), "transforms: unknown key allow_unsigned"),
+        (PINNED.replace("}", ", allow_unsigned: true}"), "transforms.allow_unsigned: unknown key"),
         (PAPER.replace("env:SHOP", "hunter2"), "sources.orders.config.password: must be a reference"),
         (PAPER.replace("env:SHOP", "env:UNSET_HERE"), "env:UNSET_HERE: the environment has no such variable"),
         (PAPER.replace("postgres-cdc", "mysql-cdc"), "sources.orders.connector: is not one of the choices"),
