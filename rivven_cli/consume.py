@@ -13,7 +13,7 @@ import click
 
 from rivven.text import json_shown, json_text, visible
 from rivven_cli import completing
-from rivven_cli.output import output_option, show_next, text_or_base64
+from rivven_cli.output import output_option, show_next, text_or_base64, warn
 from rivven_cli.pairs import point_in_time
 from rivven_cli.progress import Progress
 from rivven_cli.record_format import RecordFormat
@@ -121,6 +121,7 @@ def consume(
     progress = Progress("records", wanted=not sys.stdout.isatty())
     try:
         for stored in reader:
+            _warn_of_lost_headers(stored)
             record, ids = (stored, _NO_IDS) if decoder is None else decoder(stored, parts)
             if wanted is None or _has(record, wanted):
                 show(record, ids)
@@ -134,6 +135,12 @@ def consume(
     finally:
         progress.end()
         reader.close()
+
+
+def _warn_of_lost_headers(record: Received) -> None:
+    if record.headers_lost:
+        place = f"{record.topic}-{record.partition}, offset {record.offset}"
+        warn(f"{place}: its headers are left out, because a name is not UTF-8")
 
 
 def _start(from_beginning: bool, offset: int | None, since: str | None) -> Start:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rivven_client.arguments import check
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.groups import committed_offsets, target_offsets
+from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.topics import partition_numbers
 
 if TYPE_CHECKING:
@@ -40,6 +41,8 @@ class Received:
     key: bytes | None
     value: bytes | None
     headers: tuple[tuple[str, bytes | None], ...]
+    headers_lost: bool = False
+    """Whether `headers` is empty because a name is not UTF-8, which confluent-kafka cannot read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +122,8 @@ class RecordReader:
             self._reached(topic, partition, offset + 1)
             if self._ends is not None and self._group is None and offset >= self._ends[topic, partition]:
                 continue  # Written after the start. A group would commit it, so groups deliver it.
+            headers = raw_headers(message) or ()
+            lost = headers is UNREADABLE
             yield Received(
                 topic,
                 partition,
@@ -126,7 +131,8 @@ class RecordReader:
                 message.timestamp()[1],
                 _bytes(message.key()),
                 _bytes(message.value()),
-                tuple((str(name), _bytes(value)) for name, value in _pairs(message.headers())),
+                () if lost else tuple((name, _bytes(value)) for name, value in headers),
+                lost,
             )
 
     def close(self) -> None:
@@ -214,8 +220,3 @@ def readable_ends(
 
 def _bytes(value: bytes | str | None) -> bytes | None:
     return value.encode() if isinstance(value, str) else value
-
-
-def _pairs(headers: Any) -> Sequence[tuple[str, bytes | str | None]]:
-    """Headers as pairs: a received record has them as a list, or none."""
-    return headers or ()

@@ -23,6 +23,7 @@ from rivven_client.jobs import Job, Reject, WorkerOptions
 from rivven_client.payload_format import HEADER, PayloadDamaged, PayloadNotSealed
 from rivven_client.profile import Profile
 from rivven_client.record_values import loader
+from rivven_client.records import headers_of
 from rivven_client.schema_need import codec_of
 from rivven_client.watched import Watched
 from rivven_keys.provider import ProviderUnavailable
@@ -90,7 +91,7 @@ class WorkerState:
             raise Reject("it has no value")
         if self._load is None and self._payloads is None:
             return value
-        headers: Any = message.headers() or ()
+        headers = headers_of(message)
         with self._decoding:  # Formats are written for consumers, which have one thread.
             if self._payloads is not None:
                 value = self._payloads.open(message.topic() or "", value, headers)

@@ -44,7 +44,7 @@ from rivven_client.payload_format import HEADER, PayloadError
 from rivven_client.process import inherited, tell_of_fork
 from rivven_client.record_values import BadValue, bad_value, content_of, record_of
 from rivven_client.record_values import loader as loader
-from rivven_client.records import Record
+from rivven_client.records import Record, headers_of
 from rivven_client.schema_need import codec_of
 from rivven_client.watched import Watched
 from rivven_client.worker import in_thread
@@ -415,8 +415,8 @@ class BatchReading:
         for number, message in enumerate(messages):
             topic = message.topic() or ""
             opened: Any = content_of(message)
-            headers: Any = message.headers() or ()
             try:
+                headers = headers_of(message)
                 if self._payloads is not None:
                     opened = self._payloads.open(topic, opened, headers)
                 if self._codec is not None and opened is not None:

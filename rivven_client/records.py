@@ -15,6 +15,25 @@ else:  # `inspect.signature` evaluates the annotations of a struct.
 Value = TypeVar("Value", covariant=True)
 Headers = list[tuple[str, bytes | None]]
 
+UNREADABLE: Headers = [("", None)]
+"""Stands for the headers of a record in which a header's name is not UTF-8. Compare it by identity."""
+
+
+def raw_headers(message: Any) -> Any:
+    """Returns a message's headers, None if it has none, or UNREADABLE."""
+    try:
+        return message.headers()
+    except (UnicodeDecodeError, SystemError):
+        message.set_headers(UNREADABLE)  # confluent-kafka would hand out its half-built list next time.
+        return UNREADABLE
+
+
+def headers_of(message: Any) -> Any:
+    """Returns a message's headers. Raises ValueError if a name is not UTF-8."""
+    if (headers := raw_headers(message)) is UNREADABLE:
+        raise ValueError("a header's name is not UTF-8")
+    return headers or ()
+
 
 class _Place(Struct, eq=False):
     """A record's topic, partition, offset and time, read lazily from librdkafka's message.
@@ -78,8 +97,8 @@ class Record(_Place, Generic[Value], gc=False):
 
     @property
     def headers(self) -> Headers:
-        """Names and values, in order; a name may come several times."""
-        headers: Any = self._message.headers() or ()
+        """Names and values, in order; a name may come several times. Raises ValueError if one is not UTF-8."""
+        headers = headers_of(self._message)
         return [(name, value.encode() if isinstance(value, str) else value) for name, value in headers]
 
 

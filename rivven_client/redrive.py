@@ -17,6 +17,7 @@ from rivven_client.admin import path
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, Refused, from_kafka_error
 from rivven_client.groups import admin_api, group_from_api, set_start_offsets
+from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.topics import partition_numbers
 
 HEADER_PREFIX = "__dlq.errors."
@@ -295,7 +296,5 @@ class Redrive:
 
 def _headers(record: Any) -> list[tuple[str, bytes | None]] | None:
     """Returns None if a name is not UTF-8, which confluent-kafka cannot handle."""
-    try:
-        return record.headers() or []
-    except (UnicodeDecodeError, SystemError):
-        return None
+    headers = raw_headers(record)
+    return None if headers is UNREADABLE else headers or []

@@ -11,7 +11,6 @@ import secrets
 from collections.abc import Generator, Iterable
 from contextlib import closing, suppress
 from itertools import chain
-from operator import methodcaller
 from typing import Any, NamedTuple
 
 import msgspec
@@ -21,6 +20,7 @@ from confluent_kafka import Message
 from rivven_client.consuming import readable_ends
 from rivven_client.groups import target_offsets
 from rivven_client.payload_format import HEADER as SEALED_HEADER
+from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.registry import in_context
 from rivven_client.schema_ids import SchemaId, id_header, split_id
 from rivven_client.tables import columns
@@ -37,10 +37,8 @@ SAMPLE = 1000
 
 _OWN = ("_key", "_partition", "_offset", "_time", "_headers", "_rivven_gone")
 _ID_HEADERS = {id_header("key"), id_header("value")}
-_UNREADABLE = [("", None)]
 _TIME_MAX_MS = 253_402_300_800_000  # Python's dates end at the year 10000.
 _NOT_JSON = (*MISFITS, msgspec.DecodeError)
-_headers_of = methodcaller("headers")
 """confluent-kafka can return with an exception set. A direct call, once optimised, would raise it later."""
 _object = msgspec.json.Decoder(dict).decode
 
@@ -83,7 +81,7 @@ class TopicTable:
         placeholder, doing = [(WITHHELD_HEADER, mark.encode())], f"{self._topic} (columns)"
         with closing(self._reader.read(self._topic, ranges, doing, MARKED_READER + mark)) as batches:
             for chosen in map(self._in_time, batches):
-                messages = [each for each in chosen if each.value() or _headers(each) != placeholder]
+                messages = [each for each in chosen if each.value() or raw_headers(each) != placeholder]
                 self.left_out.withheld += len(chosen) - len(messages)
                 self._count += len(messages)
                 self._note(messages)
@@ -194,7 +192,7 @@ class TopicTable:
     def _batch(self, messages: list[Any], left_out: LeftOut) -> pa.RecordBatch:
         keys, contents, headers = _parts(messages)
         values = contents if self._raw else _objects(contents, headers)
-        bad = {at: "a header's name is not UTF-8" for at, each in enumerate(headers) if each is _UNREADABLE}
+        bad = {at: "a header's name is not UTF-8" for at, each in enumerate(headers) if each is UNREADABLE}
         if not self._plain_keys:
             keys = _decoded(self._keys, keys, headers, "key", bad)
         if values is None:
@@ -220,15 +218,11 @@ class TopicTable:
 
 
 def _parts(messages: list[Any]) -> tuple[list[Any], list[Any], list[Any]]:
-    return list(map(Message.key, messages)), list(map(Message.value, messages)), list(map(_headers, messages))
-
-
-def _headers(message: Any) -> Any:
-    try:
-        return _headers_of(message)
-    except (UnicodeDecodeError, SystemError):  # confluent-kafka fails so at a name that is not UTF-8.
-        message.set_headers(_UNREADABLE)
-        return _UNREADABLE
+    return (
+        list(map(Message.key, messages)),
+        list(map(Message.value, messages)),
+        list(map(raw_headers, messages)),
+    )
 
 
 def _shown(headers: list[tuple[str, bytes | None]]) -> dict[str, bytes | None]:
