@@ -23,12 +23,14 @@ from rivven_cli.output import (
     output_option,
     show_one,
     show_rows,
+    warn,
     would,
     yes_option,
 )
 from rivven_cli.schema_files import read_schema
 from rivven_cli.schema_import import import_
 from rivven_cli.session import CliSession, pass_session
+from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_client.registry import RegistryApi
@@ -180,6 +182,7 @@ def create(
 @schema.command()
 @_file_options
 @click.option("--version", type=click.IntRange(1), help="Compare with this version only.")
+@click.option("--must-exist", is_flag=True, help="Exit with 13 if SUBJECT has no version yet.")
 @context_option
 @output_option
 @pass_session
@@ -191,6 +194,7 @@ def check(
     references: tuple[str, ...],
     normalize: bool,
     version: int | None,
+    must_exist: bool,
     context: str,
     output: str,
 ) -> None:
@@ -198,8 +202,15 @@ def check(
     subject = _named(context, subject)
     body = _body(session, subject, file, type_, references)
     reasons = session.registry.incompatibilities(subject, body, version, normalize=normalize)
+    if missing := _missing_subject(session, subject):
+        if must_exist:
+            raise CommandFailed(missing, code=Exit.NOT_FOUND)
+        warn(f"warning: {missing}")
     if output != "table":
-        show_one(output, {"subject": subject, "compatible": not reasons, "reasons": reasons})
+        facts = {"subject": subject, "compatible": not reasons, "reasons": reasons}
+        show_one(output, facts | ({"subject_exists": False} if missing else {}))
+    elif missing and not reasons:
+        _print_lines([f"nothing was compared: {file} would be the first version of {subject}"])
     else:
         lines = [plain_reason(reason) for reason in reasons if not reason.startswith("{oldSchema:")]
         _print_lines(lines or [f"{file} is compatible with {subject}"])
@@ -208,6 +219,18 @@ def check(
         if reasons[0].startswith("Invalid schema"):
             raise CommandFailed(f"{file} is not a valid schema", code=Exit.REFUSED)
         raise CommandFailed(f"{file} is not compatible with {subject}", hint, Exit.REFUSED)
+
+
+def _missing_subject(session: CliSession, subject: str) -> str:
+    """Says that there is no such subject, or returns "". The registry calls any schema compatible with it."""
+    try:
+        session.registry.versions(subject)
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.NOT_FOUND:
+            raise
+        near = difflib.get_close_matches(subject, session.registry.subjects(), n=1, cutoff=0.65)
+        return f"there is no subject {subject}" + (f"; did you mean {near[0]}?" if near else "")
+    return ""
 
 
 @schema.command()

@@ -75,7 +75,7 @@ def test_the_life_of_a_subject(rivven):
     assert "not a valid schema" in rivven("schema check a/b-value - --type avro", b"{", code=16).err
     assert "READWRITE" in rivven("schema mode a/b-value --reset").out
     assert "price" in rivven("schema register a/b-value - --type avro", breaking, code=16).err
-    assert "compatible" in rivven("schema check new-value order.avsc").out
+    assert "first version" in rivven("schema check new-value order.avsc").out
     assert "version 2" in rivven("schema register a/b-value - --type avro", text(samples.ORDER_WITH_NOTE)).out
     assert re.search(r'\n\+ +"name": "note"', rivven("schema diff a/b-value").out)
     assert json.loads(rivven(f"schema get --id {first['id']}").out) == ORDER
