@@ -132,4 +132,4 @@ def level_name(level: int) -> str:
 
 def is_ours(record: logging.LogRecord) -> bool:
     """Whether Rivven wrote the record, and not a library or an extension."""
-    return record.name.partition(".")[0] in ("rivven", "rivven_client")
+    return str(record.name).partition(".")[0] in ("rivven", "rivven_client")

@@ -118,8 +118,6 @@ class ThreadedHandler(logging.Handler):
         self._shared = fields
 
     def emit(self, record: logging.LogRecord) -> None:
-        if record.levelno < LIBRARY_LEVEL_MIN and not is_ours(record):  # A library may set its own level.
-            return
         if self._shared:
             record.fields = {**getattr(record, "fields", {}), **self._shared}
         try:
@@ -177,6 +175,8 @@ def configure_logging(format: str, level: str, stream: IO[str] | None = None) ->
             old.close()
     handler = ThreadedHandler(stream if stream is not None else sys.stderr)
     handler.setFormatter(JsonFormatter() if format == "json" else HumanFormatter())
+    # The root's level does not bind a library that sets its own.
+    handler.addFilter(lambda record: record.levelno >= LIBRARY_LEVEL_MIN or is_ours(record))
     root.addHandler(handler)
     LEVELS.configure(_LEVELS[level])
     return handler

@@ -21,7 +21,7 @@ RECENT_BYTES = 256 << 10
 """For each severity, so that a flood of debug lines does not push out the last error."""
 _CAUSES_SHOWN = 5
 
-_TYPED_NAME = re.compile(r"(\(unknown user|or not a text \(user) .*", re.DOTALL)
+_TYPED_NAME = re.compile(r"(\(unknown [A-Za-z ]{1,30}(?= b?['\"])|or not a text \(user) .*", re.DOTALL)
 """The user name of a failed login, which may be a password in the wrong field."""
 
 
@@ -36,10 +36,10 @@ class RecentLines:
 
     def add(self, record: logging.LogRecord, line: str, format: Callable[[logging.LogRecord], str]) -> None:
         """`line` is what `format` has made of the record."""
-        if record.exc_info or not is_ours(record) or "user " in line:
+        if record.exc_info or not is_ours(record) or "(unknown " in line or "(user " in line:
             line = format(_without_foreign_text(record))
         kept = line.encode(errors="replace")
-        severity = min(max(record.levelno // 10, 1), len(self._lines)) - 1
+        severity = min(max((record.levelno or 0) // 10, 1), len(self._lines)) - 1
         with self._lock:
             self._lines[severity].append((next(self._numbers), kept))
             self._sizes[severity] += len(kept)

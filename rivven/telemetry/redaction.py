@@ -39,9 +39,11 @@ _PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
         re.compile(r"(\bc=[A-Za-z0-9+/=]{1,64},r=[^,\s]{1,512},p=)[A-Za-z0-9+/=]+"),
         rf"\1{HIDDEN}",
     ),  # SCRAM proof
-    (re.compile(r"eyJ[\w-]{12,}[\w.-]*"), HIDDEN),  # JWT
+    (re.compile(r"eyJ(?<![\w-]eyJ)[\w-]{8,}\.[\w.-]+"), HIDDEN),  # JWT
     (re.compile(r"://[^\s/]+@"), f"://{HIDDEN}@"),
-    (re.compile(r"(?<=[\w/])\?[\w%][^\s\"']*"), f"?{HIDDEN}"),  # A query may have an API key or a signature.
+    # A URL's query may have an API key or a signature. Some libraries print it without the host.
+    (re.compile(r"(://[^\s?]{1,256}+)\?\S+"), rf"\1?{HIDDEN}"),
+    (re.compile(r"\?[\w%.-]{1,64}=\S+"), f"?{HIDDEN}"),
 )
 """Patterns of secrets. Repetitions before a match are bounded, so untrusted text costs linear time."""
 

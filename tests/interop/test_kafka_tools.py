@@ -74,6 +74,16 @@ def test_topics(run: Run, name: str) -> None:
     assert name not in run("kafka-topics", "--list").split()
 
 
+def test_log_levels(run: Run, broker: ShippedBroker) -> None:
+    entity = ["--entity-type", "broker-loggers", "--entity-name", "1"]
+    run("kafka-configs", "--alter", *entity, "--add-config", "rivven.requests=DEBUG,rivven.tls=TRACE:1s")
+    assert broker.logs("the log level of rivven.tls has fallen back")
+    assert "rivven.requests=DEBUG" in run("kafka-configs", "--describe", *entity)
+    assert broker.logs("DESCRIBE_CONFIGS of User:admin")
+    run("kafka-configs", "--alter", *entity, "--delete-config", "rivven.requests")
+    assert "rivven.requests=INFO" in run("kafka-configs", "--describe", *entity)
+
+
 def test_configs_and_users(run: Run, topic: str) -> None:
     entity = ["--entity-type", "topics", "--entity-name", topic]
     run("kafka-configs", "--alter", *entity, "--add-config", "retention.ms=7200000")

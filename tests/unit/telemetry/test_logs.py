@@ -12,8 +12,21 @@ from collections.abc import Iterator
 import pytest
 
 from rivven.telemetry.log_levels import LEVELS
-from rivven.telemetry.logs import LINES_WAITING_MAX, ThreadedHandler, configure_logging, get_logger
-from rivven.telemetry.redaction import HIDDEN, TEXT_CHARACTERS_MAX, redact_fields, redact_text
+from rivven.telemetry.logs import (
+    LINES_WAITING_MAX,
+    ThreadedHandler,
+    configure_logging,
+    get_logger,
+    recent_log,
+)
+from rivven.telemetry.recent_lines import RECENT_BYTES, RecentLines
+from rivven.telemetry.redaction import (
+    HIDDEN,
+    TEXT_CHARACTERS_MAX,
+    redact_configuration,
+    redact_fields,
+    redact_text,
+)
 
 CANARY = "canary-93ab-do-not-log"
 
@@ -174,3 +187,50 @@ def test_a_closed_stream_ends_the_writer_quietly() -> None:
     handler.emit(logging.makeLogRecord({"msg": "late"}))
     handler.close()
     assert handler.dropped == 0
+
+
+def test_a_library_never_logs_at_debug(stream: io.StringIO) -> None:
+    handler = configure_logging("json", "debug", stream)
+    assert not logging.getLogger("a_library").isEnabledFor(logging.DEBUG)
+    eager = logging.getLogger("an_eager_library")
+    eager.setLevel(logging.DEBUG)
+    eager.debug(CANARY)
+    get_logger("rivven.test").debug("ours")
+    handler.close()
+    assert json.loads(stream.getvalue())["event"] == "ours"
+
+
+@pytest.mark.parametrize("format_name", ["json", "human"])
+def test_recent_lines_have_no_text_of_libraries_or_exceptions(stream: io.StringIO, format_name: str) -> None:
+    configure_logging(format_name, "info", stream)
+    logging.getLogger("asyncio").error("Exception in callback append(%r)", CANARY)
+    get_logger("rivven.test").warning(f"wrong proof (unknown delegation token {CANARY!r})")
+    try:
+        raise KeyError(CANARY) from ValueError(CANARY)
+    except KeyError:
+        get_logger("rivven.test").exception("failed")
+    assert CANARY not in recent_log()
+    for kept in ("asyncio", "KeyError < ", "test_recent_lines_have", "caused by ValueError"):
+        assert kept in recent_log()
+
+
+def test_a_flood_of_lines_is_bounded_and_spares_other_severities() -> None:
+    recent = RecentLines()
+    for level, line in [
+        (logging.ERROR, "first"),
+        *[(logging.DEBUG, "é" * 4000)] * 100,
+        (logging.INFO, "last"),
+    ]:
+        recent.add(logging.makeLogRecord({"name": "rivven", "levelno": level}), line, str)
+    first, *flood, last = recent.text().encode().splitlines()
+    assert (first, last, len(flood)) == (b"first", b"last", RECENT_BYTES // 8000)
+
+
+def test_credentials_in_urls_and_options_are_hidden() -> None:
+    urls = [f"https://me:p@{CANARY}@host/", f"https://host/?{CANARY}", f"with url: /v1?a=1&key={CANARY}"]
+    for text in [*urls, f"eyJhbGciOiJFUzI1NiJ9.e30.{CANARY}"]:
+        assert CANARY not in redact_text(text)
+    outputs = [{"options": {"any": CANARY}, "url": f"https://host/?a='{CANARY}'"}]
+    assert CANARY not in str(redact_configuration({"outputs": outputs, "role_id": CANARY}))
+    for text in ("surveyJanuaryResults.v1", "orders?x", "https://host/alice@acme"):
+        assert redact_text(text) == text

@@ -1,0 +1,14 @@
+"""An operator can change the level of exactly the loggers that the broker has."""
+
+import re
+from pathlib import Path
+
+from rivven.telemetry.log_levels import LOGGERS
+
+
+def test_every_logger_is_listed():
+    root = Path(__file__).parents[2]
+    source = "".join(
+        path.read_text() for name in ("rivven", "rivven_keys") for path in (root / name).rglob("*.py")
+    )
+    assert {"root", "rivven", *re.findall(r'ogger\("(rivven[\w.]*)"', source)} == set(LOGGERS)

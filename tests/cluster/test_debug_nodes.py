@@ -1,0 +1,61 @@
+"""`rivven debug` in a cluster whose nodes are unreachable, down, cut off or older."""
+
+import pytest
+
+from rivven_cli.exits import Exit
+from tests.shipped.broker import FOR_EARLIER_COMMITS
+from tests.shipped.bundle import bundle_of, log_level
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.tenants import api_of
+from tests.shipped.trail import wait_for
+
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
+
+
+def third_without_admin(node_id):
+    return {"admin": None} if node_id == 3 else {}
+
+
+def test_all_nodes_are_reached_and_missing_ones_are_named(tmp_path):
+    with ShippedCluster(tmp_path, extra=third_without_admin) as cluster:
+        cluster.wait_whole()
+        first = cluster[1]
+        assert log_level(first, "alter", "debug") == {(node, "root"): "debug" for node in (1, 2, 3)}
+        wait_for(cluster[3], lambda event: event["resource"] == "broker-logger:3")
+        assert log_level(first, "reset", "--node", "2") == {(2, "root"): "info"}
+        listed = log_level(first, "list")
+        assert [listed[node, "rivven.log"] for node in (1, 2, 3)] == ["debug", "info", "debug"]
+        files, _ = bundle_of(first)
+        assert all(str(cluster[node].data) in files[f"node-{node}/configuration.json"] for node in (1, 2, 3))
+
+        cluster[2].kill()
+        cluster[3].kill()
+        cluster.until(lambda: not api_of(first).get("/v1/cluster")["quorum"])
+        files, problems = bundle_of(first)
+        assert "no quorum" in problems[1]
+        assert files["node-1/log.txt"]
+        assert all("are missing" in problems[node] for node in (2, 3))
+        assert log_level(first, "alter", "error", code=Exit.UNREACHABLE) == {(1, "root"): "error"}
+
+
+def test_a_node_that_isolation_has_stopped_gives_only_status_and_metrics(tmp_path):
+    with ShippedCluster(tmp_path, cluster={"isolated": "stop"}) as cluster:
+        cluster.wait_whole()
+        cluster[2].kill()
+        cluster[3].kill()
+        cluster.until(lambda: "isolated: stop" in bundle_of(cluster[1], "--node", "1")[1][1])
+        files, _ = bundle_of(cluster[1], "--node", "1")
+        assert set(files) == {"summary.json", "cluster.json", "node-1/status.json", "node-1/metrics.txt"}
+
+
+def test_older_nodes_are_named(tmp_path):
+    cluster = ShippedCluster(tmp_path / "cluster", settings=FOR_EARLIER_COMMITS, extra=third_without_admin)
+    cluster[1].program = cluster[3].program = program_of(RELEASED, tmp_path)
+    with cluster:
+        cluster.wait_whole()
+        for asked in (1, 2):
+            files, problems = bundle_of(cluster[asked])
+            assert [node for node in problems if "older version" in problems[node]] == [1, 3]
+            assert {"node-1/metrics.txt", "node-1/status.json", "node-2/log.txt"} <= set(files)
+        assert log_level(cluster[2], "alter", "debug", code=Exit.UNREACHABLE) == {(2, "root"): "debug"}
