@@ -267,7 +267,8 @@ def test_the_command_shows_them(admin, broker, user, tmp_path):
     name, thread = first_thread(admin)
     assert thread.commit(admin.topic_id(name), 0, thread.epoch) == 0
     command = Cli(broker.connection(), broker.admin_url(), tmp_path / "admin")
-    assert {"group": name, "state": "stable", "kind": "streams"} in command.json("group", "list", "--streams")
+    row = {"name": name, "group": name, "state": "stable", "kind": "streams"}
+    assert row in command.json("group", "list", "--streams")
     shown = command.json("group", "describe", name, "--streams")
     assert (shown["members"][0]["active"], shown["offsets"][0]["committed"]) == (["0_0", "0_1"], 7)
     assert f"the group {name} is reading {name}" in command("topic", "delete", name, "--dry-run").stderr

@@ -187,7 +187,8 @@ def test_groups_read_on_are_described_reset_and_deleted(cli: Cli, topic: str) ->
         "2",
     ]
     assert [record["value"] for record in cli.records(topic, *read)] == ["3"]
-    assert {"group": group, "state": "empty", "kind": "classic"} in cli.json("group", "list")
+    row = {"name": group, "group": group, "state": "empty", "kind": "classic"}
+    assert row in cli.json("group", "list")
     info = cli.json("group", "describe", group)
     assert info["state"] == "empty"
     offsets = {

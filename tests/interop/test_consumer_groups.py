@@ -150,7 +150,8 @@ def test_the_sdk_and_the_command(login, wire, tmp_path):
         assert (info["state"], info["assignor"], len(info["members"])) == ("stable", "uniform", 1)
     member = Member(wire, name, name)
     assert member.join() == (other := Member(wire, name, name)).join() == 0
-    assert {"group": name, "state": "reconciling", "kind": "consumer"} in cli.json("group", "list")
+    row = {"name": name, "group": name, "state": "reconciling", "kind": "consumer"}
+    assert row in cli.json("group", "list")
     with sync.Admin(**who) as admin:
         info = admin.group(name)
     assert (info.state, info.offsets[0].lag, info.members[0].partitions) == ("reconciling", 2, ((name, 0),))

@@ -90,7 +90,8 @@ def test_a_share_group_from_its_settings_to_its_deletion(queue):
     queue.kafka.produced(name, b"a", b"b", b"c", b"d")
     member = Sharer(queue.kafka, name)
     assert member.wait() and member.acknowledge((0, 0, ACCEPT), (2, 2, ACCEPT)) == 0
-    assert {"group": name, "state": "stable", "kind": "share"} in queue.run("group", "list")
+    row = {"name": name, "group": name, "state": "stable", "kind": "share"}
+    assert row in queue.run("group", "list")
     shown = queue.group("describe")
     assert [each["partitions"] for each in shown["members"]] == [[f"{name}-0"]]
     assert [(each["committed"], each["end"], each["lag"]) for each in shown["offsets"]] == [(1, 4, 2)]

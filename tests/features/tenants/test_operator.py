@@ -139,7 +139,7 @@ def test_kafka_clients_hear_which_quota_refuses(broker):
         assert "topics=2 of tenant small" in refused(default.create_topic, "b").reason
         prod.add_rules(Rule("User:bob", "*", "topic", "a", "literal", "read", "allow"))
         second = Rule("User:bob", "*", "topic", "a", "literal", "write", "allow")
-        assert "rules=1 of namespace" in refused(prod.add_rules, second).reason
+        assert "acls=1 of namespace" in refused(prod.add_rules, second).reason
         prod.put_user("bob", "Pass-word 42!")
         assert "users=2 of tenant" in refused(prod.put_user, "carol", "Pass-word 42!").reason
     answer = web_of(broker).as_user(small.account()).post("/v1/users", {"name": "carol"})

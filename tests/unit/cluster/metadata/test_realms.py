@@ -209,11 +209,11 @@ def test_rules_are_acls_and_permissions_of_roles(machine):
     tenant, prod, test = acme(machine, (("rules", 2),), rules=4)
     run(machine, inside(prod, CreateAcls(rules("a", "b"))))
     run(machine, inside(prod, CreateAcls(rules("a"))))
-    assert "rules=2 of namespace" in refusal(machine, inside(prod, CreateAcls(rules("c"))), FULL)
+    assert "acls=2 of namespace" in refusal(machine, inside(prod, CreateAcls(rules("c"))), FULL)
     role = DynamicRole("two", (Permit("topic:a", ("produce",)), Permit("topic:b", ("produce",))))
     run(machine, inside(tenant, PutRole(role)))
     machine = restored(machine)
-    assert "rules=4 of tenant" in refusal(machine, inside(test, CreateAcls(rules("c"))), FULL)
+    assert "acls=4 of tenant" in refusal(machine, inside(test, CreateAcls(rules("c"))), FULL)
     run(machine, ChangeTenant("acme", quotas=(("rules", 0),)))
     run(machine, inside(prod, RemoveAcls(rules("a"))))
     run(machine, inside(tenant, DeleteRole("two")))
@@ -293,7 +293,7 @@ def test_changes_in_several_realms_have_to_fit_together(machine):
     both = ChangeRules(
         "acme", machine.image.realms.rules_version("acme"), (inside(prod, put), inside(test, put))
     )
-    assert "rules=1 of tenant" in refusal(machine, both, FULL)
+    assert "acls=1 of tenant" in refusal(machine, both, FULL)
 
 
 def test_further_namespaces_give_a_tenant_no_further_memory(machine, monkeypatch):
