@@ -12,6 +12,7 @@ import logging
 import math
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -157,6 +158,7 @@ class BatchReading:
         """The start offsets that this consumer chose for partitions that have delivered no record yet."""
         self._problem: ClientFailed | None = None
         self._client: Consumer | None = None
+        self._private: Consumer | None = None
         self.input = ConsumerInput()
         self._outcomes = self.input.outcomes
         self._given_before = 0
@@ -387,7 +389,7 @@ class BatchReading:
 
         doubtful = self.input.doubtful
         try:
-            parts = self.client.committed(_parts(doubtful), ASK_S_MAX)
+            parts = self._committer.committed(_parts(doubtful), ASK_S_MAX)
         except KafkaException as raised:
             if isinstance(failure := from_kafka_error(raised.args[0]), NotAllowed):
                 raise failure from None
@@ -439,10 +441,26 @@ class BatchReading:
             raise Refused("the consumer has not begun, or is closed", FailureKind.SETTINGS)
         return self._client
 
+    @property
+    def _committer(self) -> Consumer:
+        """The client whose group gets this consumer's commits.
+
+        All consumers without a group share NO_GROUP. One that commits all the same gets a group of its own,
+        or another's offsets would decide the outcome of its transaction.
+        """
+        client = self.client
+        if self._group is not None or self._settings["group.id"] != NO_GROUP:
+            return client
+        if self._private is None:
+            own = {"group.id": f"rivven-client-{uuid.uuid4()}"}
+            self._private = self._connection.consumer(self._settings | own)
+        self._private.poll(0)  # Serves its callbacks, such as the one for a new token.
+        return self._private
+
     def places(self) -> tuple[list[TopicPartition], Any]:
         """Returns the offsets to commit and the group metadata, for `send_offsets_to_transaction`."""
         places = self._to_commit()
-        group = self._called(self.client.consumer_group_metadata)
+        group = self._called(self._committer.consumer_group_metadata)
         if self._group is not None and places and not self.client.memberid():
             # The member was evicted from the group and has not polled since. Brokers do not fence a commit
             # without a member id.
@@ -465,7 +483,7 @@ class BatchReading:
         places = self._to_commit()
         if places:
             self._reach()
-            self._called(lambda: self.client.commit(offsets=places, asynchronous=False))
+            self._called(lambda: self._committer.commit(offsets=places, asynchronous=False))
         self._acknowledged |= _offsets(places)
         self.input.committed(_offsets(places), self._count)
 
@@ -575,7 +593,9 @@ class BatchReading:
                 else:  # librdkafka would wait for the coordinator until the session has ended.
                     self._leave_alone(client)
             finally:
-                self._client, self._ending = None, False
+                if self._private is not None:
+                    in_thread(self._private.close)
+                self._client, self._private, self._ending = None, None, False
                 self._given_before += self._given
                 self._batch, self._given, self._sought = [], 0, {}
 

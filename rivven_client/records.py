@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from msgspec import Struct
@@ -18,11 +19,15 @@ Headers = list[tuple[str, bytes | None]]
 UNREADABLE: Headers = [("", None)]
 """Stands for the headers of a record in which a header's name is not UTF-8. Compare it by identity."""
 
+_call_headers = methodcaller("headers")
+"""For such a name confluent-kafka sets an error and also returns a half-built list. Once Python has optimised
+a plain method call, it overlooks the error, and the list crashes the process."""
+
 
 def raw_headers(message: Any) -> Any:
     """Returns a message's headers, None if it has none, or UNREADABLE."""
     try:
-        return message.headers()
+        return _call_headers(message)
     except (UnicodeDecodeError, SystemError):
         message.set_headers(UNREADABLE)  # confluent-kafka would hand out its half-built list next time.
         return UNREADABLE
@@ -97,7 +102,7 @@ class Record(_Place, Generic[Value], gc=False):
 
     @property
     def headers(self) -> Headers:
-        """Names and values, in order; a name may come several times. Raises ValueError if one is not UTF-8."""
+        """Names and values, in order; a name may repeat. Raises ValueError if one is not UTF-8."""
         headers = headers_of(self._message)
         return [(name, value.encode() if isinstance(value, str) else value) for name, value in headers]
 
