@@ -37,6 +37,7 @@ NEEDS: Mapping[str, tuple[tuple[str, str, str], ...]] = {
     "acl delete": _ALTER_CLUSTER,
     "user list": (("DESCRIBE", "cluster", ""),),
     "user create": _ALTER_CLUSTER,
+    "user passwd": _ALTER_CLUSTER,
     "user delete": _ALTER_CLUSTER,
 }
 """For commands that speak Kafka's protocol: action, resource type, and the parameter with the names."""
