@@ -132,6 +132,7 @@ nav:
       - reference/metrics.md
       - limits.md
       - reference/alerts.md
+      - reference/debug.md
       - reference/cluster.md
       - reference/bridges.md
       - reference/bucket.md

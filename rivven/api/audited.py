@@ -271,26 +271,17 @@ def _configured(kind: int, name: str) -> str:
     return f"{_CONFIGURED.get(kind, f'resource-{kind}')}:{name}"
 
 
-def _level(
-    config: m.AlterConfigsRequest.AlterableConfig | m.IncrementalAlterConfigsRequest.AlterableConfig,
-) -> str:
-    """The level that a logger is set to, or "" for any other operation."""
-    return "" if getattr(config, "config_operation", 0) else config.value or ""
-
-
 def _configs(request: _AlterConfigs, _version: int) -> list[Change]:
-    return [
-        Change(
-            _configured(resource.resource_type, resource.resource_name),
-            {"configs": [config.name for config in resource.configs]}
-            | (
-                {"levels": [_level(config) for config in resource.configs]}
-                if _CONFIGURED.get(resource.resource_type) == "broker-logger"
-                else {}
-            ),
-        )
-        for resource in request.resources
-    ]
+    changes = []
+    for resource in request.resources:
+        details: dict[str, Fact] = {"configs": [config.name for config in resource.configs]}
+        if _CONFIGURED.get(resource.resource_type) == "broker-logger":
+            details["levels"] = [  # Only the operation SET, which is 0, has a level.
+                "" if getattr(config, "config_operation", 0) else config.value or ""
+                for config in resource.configs
+            ]
+        changes.append(Change(_configured(resource.resource_type, resource.resource_name), details))
+    return changes
 
 
 def _configs_outcomes(

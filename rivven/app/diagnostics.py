@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import platform
 import ssl
@@ -11,6 +10,7 @@ from typing import Any
 
 from rivven import __version__
 from rivven.app.services import Services
+from rivven.core.turns import this_turn
 from rivven.http.exposition import Exposition
 from rivven.telemetry.log_levels import LEVELS, LOGGERS, level_name
 from rivven.telemetry.logs import recent_log
@@ -31,7 +31,7 @@ async def diagnose(s: Services, levels_only: bool) -> dict[str, Any]:
     ]
     await s.metrics.refresh()
     return levels | {
-        "versions": await asyncio.to_thread(_versions),
+        "versions": await _versions(),
         "configuration": redact_configuration(s.config.model_dump(mode="json", by_alias=True)),
         "settings": {scope or "cluster": dict(own) for scope, own in s.metadata.image.broker_configs.items()},
         "health": s.health() | {"live": s.live(), "ready": s.ready(), "now_ms": now_ms},
@@ -51,13 +51,16 @@ def _logger(name: str, now_ms: int) -> dict[str, Any]:
     }
 
 
-def _versions() -> dict[str, Any]:
-    packages = (each.metadata for each in distributions())
+async def _versions() -> dict[str, Any]:
+    packages = set()
+    async for [package] in this_turn().slices(distributions(), 1):
+        if "Version" in (found := package.metadata):
+            packages.add(f"{found['Name']} {found['Version']}")
     return {
         "rivven": __version__,
         "python": platform.python_version(),
         "system": f"{platform.system()} {platform.release()} {platform.machine()}",
         "cores": os.cpu_count(),
         "openssl": ssl.OPENSSL_VERSION,
-        "packages": sorted({f"{each['Name']} {each['Version']}" for each in packages if "Version" in each}),
+        "packages": sorted(packages),
     }

@@ -223,6 +223,8 @@ def test_the_commands_of_troubleshooting(stranger):
     reader = Reader(stranger, TROUBLE)
     assert "and back: the same" in reader.runs_next()
     assert "DENIED: user:alice produce topic:orders" in reader.runs_next()
+    assert re.search(r"^1 +root +debug", reader.runs_next(), re.MULTILINE)
+    assert "wrote rivven-debug-" in reader.runs_next()
     assert not reader.left
 
 

@@ -64,7 +64,7 @@ class LevelChange(Input):
     duration_ms: int | None = Field(default=None, gt=0, description="The time until the level falls back.")
 
 
-class _Handlers:
+class _DebugHandlers:
     def __init__(self, services: AdminServices) -> None:
         self._services = services
 
@@ -128,7 +128,7 @@ def _configs(change: LevelChange, present: NodeLoggers) -> list[_Alter.Alterable
 
 
 def routes(services: AdminServices) -> list[Route]:
-    handlers = _Handlers(services)
+    handlers = _DebugHandlers(services)
     return [
         Route(
             "GET",

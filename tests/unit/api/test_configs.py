@@ -132,7 +132,7 @@ async def test_what_cannot_be_described(world: World) -> None:
         (TOPIC, "nothing"),
         (TOPIC, "a/b"),
         (BROKER, "2"),
-        (LOGGER, "1"),
+        (LOGGER, "2"),
         (METRICS, ""),
         (GROUP, ""),
         (9, ""),
@@ -226,7 +226,7 @@ async def test_librdkafka_reads_modifies_and_writes_back_all_settings(world: Wor
         (changing("orders", ("retention.ms", 7, "1")), ErrorCode.INVALID_REQUEST),
         (changing("2", ("log.retention.ms", SET, "1"), kind=BROKER), ErrorCode.INVALID_REQUEST),
         (changing("1", ("num.partitions", SET, "2"), kind=BROKER), ErrorCode.INVALID_REQUEST),
-        (changing("1", ("x", SET, "2"), kind=LOGGER), ErrorCode.INVALID_REQUEST),
+        (changing("1", ("x", SET, "2"), kind=LOGGER), ErrorCode.INVALID_CONFIG),
         (changing("g", ("x", SET, "2"), kind=GROUP), ErrorCode.INVALID_CONFIG),
     ],
 )
@@ -275,6 +275,7 @@ async def test_what_has_settings_is_listed(world: World) -> None:
     assert {(resource.resource_type, resource.resource_name) for resource in answer.config_resources} == {
         (TOPIC, "orders"),
         (BROKER, "1"),
+        (LOGGER, "1"),
     }
     answer = await world.call(key, 1, m.ListConfigResourcesRequest(resource_types=[TOPIC, METRICS]))
     assert [resource.resource_name for resource in answer.config_resources] == ["orders"]
