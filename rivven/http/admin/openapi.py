@@ -37,9 +37,7 @@ _UNHEARD = "The nodes that have not heard of this revocation. It is left out if 
 
 def document_text(rows: Sequence[Route], version: str) -> bytes:
     """Returns the OpenAPI document as JSON. Call this on a thread, because it takes half a second."""
-    app = FastAPI(
-        title="Rivven Admin API", version=version, description="What the Kafka protocol has no API for."
-    )
+    app = FastAPI(title="Rivven Admin API", version=version, description="Administers a cluster over HTTPS.")
     for row in rows:
         app.router.add_api_route(
             row.path,

@@ -90,12 +90,12 @@ class TopicDescription(BaseModel):
     size_bytes: int | None = Field(description="On the leaders' disks; needs Describe on the cluster.")
 
 
-class TopicDeletion(BaseModel):
+class DeletionResult(BaseModel):
     name: str
     grace_ms: int = Field(description="How long the topic can be restored.")
 
 
-class TopicRoutes:
+class AdminTopicRoutes:
     def __init__(self, services: AdminServices) -> None:
         self._kafka = services.kafka
         self._metadata = services.metadata
@@ -149,7 +149,7 @@ class TopicRoutes:
                 raise
             raise RivvenError(f"the partitions were added, but then: {error}", error.code) from None
 
-    async def delete(self, call: AdminRequest) -> TopicDeletion:
+    async def delete(self, call: AdminRequest) -> DeletionResult:
         await self._catch_up()
         name = call.path["topic"]
         if call.dry_run:
@@ -157,7 +157,7 @@ class TopicRoutes:
             await self._check_deletion(names, call.stored_topic(name), call.now_ms)
         else:
             await self._changes(call, name).delete()
-        return TopicDeletion(name=name, grace_ms=self._metadata.broker_number("delete.topic.grace.ms"))
+        return DeletionResult(name=name, grace_ms=self._metadata.broker_number("delete.topic.grace.ms"))
 
     def _changes(self, call: AdminRequest, name: str) -> TopicChanges:
         from rivven.http.relay.topics import TopicChanges  # The relay is loaded at its first use.
@@ -223,7 +223,7 @@ def _total(values: dict[tuple[str, int], int], topic: Topic) -> int | None:
 
 
 def routes(services: AdminServices) -> list[Route]:
-    on, one = TopicRoutes(services), "/v1/topics/{topic}"
+    on, one = AdminTopicRoutes(services), "/v1/topics/{topic}"
     change = partial(Route, query=NoQuery, rehearses=True, relayed=True, in_realms=True)
     return [
         Route(
@@ -275,6 +275,6 @@ def routes(services: AdminServices) -> list[Route]:
             Filter("delete on the cluster, or on the topic"),
             on.delete,
             "Delete a topic",
-            TopicDeletion,
+            DeletionResult,
         ),
     ]

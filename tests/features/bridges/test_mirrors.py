@@ -57,6 +57,7 @@ def test_only_the_bridge_changes_a_mirror(source, target):
     target.bridge("closed", source, ["closed"])
     target.caught_up("closed")
     assert target.read("closed", 40) == list(enumerate(large))
+    assert target.node.metric('rivven_topic_produced_records_total{topic="closed"') == 40
 
     assert [error.code() for error in target.produce("closed", ["no"])] == [KafkaError.POLICY_VIOLATION]
     producer = Producer(target.settings(transactional_id="refused"))

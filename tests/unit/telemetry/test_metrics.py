@@ -254,6 +254,26 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.sources.show(("shop",), "snapshot", *range(1, 7))
     expected |= {f"rivven_source_{name}": {("shop",): value} for value, name in enumerate(source, 1)}
     expected["rivven_source_state"] = {("shop", "snapshot"): 1}
+    metrics.dead_letters.inc(2)
+    metrics.dead_letters_blocked.set(1)
+    expected |= {"rivven_dead_letters_total": {(): 2}, "rivven_dead_letters_blocked": {(): 1}}
+    metrics.topics.show({("t",): (1, 2, 3, 4)}, 5)
+    by_topic = "log_bytes", "produced_bytes_total", "produced_records_total", "fetched_bytes_total"
+    expected |= {f"rivven_topic_{name}": {("t",): value} for value, name in enumerate(by_topic, 1)}
+    metrics.metadata_commit_seconds.observe(0.1)
+    metrics.snapshot_written(90)
+    metrics.watch_quorum(lambda: 2, lambda: 0.5)
+    metrics.admin_answered("GET /a", 404, 0.1)
+    expected |= {
+        "rivven_topics_omitted": {(): 5},
+        "rivven_metadata_commit_seconds": {(): 1},
+        "rivven_metadata_snapshots_total": {(): 1},
+        "rivven_metadata_snapshot_bytes": {(): 90},
+        "rivven_metadata_leader_changes_total": {(): 2},
+        "rivven_metadata_sync_lag_seconds": {(): 0.5},
+        "rivven_admin_requests_total": {("404",): 1},
+        "rivven_admin_request_seconds": {("GET /a",): 1},
+    }
     assert {name: values(metrics, name) for name in expected} == expected
     loop = {
         "rivven_loop_stall_seconds",

@@ -23,7 +23,9 @@ from tests.shipped.pki import https_context
 from tests.shipped.waiting import until
 
 _LIVE_GROUPS = (K.CONSUMER_GROUP_HEARTBEAT, K.SHARE_GROUP_HEARTBEAT, K.STREAMS_GROUP_HEARTBEAT)
-_SIZES = ("LIST_OFFSETS", "OFFSET_FOR_LEADER_EPOCH", "DESCRIBE_LOG_DIRS")
+_OF_TOPICS = ("GET /v1/topics", "GET /v1/topics/{topic}")
+"""These reach a tenant's own audit topic, whose size depends on the moment."""
+_SIZES = (*_OF_TOPICS, "LIST_OFFSETS", "OFFSET_FOR_LEADER_EPOCH", "DESCRIBE_LOG_DIRS")
 _SIZES += tuple(f"GET {routes.CONSOLE}/{page}" for page in ("topics", "partitions"))
 _FURNISHING_ROUTES = ("POST /v1/users", "POST /v1/roles", "POST /v1/roles/{name}/members")
 _TENANTS_ROUTES = (
@@ -222,14 +224,14 @@ class Party:
 
     def steady(self, answer, api):
         """An answer without the sizes of internal topics. The root sees that tenants make them grow."""
-        if self.realm or api not in _SIZES:
+        if api not in (_OF_TOPICS if self.realm else _SIZES):
             return answer
         if isinstance(answer, list):
             return sorted((self.steady(each, api) for each in answer), key=repr)
         if not isinstance(answer, dict):
             return answer
         if (name := answer.get("name") or answer.get("topic")) in kafka.INTERNAL_TOPICS:
-            return name
+            return answer | {"records": None, "size_bytes": None} if api in _OF_TOPICS else name
         return {key: self.steady(inner, api) for key, inner in answer.items()}
 
     def carry_on(self):
