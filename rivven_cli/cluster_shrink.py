@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import click
@@ -21,6 +22,12 @@ _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
     "--to", "last", type=click.IntRange(0), metavar="N", required=True, help="The highest id that stays."
 )
 @click.option("--if-installed", is_flag=True, help="Do nothing if the host of --admin-url has no address.")
+@click.option(
+    "--if-exists",
+    type=click.Path(path_type=Path, readable=False),
+    metavar="FILE",
+    help="Do nothing unless FILE exists, such as the configuration of node N+1.",
+)
 @within_option
 @yes_option
 @dry_run_option
@@ -30,6 +37,7 @@ def shrink(
     session: CliSession,
     last: int,
     if_installed: bool,
+    if_exists: Path | None,
     within: float | None,
     yes: bool,
     dry_run: bool,
@@ -38,6 +46,10 @@ def shrink(
     """Drain the nodes with higher ids than N, and remove them once all are empty."""
     if if_installed and not _has_address(session.admin_url):
         done(output, f"nothing is installed at {session.admin_url}", {"nodes": [], "removed": False})
+        return
+    if if_exists is not None and _is_missing(if_exists):
+        message = f"no node has a higher id than {last}, because there is no {if_exists}"
+        done(output, message, {"nodes": [], "removed": False})
         return
     ids: list[int] = []
     marked: set[int] = set()
@@ -61,6 +73,15 @@ def shrink(
     message = f"nodes {ids} {'would be' if dry_run else 'are'} drained and removed"
     facts = {"nodes": ids, "removed": bool(ids) and not dry_run}
     done(output, message if ids else f"no node has a higher id than {last}", facts)
+
+
+def _is_missing(file: Path) -> bool:
+    """A folder that cannot be read proves nothing."""
+    try:
+        file.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 def _has_address(url: str | None) -> bool:

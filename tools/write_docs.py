@@ -1,5 +1,5 @@
-"""Write the files that are made from the code: config/rivven.yaml and the pages of settings, limits and
-metrics in docs.
+"""Write the files that are made from the code: config/rivven.yaml, the pages of settings, limits and
+metrics in docs, and the chart's schema of `config` and copy of the alerts.
 
 `python tools/write_docs.py` rewrites them; tests/unit/config/test_documentation.py fails while one is out
 of date.
@@ -17,6 +17,7 @@ sys.path.insert(0, str(ROOT))  # run from a checkout, installed or not
 def generated() -> dict[str, str]:
     """Relative path -> text of every generated file."""
     from rivven.config.documentation import default_file
+    from tools.chart_schema import with_config
     from tools.pages.configuration import configuration_page
     from tools.pages.limits import limits_page
     from tools.pages.metrics import metrics_page
@@ -26,6 +27,12 @@ def generated() -> dict[str, str]:
         "docs/reference/configuration.md": configuration_page(),
         "docs/limits.md": limits_page(),
         "docs/reference/metrics.md": metrics_page(),
+        "k8s/chart/values.schema.json": with_config(
+            (ROOT / "k8s/chart/values.schema.json").read_text("utf-8")
+        ),
+        # Helm reads no file outside a chart, and a link breaks when the chart is copied.
+        "k8s/chart/alerts.yaml": "# Generated from k8s/monitoring/alerts.yaml by tools/write_docs.py.\n"
+        + (ROOT / "k8s/monitoring/alerts.yaml").read_text("utf-8"),
     }
 
 

@@ -6,12 +6,19 @@ replicaCount: 1
 # Always set it under a tool that only renders, such as Argo CD.
 layout: ""
 nameOverride: ""
-fullnameOverride: "" # NAME below. The default is the release's name. It cannot be changed later.
+fullnameOverride: "" # NAME below. The default is the release's name, or RELEASE-rivven for a subchart that Helm installs. It cannot be changed later.
 clusterDomain: "" # cluster.local
+commonLabels: {} # For all objects and pods, but not for claims.
+# True: the services select by the label rivven.io/broker-of, and not only by app.kubernetes.io/name. It is the default when Helm
+# installs a release. Set it for a new release under a tool that only renders, and for any other once all pods have the label.
+strictSelectors: null
+# The chart takes imageRegistry, imagePullSecrets, storageClass and defaultStorageClass from `global`, except those listed here.
+ignoreGlobal: []
 
 image:
   repository: rivven
   tag: "" # The default is the chart's appVersion. Quote it: YAML reads 1.0 as 1, and 010 as 8.
+  digest: "" # sha256:..., instead of the tag.
   pullPolicy: ""
 imagePullSecrets: []
 resources:
@@ -88,15 +95,22 @@ serviceMonitor:
   interval: "" # 15s
   prometheusNamespace: "" # monitoring. The network policy lets it in.
   existingSecret: "" # With `username` and `password`.
+# The alerts of docs/reference/alerts.md. They cover every broker that a Prometheus scrapes, so enable them in one release.
+prometheusRule:
+  enabled: false
+  labels: {}
 
 # After each install and upgrade, a job runs `rivven apply` on these resources.
 apply:
-  resources: {} # topics, users, roles, acls, quotas, tenants, namespaces, rules
+  resources: {} # topics, users, roles, acls, quotas, tenants, namespaces, rules, schemas
   secrets: [] # Each is mounted at /etc/rivven-secrets/SECRET, for password_file.
+  wait: null # True: the job is a hook, so Helm waits for it and fails with it.
   prune: false
   allowDelete: []
 
 serviceAccount:
+  create: null # True.
+  name: "" # NAME, or `default` if the chart creates none.
   annotations: {}
 # These are passed to the pod. Variables that make a process load code, such as LD_PRELOAD, are refused.
 podAnnotations: {}
@@ -110,7 +124,11 @@ extraEnv: []
 extraEnvFrom: [] # Each needs a prefix that ends in _, because the chart cannot see the names.
 extraVolumes: []
 extraVolumeMounts: []
+sidecars: [] # Containers beside the broker. Without a securityContext, they get that of the broker.
+initContainers: []
 
 # Keys of docs/reference/configuration.md. They are merged into the chart's rivven.yaml; a list replaces the whole list.
 # For example, `cluster: {region: eu-central-1}` names the region, also of a standalone broker.
 config: {}
+configCheck:
+  enabled: null # True: before an install or upgrade, a job has the image check `config` and the variables.

@@ -23,6 +23,8 @@ SOURCES = {
     "weed": ("seaweedfs=4.18", None),
     "postgresql": ("postgresql=18.6", None),
     "helm": ("kubernetes-helm=4.2.0", None),
+    "etcd": ("etcd=3.4.16", None),
+    "kube-apiserver": ("kubernetes-server=1.34.3", None),
 }
 
 

@@ -145,8 +145,11 @@ class Release:
         self.run_hooks(manifests, f"post-{event}")
 
     def run_hooks(self, manifests, event):
-        for item in manifests.values():
-            if event in _events(item):
+        hooks = [item for item in manifests.values() if event in _events(item)]
+        hooks.sort(key=lambda item: int(item["metadata"]["annotations"].get("helm.sh/hook-weight", 0)))
+        for item in hooks:
+            self.store(item)
+            if item["kind"] == "Job":
                 self._run_job(item["metadata"]["name"], item["spec"]["template"])
 
     def _run_job(self, name, template):

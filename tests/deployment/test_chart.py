@@ -11,12 +11,15 @@ import yaml
 from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store
 
+from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.load import load
 from rivven.peers.secret import Secret
 from tests.architecture.source import ROOT
 from tests.deployment.api_server import api_server
 from tests.deployment.programs import by_name, program, run
 from tests.dev.runbook import blocks
+from tests.shipped.command import RIVVEN
+from tests.shipped.ports import free_port
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]  # The first run may install Helm.
 
@@ -171,14 +174,16 @@ def test_the_usual_values_are_applied():
         serviceMonitor={"enabled": True, "interval": "1m", "labels": {"release": "watch"}},
         rack={"enabled": True},
         extraEnvFrom=[source],
+        strictSelectors=True,
     )
     stateful, spec = made["StatefulSet/kafka"]["spec"], pod(made, "StatefulSet/kafka")
     assert [
         (claim["spec"]["storageClassName"], claim["spec"]["resources"]["requests"]["storage"])
         for claim in stateful["volumeClaimTemplates"]
     ] == [("fast", "100Gi"), ("apart", "1Gi")]
-    assert made["PodDisruptionBudget/kafka"]["spec"] == {"minAvailable": 2, "selector": stateful["selector"]}
-    assert spec["topologySpreadConstraints"] == [spread | {"labelSelector": stateful["selector"]}]
+    own = {"matchLabels": stateful["template"]["metadata"]["labels"]}
+    assert made["PodDisruptionBudget/kafka"]["spec"] == {"minAvailable": 2, "selector": own}
+    assert spec["topologySpreadConstraints"] == [spread | {"labelSelector": own}]
     assert list(spec["affinity"]["podAntiAffinity"]) == ["preferredDuringSchedulingIgnoredDuringExecution"]
     assert (spec["securityContext"]["fsGroup"], spec["securityContext"]["runAsNonRoot"]) == (2000, True)
     assert made["ServiceAccount/kafka"]["metadata"]["annotations"] == {"role": "keys"}
@@ -205,7 +210,7 @@ def test_the_network_policy_follows_the_listeners():
 
     assert sources("kafka") == [{"podSelector": {}}, named("shop")]
     assert sources("admin") == [*sources("kafka"), named("monitoring")]
-    assert sources("peers") == [{"podSelector": made[SET]["spec"]["selector"]}]
+    assert sources("peers") == [{"podSelector": made["NetworkPolicy/rivven"]["spec"]["podSelector"]}]
     assert sources("external") == [{"ipBlock": {"cidr": "192.0.2.0/24"}}]
     assert configurations(made)[2]["listeners"][1]["advertised"] == "rivven-2.example.com:9095"
 
@@ -436,6 +441,144 @@ def test_a_standalone_release_takes_a_volume_for_keys_and_grows_step_by_step(fir
     made = first_chart.install(replicaCount=3)
     assert configurations(made)[0]["node"] == {"id": 1}
     assert mounted_secrets(made) == ["rivven-tls", "rivven-users", "rivven-cluster"]
+
+
+def selects(selector, labels):
+    listed = all(labels.get(term["key"]) in term["values"] for term in selector.get("matchExpressions", ()))
+    return listed and selector.get("matchLabels", selector).items() <= labels.items()
+
+
+def selecting(made, name, labels):
+    """The objects that select a pod."""
+    labels = labels | {"statefulset.kubernetes.io/pod-name": name}
+    fields = {"Service": "selector", "PodDisruptionBudget": "selector", "NetworkPolicy": "podSelector"}
+    return {
+        key
+        for key, item in made.items()
+        if item["kind"] in fields and selects(item["spec"][fields[item["kind"]]], labels)
+    }
+
+
+@pytest.mark.slow
+def test_only_own_pods_are_selected_and_those_of_the_released_chart_stay_selected(namespace):
+    named, services = {"app.kubernetes.io/name": "rivven"}, {"Service/rivven", "Service/rivven-nodes"}
+    everything = services | {"NetworkPolicy/rivven", "PodDisruptionBudget/rivven"}
+    for made in (namespace.install(replicaCount=3), render(replicaCount=3, strictSelectors=True)):
+        assert not selecting(made, "other-0", named)
+        assert selecting(made, "rivven-2", made[SET]["spec"]["template"]["metadata"]["labels"]) == everything
+        assert made[SET]["spec"]["selector"] == {"matchLabels": named}
+    unknown = render(replicaCount=3)
+    assert selecting(unknown, "rivven-2", named) == everything
+    assert selecting(unknown, "other-0", named) == services
+    assert not selecting(render(), "other-0", named)
+
+
+@pytest.mark.slow
+def test_global_values_apply_but_change_no_class_of_a_running_release(namespace):
+    def classes(made):
+        return [claim["spec"].get("storageClassName") for claim in made[SET]["spec"]["volumeClaimTemplates"]]
+
+    shared = {
+        "imageRegistry": "mirror:5000/a",
+        "imagePullSecrets": ["a", {"name": "b"}],
+        "storageClass": "fast",
+    }
+    values = {"global": shared, "layout": "cluster", "image": {"repository": "example.com/b/c", "tag": "1"}}
+    made = render(**values, imagePullSecrets=[{"name": "a"}], keys={"storageClass": "apart"})
+    for name in (SET, "Job/rivven-drain", "Job/rivven-check"):
+        assert container(made, name)["image"] == "mirror:5000/a/b/c:1"
+        assert pod(made, name)["imagePullSecrets"] == [{"name": "a"}, {"name": "b"}]
+    assert classes(made) == ["fast", "apart"]
+    assert classes(render(**{"global": {"defaultStorageClass": "-"}})) == [""]
+    assert classes(namespace.install(**values, ignoreGlobal=list(shared))) == [None, None]
+    assert container(namespace)["image"] == "example.com/b/c:1"
+    assert classes(namespace.install(**values)) == classes(render("--is-upgrade", **values)) == [None, None]
+
+
+@pytest.mark.slow
+def test_labels_digest_account_sidecars_and_alerts():
+    digest, sidecar = f"sha256:{'a' * 64}", {"name": "logs", "image": "logs"}
+    first = {"name": "first", "image": "first", "securityContext": {"readOnlyRootFilesystem": False}}
+    made = render(
+        **EVERYTHING,
+        commonLabels={"team": "7"},
+        image={"digest": digest},
+        serviceAccount={"name": "own"},
+        sidecars=[sidecar],
+        initContainers=[first],
+        prometheusRule={"enabled": True, "labels": {"release": "watch"}},
+    )
+    pods = [item["spec"]["template"] for item in (made[SET], *of_kind(made, "Job"))]
+    assert all(item["metadata"]["labels"].pop("team") == "7" for item in (*made.values(), *pods))
+    assert '"team"' not in json.dumps(made), "no selector and no claim has a label that may change"
+    assert {each["spec"]["containers"][0]["image"] for each in pods} == {f"rivven@{digest}"}
+    assert pod(made)["serviceAccountName"] == "own" and "ServiceAccount/own" in made
+    assert pod(made)["containers"][1:] == [sidecar | {"securityContext": container(made)["securityContext"]}]
+    assert pod(made)["initContainers"] == [first]
+    rules = made["PrometheusRule/rivven"]
+    assert rules["spec"] == yaml.safe_load((ROOT / "k8s/monitoring/alerts.yaml").read_text())["spec"]
+    assert rules["metadata"]["labels"]["release"] == "watch"
+    made = render(serviceAccount={"create": False, "name": "given"})
+    assert pod(made)["serviceAccountName"] == "given" and not of_kind(made, "ServiceAccount")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("values", "reason"),
+    [
+        ("config: {loging: {level: debug}}", "loging"),
+        ("config: {logging: {level: loud}}", "level"),
+        ("config: {broker: {log.retention.hour: 1}}", "log.retention.hour"),
+        ("config: {broker: {num.partitions: 0}}", "num.partitions"),
+        ("config: {limits: {idle_timeout_secs: soon}}", "idle_timeout_secs"),
+        ("config: {broker: {default.replication.factor: 3}}", "needs layout: cluster"),
+        ("config: {listeners: [{name: a, bind: 'a:1', protocol: PLAINTEXT}]}", "without a password"),
+        ("config: {metrics: {enabled: true, bind: '0.0.0.0:1'}}", "loopback"),
+        ("persistence: {size: 100}", "at least 320Mi"),
+        ("storage: {size: 0.3G}", "at least 320Mi"),
+        ("config: {broker: {log.dir.reserve.bytes: 20GB}}", "at least 20544Mi"),
+        ("keys: {enabled: true, size: 1}", "keys.size"),
+        ("resources: {limits: {memory: 512m}}", "at least 128Mi"),
+        ("resources: {limits: {memory: 256Mi}}", "less than resources.requests"),
+        ("sidecars: [{name: rivven, image: a}]", "rivven is taken"),
+    ],
+)
+def test_what_would_stop_a_broker_is_refused(values, reason):
+    with refused(reason):
+        render(**yaml.safe_load(values))
+
+
+@pytest.mark.slow
+def test_the_schema_takes_what_the_broker_takes(tmp_path):
+    spellings = """
+        logging: {level: WARN}
+        node: {rack: 7}
+        auth: {mechanism: scram-sha-512}
+        server: {tls: {min_version: 1.3}}
+        admin: {console: "No"}
+        cluster: {balance: off, voters: "5"}
+        limits: {idle_timeout_secs: 5m}
+        listeners: [{name: a, bind: "a:1", protocol: tls}]
+        broker: {log.retention.ms: 7d, log.cleanup.policy: [compact, delete], auto.create.topics.enable: "on"}
+        tracing:
+    """
+    settings = {name: each.default for name, each in BROKER_SETTINGS.items() if not each.file_key}
+    sample = load(ROOT / "config/production.yaml", {}).model_dump(mode="json", by_alias=True)
+    render(config=sample | {"broker": settings})
+    made = render(layout="cluster", config=yaml.safe_load(spellings))
+    [text] = made["ConfigMap/rivven-check"]["data"].values()
+    assert text == made["ConfigMap/rivven-nodes-config"]["data"]["rivven-0.yaml"]
+    (tmp_path / "rivven.yaml").write_text(text)
+    assert load(tmp_path / "rivven.yaml", {}).logging.level == "warning"
+
+
+@pytest.mark.slow
+def test_the_drain_job_needs_no_cluster_unless_a_node_goes(tmp_path):
+    args = container(render(replicaCount=3), "Job/rivven-drain")["args"]
+    assert args[-1] == "/etc/rivven-nodes/rivven-3.yaml"
+    args[1], args[-1] = f"https://127.0.0.1:{free_port()}", tmp_path / "rivven-3.yaml"
+    printed = run(RIVVEN, *args, env=os.environ | {"XDG_CONFIG_HOME": str(tmp_path)}, cwd=tmp_path)
+    assert "no node has a higher id than 3" in printed
 
 
 def test_the_notes_say_how_to_connect(namespace):

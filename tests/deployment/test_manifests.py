@@ -107,7 +107,9 @@ def chart(*arguments, release="rivven", **options):
 def test_the_chart_equals_the_base():
     # To restart the pod for a new configuration, kustomize puts a hash into a name, and Helm an annotation.
     base = json.loads(re.sub(r"rivven-config-\w+", "rivven-config", json.dumps(kustomize(ROOT / "k8s/base"))))
-    made = chart()
+    # A release may be named after another product, so only the chart needs a second label.
+    made = json.dumps(chart("--set=strictSelectors=true"))
+    made = json.loads(made.replace(', "rivven.io/broker-of": "rivven"', ""))
     template = made["StatefulSet/rivven"]["spec"]["template"]
     assert list(template["metadata"].pop("annotations")) == ["checksum/config"]
     for files in (manifests["ConfigMap/rivven-config"]["data"] for manifests in (base, made)):
@@ -159,7 +161,11 @@ def test_the_usual_values_reach_the_pod():
     pod, [container] = template["spec"], template["spec"]["containers"]
     assert {key: pod[key] for key in for_pod} == for_pod
     assert template["metadata"]["annotations"]["scrape"] == "true"
-    assert template["metadata"]["labels"] == {"app.kubernetes.io/name": "rivven", "team": "7"}
+    assert template["metadata"]["labels"] == {
+        "app.kubernetes.io/name": "rivven",
+        "rivven.io/broker-of": "rivven",
+        "team": "7",
+    }
     assert container["imagePullPolicy"] == "Always"
     assert container["env"][-1:] == values["extraEnv"]
     assert container["volumeMounts"][-1:] == values["extraVolumeMounts"]

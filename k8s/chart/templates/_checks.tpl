@@ -4,11 +4,13 @@
 {{- include "rivven.checkChange" . }}
 {{- include "rivven.checkValues" . }}
 {{- include "rivven.checkEnvironment" . }}
+{{- include "rivven.checkSizes" . }}
+{{- include "rivven.checkConfig" . }}
 {{- end }}
 
 {{/*
-The first chart knew only image.repository, image.tag, storage, resources and config, and ignored all else. Its release, which
-the liveness probe /healthz gives away, takes other values only once `layout` is set. So does one that cannot be looked at.
+In a release with the liveness probe /healthz, only image.repository, image.tag, storage, resources and config are in force.
+It takes other values only once `layout` is set. So does a release that cannot be looked at.
 */}}
 {{- define "rivven.checkIgnored" }}
 {{- $r := .r }}
@@ -59,6 +61,14 @@ the liveness probe /healthz gives away, takes other values only once `layout` is
 {{- if and (gt $r.before $r.replicas) (not $r.drains) (ne (toString .Values.drain.enabled) "false") }}
   {{- fail "Draining needs the password of admin in admin.existingSecret. Or run `rivven cluster shrink` yourself, and set drain.enabled: false." }}
 {{- end }}
+{{- if and (gt $r.before $r.replicas) $r.drains (not (lookup "v1" "ConfigMap" .Release.Namespace $r.config)) }}
+  {{- fail (printf "The ConfigMap %s is gone, and the drain job needs it. Upgrade with replicaCount: %d first." $r.config $r.before) }}
+{{- end }}
+{{- range $r.claims }}
+  {{- if and .has (or (ne (include "rivven.bytes" .size) (include "rivven.bytes" .has.size)) (ne (.class | default "") .has.class)) }}
+    {{- fail (printf "Kubernetes cannot change %s.size (%v) or its storageClass (%q) in this StatefulSet: %s" .value .has.size .has.class $orphan) }}
+  {{- end }}
+{{- end }}
 {{- /* A removed node does not start on its old volume. The chart deletes no claim, so somebody else has to. */}}
 {{- $added := ternary (untilStep $r.before $r.replicas 1) list (gt $r.before 0) }}
 {{- range $added }}
@@ -77,7 +87,11 @@ the liveness probe /healthz gives away, takes other values only once `layout` is
 {{- $external := $r.external }}
 {{- $budget := $v.podDisruptionBudget }}
 {{- $remote := ($v.config.storage).remote | default dict }}
+{{- $containers := list "rivven" }}
+{{- range concat ($v.sidecars | default list) ($v.initContainers | default list) }}{{ $containers = append $containers .name }}{{ end }}
 {{- $refused := dict
+  "Each of sidecars and initContainers needs a name of its own, and rivven is taken." (ne (len $containers) (len (uniq $containers)))
+  "serviceAccount.annotations needs serviceAccount.create: true." (and $v.serviceAccount.annotations (not $r.makesAccount))
   "Set persistence.size or storage.size, not both." (and $v.persistence.size (not (has $v.storage.size (list "20Gi" $v.persistence.size))))
   "Set persistence.storageClass or storage.className, not both." (and $v.persistence.storageClass $v.storage.className (ne $v.persistence.storageClass $v.storage.className))
   "keys.size and keys.storageClass need keys.enabled: true." (and (not $r.keys) (ne (toString $v.keys.enabled) "false") (or $v.keys.size $v.keys.storageClass))
@@ -114,6 +128,47 @@ the liveness probe /healthz gives away, takes other values only once `layout` is
 {{- range .Values.extraEnvFrom }}
   {{- if or (not (regexMatch `^[A-Za-z]\w*_$` (toString .prefix))) (regexMatch $loader (upper (toString .prefix))) }}
     {{- fail "extraEnvFrom: each source needs a prefix such as RIVVEN_ or AWS_, so that none of its keys can become a loader variable such as LD_PRELOAD." }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "rivven.checkSizes" }}
+{{- $v := .Values }}
+{{- /* For the broker, 1MB is 1Mi. */}}
+{{- $reserve := include "rivven.text" (get ($v.config.broker | default dict) "log.dir.reserve.bytes") | default "256Mi" | upper | nospace }}
+{{- $reserve = include "rivven.bytes" (regexReplaceAll "([KMGTP])I?$" (trimSuffix "B" $reserve) "${1}i") }}
+{{- $least := dict "data" (add (div $reserve 1048576) 64) "keys" 1 }}
+{{- range .r.claims }}
+  {{- /* A claim in use may be larger than its template says. */}}
+  {{- if and (not .has) (lt (div (include "rivven.bytes" .size) 1048576) (get $least .name)) }}
+    {{- $why := ternary ", because the broker keeps log.dir.reserve.bytes free" "" (eq .name "data") }}
+    {{- fail (printf "%s.size is %s, but must be at least %dMi%s. A number without a unit counts bytes." .value (include "rivven.text" .size) (get $least .name) $why) }}
+  {{- end }}
+{{- end }}
+{{- with (($v.resources).limits).memory }}
+  {{- $limit := include "rivven.bytes" . | int64 }}
+  {{- if lt (div $limit 1048576) 128 }}
+    {{- fail (printf "resources.limits.memory is %s, but a broker needs at least 128Mi." (include "rivven.text" .)) }}
+  {{- else if lt $limit (include "rivven.bytes" ($v.resources.requests).memory | int64) }}
+    {{- fail "resources.limits.memory is less than resources.requests.memory." }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The commonest contradictions, for tools that run no check job. Variables could resolve them, and then only the job can tell. */}}
+{{- define "rivven.checkConfig" }}
+{{- $config := .Values.config }}
+{{- if not (or .Values.extraEnvFrom (contains "RIVVEN_" (toJson .Values.extraEnv))) }}
+  {{- range $config.listeners }}
+    {{- if and (eq (toString .protocol | lower) "plaintext") (not $config.insecure) }}
+      {{- fail "config.listeners: plaintext lets in everybody without a password. Use sasl_ssl, or set config.insecure: true." }}
+    {{- end }}
+  {{- end }}
+  {{- if and (eq (toString ($config.metrics).enabled) "true") (hasPrefix "0.0.0.0:" (toString ($config.metrics).bind)) (not $config.insecure) }}
+    {{- fail "config.metrics.bind must be a loopback address unless config.insecure is true. Use serviceMonitor.enabled." }}
+  {{- end }}
+  {{- if and (gt (get ($config.broker | default dict) "default.replication.factor" | int) 1) (not .r.cluster) (not $config.cluster) }}
+    {{- fail "config.broker: a default.replication.factor above 1 needs layout: cluster." }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -14,3 +14,17 @@
 {{- end }}
 {{- toYaml $config | replace "$(POD_NAME)" .pod.name }}
 {{- end }}
+
+{{/* The whole configuration of one pod. */}}
+{{- define "rivven.configFile" }}
+{{- $r := .root.r }}
+{{- $config := include "rivven.config" . | fromYaml }}
+{{- if $r.cluster }}
+  {{- $peers := list }}
+  {{- range $r.pods }}{{ $peers = append $peers (printf "%s.%s:9393" .name $r.nodes) }}{{ end }}
+  {{- /* The first pod founds a cluster only once all the others have answered that they are empty too. */}}
+  {{- $_ := set $config.cluster "join" $peers }}
+  {{- if eq .pod.id 1 }}{{ $_ := set $config.cluster "found" true }}{{ end }}
+{{- end }}
+{{- toYaml $config }}
+{{- end }}

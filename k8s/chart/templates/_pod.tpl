@@ -4,7 +4,12 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 {{- $security := dict "runAsNonRoot" true "runAsUser" 1000 "runAsGroup" 1000 "fsGroup" 1000 "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
 securityContext: {{ mergeOverwrite $security (.Values.podSecurityContext | default dict) | toJson }}
-{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- $logins := .Values.imagePullSecrets | default list }}
+{{- range .r.global.imagePullSecrets }}{{ $logins = append $logins (ternary . (dict "name" (toString .)) (kindIs "map" .)) }}{{ end }}
+{{- with $logins }}
+imagePullSecrets: {{ uniq . | toJson }}
+{{- end }}
+{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
 {{- with get $.Values $key }}
 {{ $key }}: {{ toJson . }}
 {{- end }}
@@ -12,10 +17,22 @@ securityContext: {{ mergeOverwrite $security (.Values.podSecurityContext | defau
 {{- end }}
 
 {{- define "rivven.container" -}}
-image: {{ printf "%s:%s" .Values.image.repository (include "rivven.text" .Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- $image := .Values.image }}
+{{- $repository := $image.repository }}
+{{- with .r.global.imageRegistry }}
+  {{- $registry := print (trimSuffix "/" .) "/" }}
+  {{- $repository = print $registry (regexReplaceAll `^([^/]*[.:][^/]*|localhost)/` (trimPrefix $registry $repository) "") }}
+{{- end }}
+{{- $version := print ":" (include "rivven.text" $image.tag | default .Chart.AppVersion) }}
+{{- with $image.digest }}{{ $version = print "@" . }}{{ end -}}
+image: {{ print $repository $version | quote }}
 {{- with .Values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}
+{{ include "rivven.confined" . }}
+{{- end }}
+
+{{- define "rivven.confined" -}}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -23,10 +40,41 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
+{{/* A list of the user's containers. */}}
+{{- define "rivven.further" }}
+{{- range . }}
+- {{ ternary . (merge (include "rivven.confined" . | fromYaml) .) (hasKey . "securityContext") | toJson }}
+{{- end }}
+{{- end }}
+
+{{/* The variables by which the chart configures a broker. */}}
+{{- define "rivven.variables" }}
+{{- $r := .r }}
+{{- $v := .Values }}
+{{- if $r.cluster }}
+- name: POD_NAME
+  valueFrom:
+    fieldRef: {fieldPath: metadata.name}
+{{- end }}
+{{- if and $r.cluster (ne (toString $v.rack.enabled) "false") (not ($v.config.node).rack) }}
+- name: RIVVEN_NODE__RACK
+  valueFrom:
+    fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+{{- end }}
+{{- if or $r.cluster $r.secrets.admin $v.serviceMonitor.enabled $v.tls.extraNames ($v.tls.certManager).enabled ($v.listeners.internal).namespaces }}
+# The Admin API answers only to names that it knows, and Prometheus asks by the pod's address.
+- name: POD_IP
+  valueFrom:
+    fieldRef: {fieldPath: status.podIP}
+- name: RIVVEN_ADMIN__NAMES
+  value: {{ concat $r.adminNames (($v.config.admin).names | default list) (list "$(POD_IP)") | join "," | toJson }}
+{{- end }}
+{{- end }}
+
 {{/* Where the brokers may run. A cluster of one has these rules already, so that growing restarts no pod. */}}
 {{- define "rivven.placement" }}
 {{- $v := .Values }}
-{{- $brokers := dict "labelSelector" (dict "matchLabels" .r.labels) }}
+{{- $brokers := dict "labelSelector" (dict "matchLabels" .r.own) }}
 {{- $affinity := deepCopy ($v.affinity | default dict) }}
 {{- if and (or .r.cluster $v.podAntiAffinity) (not (hasKey $affinity "podAntiAffinity")) }}
   {{- $term := merge (dict "topologyKey" "kubernetes.io/hostname") $brokers }}
@@ -48,21 +96,29 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* The pod of a job: it has the profile of admin, and no access to Kubernetes. Its label keeps it out of the services. */}}
-{{- define "rivven.jobPod" }}
-{{- $r := .root.r }}
+{{/* How the pod of every job begins. It has no access to Kubernetes, and its labels keep it out of the services. */}}
+{{- define "rivven.jobHead" -}}
 metadata:
-  labels: {{ merge (dict "rivven.io/job-of" $r.name) (.root.Values.podLabels | default dict) | toJson }}
-  {{- with .root.Values.podAnnotations }}
+  labels: {{ merge (dict "rivven.io/job-of" .r.name) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toJson }}
+  {{- with .Values.podAnnotations }}
   annotations: {{ toJson . }}
   {{- end }}
 spec:
   restartPolicy: Never
-  {{- include "rivven.pod" .root | nindent 2 }}
+  {{- include "rivven.pod" . | nindent 2 }}
+{{- end }}
+
+{{/* The pod of a job that has the profile of admin. */}}
+{{- define "rivven.jobPod" }}
+{{- $r := .root.r }}
+{{ include "rivven.jobHead" .root }}
   {{- range $field, $args := .steps }}
   {{ $field }}:
     - name: {{ ternary "rivven" "wait" (eq $field "containers") }}
       {{- include "rivven.container" $.root | nindent 6 }}
+      {{- with $.command }}
+      command: {{ toJson . }}
+      {{- end }}
       args: {{ toJson $args }}
       env:
         - {name: XDG_CONFIG_HOME, value: /etc/rivven-profile}

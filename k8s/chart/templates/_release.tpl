@@ -5,16 +5,17 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
 {{- if not .r }}
   {{- $v := .Values }}
   {{- /* `helm upgrade --reuse-values` brings the defaults of the older chart, which lacks these sections. */}}
-  {{- range splitList " " "persistence keys tls admin users cluster listeners service networkPolicy rack podDisruptionBudget drain serviceMonitor apply serviceAccount config" }}
+  {{- range splitList " " "persistence keys tls admin users cluster listeners service networkPolicy rack podDisruptionBudget drain serviceMonitor apply serviceAccount prometheusRule configCheck config" }}
     {{- $_ := set $v . (get $v . | default dict) }}
   {{- end }}
-  {{- $name := .Release.Name }}
-  {{- with $v.nameOverride }}{{ $name = ternary $name (printf "%s-%s" $name .) (contains . $name) }}{{ end }}
-  {{- $name = $v.fullnameOverride | default $name }}
-  {{- /* Kubernetes makes no pods for a StatefulSet with a longer name. */}}
-  {{- if gt (len $name) 52 }}{{ $name = printf "%s-%s" (trunc 43 $name | trimSuffix "-") (sha256sum $name | trunc 8) }}{{ end }}
+  {{- $name := include "rivven.name" . }}
   {{- $suffix := printf "%s.svc.%s" .Release.Namespace ($v.clusterDomain | default "cluster.local") }}
-  {{- $r := dict "name" $name "replicas" (int ($v.replicaCount | default 1)) "labels" (dict "app.kubernetes.io/name" $name) }}
+  {{- $r := dict "name" $name "replicas" (int ($v.replicaCount | default 1)) "nameLabel" (dict "app.kubernetes.io/name" $name) }}
+  {{- $_ := set $r "labels" (merge (dict) $r.nameLabel ($v.commonLabels | default dict)) }}
+  {{- $_ := set $r "global" (deepCopy ($v.global | default dict)) }}
+  {{- range $v.ignoreGlobal }}{{ $_ := unset $r.global . }}{{ end }}
+  {{- $_ := set $r "makesAccount" (ne (toString $v.serviceAccount.create) "false") }}
+  {{- $_ := set $r "account" ($v.serviceAccount.name | default (ternary $name "default" $r.makesAccount)) }}
   {{- $_ := set $r "service" (printf "%s.%s" $name $suffix) }}
   {{- $_ := set $r "nodes" (printf "%s-nodes.%s" $name $suffix) }}
   {{- $_ := set $r "external" ($v.listeners.external | default dict) }}
@@ -24,6 +25,8 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
   {{- include "rivven.layout" . }}
   {{- include "rivven.secrets" . }}
   {{- include "rivven.addresses" . }}
+  {{- include "rivven.selectors" . }}
+  {{- include "rivven.claims" . }}
   {{- include "rivven.checks" . }}
 {{- end }}
 {{- end }}
@@ -48,7 +51,9 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
 {{- else if eq .Chart.Name "rivven" }}
   {{- /* Under an alias, a release may hold this chart several times. */}}
   {{- $other := "" }}
-  {{- if lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-0" .Release.Name) }}{{ $other = .Release.Name }}{{ end }}
+  {{- if include "rivven.hasData" (dict "root" . "name" .Release.Name) }}{{ $other = .Release.Name }}{{ end }}
+  {{- $own := include "rivven.shortened" (print .Release.Name "-rivven") }}
+  {{- if and (include "rivven.isSubchart" .) (include "rivven.hasData" (dict "root" . "name" $own)) }}{{ $other = $own }}{{ end }}
   {{- range prepend ($list.items | default list) (lookup "apps/v1" "StatefulSet" $namespace .Release.Name) | compact }}
     {{- $ours := has $.Release.Name (list .metadata.name (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .)) }}
     {{- if and $ours (eq (first .spec.template.spec.containers).name "rivven") }}{{ $other = .metadata.name }}{{ end }}
@@ -153,4 +158,32 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
   {{- $kind := ternary "ips" "hosts" (regexMatch `^\d+(\.\d+){3}$|:` .) }}
   {{- $_ := set $r $kind (append (get $r $kind) .) }}
 {{- end }}
+{{- end }}
+
+{{/* Sets `claims`, each with what the running StatefulSet `has`. A class is immutable, so `global` gives it only to a new one. */}}
+{{- define "rivven.claims" }}
+{{- $r := .r }}
+{{- $v := .Values }}
+{{- $class := $v.persistence.storageClass | default $v.storage.className }}
+{{- $claims := list (dict "name" "data" "value" "persistence" "size" ($v.persistence.size | default $v.storage.size) "class" $class) }}
+{{- if $r.keys }}
+  {{- $claims = append $claims (dict "name" "keys" "value" "keys" "size" ($v.keys.size | default "1Gi") "class" ($v.keys.storageClass | default $class)) }}
+{{- end }}
+{{- $global := $r.global.storageClass | default $r.global.defaultStorageClass }}
+{{- range $claim := $claims }}
+  {{- range dig "spec" "volumeClaimTemplates" list $r.running }}
+    {{- if eq .metadata.name $claim.name }}
+      {{- /* As in other charts, - stands for the empty class. */}}
+      {{- $class := ternary (.spec.storageClassName | default "-") "" (hasKey .spec "storageClassName") }}
+      {{- $_ := set $claim "has" (dict "size" .spec.resources.requests.storage "class" $class) }}
+    {{- end }}
+  {{- end }}
+  {{- if and $global (not .class) }}
+    {{- if .has }}{{ $_ := set . "class" .has.class }}
+    {{- else if or $r.live (not $.Release.IsUpgrade) }}{{ $_ := set . "class" (toString $global) }}
+    {{- end }}
+    {{- if ne (toString .class) (toString $global) }}{{ $_ := set $r "keepsClass" true }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- $_ := set $r "claims" $claims }}
 {{- end }}

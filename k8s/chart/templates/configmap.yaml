@@ -7,17 +7,9 @@ metadata:
   name: {{ $r.config }}
   labels: {{ toJson $r.labels }}
 data:
-  {{- $peers := list }}
-  {{- range $r.pods }}{{ $peers = append $peers (printf "%s.%s:9393" .name $r.nodes) }}{{ end }}
-  {{- range $index, $pod := $r.pods }}
-  {{- $config := include "rivven.config" (dict "root" $ "pod" $pod) | fromYaml }}
-  {{- if $r.cluster }}
-    {{- /* The first pod founds a cluster only once all the others have answered that they are empty too. */}}
-    {{- $_ := set $config.cluster "join" $peers }}
-    {{- if eq $index 0 }}{{ $_ := set $config.cluster "found" true }}{{ end }}
-  {{- end }}
-  {{ ternary $pod.name "rivven" $r.cluster }}.yaml: |
-    {{- toYaml $config | nindent 4 }}
+  {{- range $r.pods }}
+  {{ ternary .name "rivven" $r.cluster }}.yaml: |
+    {{- include "rivven.configFile" (dict "root" $ "pod" .) | nindent 4 }}
   {{- end }}
 {{- if not $r.secrets.users }}
 ---

@@ -15,6 +15,5 @@ spec:
   {{- else }}
   maxUnavailable: {{ $most | default 1 }}
   {{- end }}
-  selector:
-    matchLabels: {{ toJson .r.labels }}
+  selector: {{ toJson .r.brokers }}
 {{- end }}

@@ -4,8 +4,8 @@
 {{- if $r.drains }}
 {{- $seconds := .Values.drain.timeoutSeconds | default 3600 | int }}
 ---
-# It does nothing unless the cluster has more nodes than replicaCount. An upgrade that is known to keep all nodes does without it,
-# so that it can mend a cluster that is down.
+# A rollback runs this job as it was rendered, so the job finds out for itself whether a node goes: the ConfigMap that is about to
+# be replaced then has a file for one more pod. Otherwise the job does not ask the cluster, which may be down.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -20,7 +20,14 @@ spec:
     {{- $args := list "--admin-url" (printf "https://%s:9094" $r.service) "cluster" "shrink" "--to" (toString $r.replicas) "--yes" "--within" (toString $seconds) }}
     {{- /* Only a tool that renders runs this before the first install. Elsewhere a name that is gone must not skip the drain. */}}
     {{- if not $r.live }}{{ $args = append $args "--if-installed" }}{{ end }}
-    {{- include "rivven.jobPod" (dict "root" . "steps" (dict "containers" $args)) | trim | nindent 4 }}
+    {{- $next := printf "%s-%d.yaml" $r.name $r.replicas }}
+    {{- $file := print "/etc/rivven-nodes/" $next }}
+    {{- $volume := dict "name" "nodes" "configMap" (dict "name" $r.config "optional" true "items" (list (dict "key" $next "path" $next))) }}
+    {{- /* The image may be older than the chart. If it lacks --if-exists, the shell looks for the file. */}}
+    {{- $script := printf "case `rivven cluster shrink --help` in *--if-exists*) exec rivven \"$@\";; esac; [ ! -e %s ] || exec rivven %s" $file (join " " $args) }}
+    {{- $steps := dict "containers" (concat $args (list "--if-exists" $file)) }}
+    {{- $mounts := list (dict "path" (dir $file) "volume" $volume) }}
+    {{- include "rivven.jobPod" (dict "root" . "command" (list "sh" "-c" $script "sh") "steps" $steps "mounts" $mounts) | trim | nindent 4 }}
 {{- end }}
 {{- if include "rivven.isSet" $apply.resources }}
 ---
@@ -31,29 +38,35 @@ metadata:
   labels: {{ toJson $r.labels }}
 data:
   resources.yaml: {{ toYaml $apply.resources | toJson }}
+{{- $args := list "apply" "-f" "/etc/rivven-apply/resources.yaml" "--name" $r.name }}
+{{- if $apply.prune }}{{ $args = append $args "--prune" }}{{ end }}
+{{- range $apply.allowDelete }}{{ $args = concat $args (list "--allow-delete" .) }}{{ end }}
+{{- $steps := dict "containers" $args }}
+{{- /* A topic that is made before all nodes have joined gets too few replicas. */}}
+{{- if $r.cluster }}{{ $_ := set $steps "initContainers" (list "cluster" "status" "--wait" "--nodes" (toString $r.replicas)) }}{{ end }}
+{{- $mounts := list (dict "path" "/etc/rivven-apply" "volume" (dict "name" "apply" "configMap" (dict "name" (print $r.name "-apply")))) }}
+{{- range $index, $secret := $apply.secrets }}
+  {{- $volume := dict "name" (printf "secret-%d" $index) "secret" (dict "secretName" $secret "defaultMode" 0440) }}
+  {{- $mounts = append $mounts (dict "path" (print "/etc/rivven-secrets/" $secret) "volume" $volume) }}
+{{- end }}
+{{- $pod := include "rivven.jobPod" (dict "root" . "steps" $steps "mounts" $mounts) | trim }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $r.name }}-apply
   labels: {{ toJson $r.labels }}
+  {{- if eq (toString $apply.wait) "false" }}
+  # A job runs once and is immutable, so each revision has its own.
+  name: {{ trunc 48 $r.name }}-apply-{{ print $pod (toJson $apply.resources) .Release.Revision | sha256sum | trunc 8 }}
+  {{- else }}
+  name: {{ $r.name }}-apply
   annotations:
     helm.sh/hook: post-install,post-upgrade,post-rollback
     # The job stays until the next one, because its log has the diff.
     helm.sh/hook-delete-policy: before-hook-creation
+  {{- end }}
 spec:
   backoffLimit: 6
   template:
-    {{- $args := list "apply" "-f" "/etc/rivven-apply/resources.yaml" "--name" $r.name }}
-    {{- if $apply.prune }}{{ $args = append $args "--prune" }}{{ end }}
-    {{- range $apply.allowDelete }}{{ $args = concat $args (list "--allow-delete" .) }}{{ end }}
-    {{- $steps := dict "containers" $args }}
-    {{- /* A topic that is made before all nodes have joined gets too few replicas. */}}
-    {{- if $r.cluster }}{{ $_ := set $steps "initContainers" (list "cluster" "status" "--wait" "--nodes" (toString $r.replicas)) }}{{ end }}
-    {{- $mounts := list (dict "path" "/etc/rivven-apply" "volume" (dict "name" "apply" "configMap" (dict "name" (print $r.name "-apply")))) }}
-    {{- range $index, $secret := $apply.secrets }}
-      {{- $volume := dict "name" (printf "secret-%d" $index) "secret" (dict "secretName" $secret "defaultMode" 0440) }}
-      {{- $mounts = append $mounts (dict "path" (print "/etc/rivven-secrets/" $secret) "volume" $volume) }}
-    {{- end }}
-    {{- include "rivven.jobPod" (dict "root" . "steps" $steps "mounts" $mounts) | trim | nindent 4 }}
+    {{- $pod | nindent 4 }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- include "rivven.release" . }}
 {{- $r := .r }}
-{{- $brokers := dict "podSelector" (dict "matchLabels" $r.labels) }}
+{{- $brokers := dict "podSelector" $r.brokers }}
 {{- if $r.policy }}
 ---
 apiVersion: networking.k8s.io/v1

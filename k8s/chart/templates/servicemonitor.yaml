@@ -8,10 +8,10 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ quote $r.name }}
-  labels: {{ merge (dict) $r.labels ($monitor.labels | default dict) | toJson }}
+  labels: {{ merge (dict) $r.nameLabel ($monitor.labels | default dict) $r.labels | toJson }}
 spec:
   selector:
-    matchLabels: {{ merge (dict "app.kubernetes.io/component" "bootstrap") $r.labels | toJson }}
+    matchLabels: {{ merge (dict "app.kubernetes.io/component" "bootstrap") $r.own | toJson }}
   endpoints:
     - port: admin
       scheme: https

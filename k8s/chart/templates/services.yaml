@@ -5,7 +5,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ quote $r.name }}
-  labels: {{ merge (dict "app.kubernetes.io/component" "bootstrap") $r.labels | toJson }}
+  labels: {{ merge (dict "app.kubernetes.io/component" "bootstrap") $r.own $r.labels | toJson }}
   {{- with .Values.service.annotations }}
   annotations: {{ toJson . }}
   {{- end }}
@@ -13,7 +13,7 @@ spec:
   {{- with .Values.service.type }}
   type: {{ . }}
   {{- end }}
-  selector: {{ toJson $r.labels }}
+  selector: {{ toJson $r.serviceSelector }}
   ports:
     - {name: kafka, port: 9092, targetPort: kafka}
     - {name: admin, port: 9094, targetPort: admin}
@@ -25,7 +25,7 @@ metadata:
   name: {{ $r.name }}-nodes
   labels: {{ toJson $r.labels }}
 spec:
-  selector: {{ toJson $r.labels }}
+  selector: {{ toJson $r.serviceSelector }}
   clusterIP: None
   publishNotReadyAddresses: true
   ports:

@@ -24,10 +24,10 @@ spec:
   podManagementPolicy: Parallel
   {{- end }}
   selector:
-    matchLabels: {{ toJson $r.labels }}
+    matchLabels: {{ toJson $r.nameLabel }}
   template:
     metadata:
-      labels: {{ merge (dict) $r.labels ($v.podLabels | default dict) | toJson }}
+      labels: {{ merge (dict) $r.own ($v.podLabels | default dict) $r.labels | toJson }}
       annotations:
         {{- range $key, $value := $v.podAnnotations }}
         {{ toJson $key }}: {{ toJson $value }}
@@ -35,7 +35,7 @@ spec:
         # A changed configuration restarts the pods. A changed number of them does not.
         checksum/config: {{ print (include "rivven.config" (dict "root" . "pod" (first $r.pods))) $r.external.addresses | sha256sum | quote }}
     spec:
-      serviceAccountName: {{ quote $r.name }}
+      serviceAccountName: {{ quote $r.account }}
       terminationGracePeriodSeconds: 70
       {{- include "rivven.pod" . | nindent 6 }}
       {{- with include "rivven.placement" . }}{{ trim . | nindent 6 }}{{ end }}
@@ -46,24 +46,7 @@ spec:
           env:
             - name: XDG_CONFIG_HOME
               value: {{ if $r.secrets.admin }}/etc/rivven-profile{{ else }}/tmp{{ end }}
-            {{- if $r.cluster }}
-            - name: POD_NAME
-              valueFrom:
-                fieldRef: {fieldPath: metadata.name}
-            {{- end }}
-            {{- if and $r.cluster (ne (toString $v.rack.enabled) "false") (not ($v.config.node).rack) }}
-            - name: RIVVEN_NODE__RACK
-              valueFrom:
-                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
-            {{- end }}
-            {{- if or $r.cluster $r.secrets.admin $v.serviceMonitor.enabled $v.tls.extraNames ($v.tls.certManager).enabled ($v.listeners.internal).namespaces }}
-            # The Admin API answers only to names that it knows, and Prometheus asks by the pod's address.
-            - name: POD_IP
-              valueFrom:
-                fieldRef: {fieldPath: status.podIP}
-            - name: RIVVEN_ADMIN__NAMES
-              value: {{ concat $r.adminNames (($v.config.admin).names | default list) (list "$(POD_IP)") | join "," | toJson }}
-            {{- end }}
+            {{- with include "rivven.variables" . }}{{ trim . | nindent 12 }}{{ end }}
             {{- range $v.extraEnv }}
             - {{ toJson . }}
             {{- end }}
@@ -113,6 +96,11 @@ spec:
             {{- range $v.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
+        {{- with $v.sidecars }}{{ include "rivven.further" . | trim | nindent 8 }}{{ end }}
+      {{- with $v.initContainers }}
+      initContainers:
+        {{- include "rivven.further" . | trim | nindent 8 }}
+      {{- end }}
       volumes:
         - name: config
           configMap: {name: {{ $r.config }}}
@@ -134,19 +122,14 @@ spec:
         - {{ toJson . }}
         {{- end }}
   volumeClaimTemplates:
-    {{- $class := $v.persistence.storageClass | default $v.storage.className }}
-    {{- $claims := list (dict "name" "data" "size" ($v.persistence.size | default $v.storage.size) "class" $class) }}
-    {{- if $r.keys }}
-      {{- $claims = append $claims (dict "name" "keys" "size" ($v.keys.size | default "1Gi") "class" ($v.keys.storageClass | default $class)) }}
-    {{- end }}
-    {{- range $claims }}
+    {{- range $r.claims }}
     - metadata:
         name: {{ .name }}
-        labels: {{ merge (ternary (dict "rivven.io/layout" "cluster") dict $r.cluster) $r.labels | toJson }}
+        labels: {{ merge (ternary (dict "rivven.io/layout" "cluster") dict $r.cluster) $r.nameLabel | toJson }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .class }}
-        storageClassName: {{ quote . }}
+        storageClassName: {{ ternary "" . (eq . "-") | quote }}
         {{- end }}
         resources:
           requests:

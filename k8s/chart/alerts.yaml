@@ -1,0 +1,203 @@
+# Generated from k8s/monitoring/alerts.yaml by tools/write_docs.py.
+# docs/reference/alerts.md says what to do about each alert, and docs/operate/monitoring.md how to use this file without the Prometheus Operator.
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: rivven
+spec:
+  groups:
+    - name: rivven
+      rules:
+        - alert: RivvenDown
+          expr: up{job="rivven"} == 0 or absent(up{job="rivven"})
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: A broker cannot be scraped.
+        - alert: RivvenNoQuorum
+          expr: rivven_cluster_has_leader == 0 or rivven_cluster_leased == 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: A node reaches no majority of the voters.
+        - alert: RivvenNodeMissing
+          expr: rivven_cluster_nodes_alive < rivven_cluster_nodes
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A node of the cluster does not serve.
+        - alert: RivvenPartitionsWithoutLeader
+          expr: rivven_cluster_partitions_without_leader > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Some partitions can be neither read nor written.
+        - alert: RivvenPartitionsBelowMinimum
+          expr: rivven_partitions_below_minimum > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Some partitions have too few in-sync replicas to take writes.
+        - alert: RivvenPartitionsUnderReplicated
+          expr: rivven_partitions_under_replicated > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: Some followers are behind their leaders.
+        - alert: RivvenPartitionsOffline
+          expr: rivven_partitions_offline > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Some logs of a broker are offline.
+        - alert: RivvenDiskFilling
+          # The processes of a machine share its disk.
+          expr: 4 * min without (node_id) (rivven_disk_free_bytes) < sum without (node_id) (rivven_log_bytes)
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: Less than a fifth of the room for records is free.
+        - alert: RivvenDiskFull
+          expr: rivven_disk_free_bytes < 512 * 1024 * 1024
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Less than 512 MiB of the disk is free.
+        - alert: RivvenDiskSlow
+          expr: rate(rivven_commit_seconds_sum[5m]) / rate(rivven_commit_seconds_count[5m]) > 0.25
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A round of syncs takes more than 250 ms on average.
+        - alert: RivvenOverloaded
+          expr: rate(rivven_loop_stall_seconds_sum[5m]) / rate(rivven_loop_stall_seconds_count[5m]) > 0.05
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: The event loop is more than 50 ms late on average.
+        - alert: RivvenConsumerLagging
+          expr: rivven_consumer_lag_records > 10000 and rivven_consumer_lag_records >= rivven_consumer_lag_records offset 5m
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A group is more than 10,000 records behind, and does not catch up.
+        - alert: RivvenBridgeLagging
+          expr: rivven_bridge_lag_records > 10000 and rivven_bridge_lag_records >= rivven_bridge_lag_records offset 5m
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A bridge is more than 10,000 records behind, and does not catch up.
+        - alert: RivvenBridgeStopped
+          expr: rivven_bridge_stopped_partitions > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: A bridge has stopped a partition, because its source was truncated, deleted or made anew, or sends what cannot be stored.
+        - alert: RivvenBridgeSkips
+          expr: rivven_bridge_skipped > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A topic or group matches a bridge, but is not copied.
+        - alert: RivvenBridgeSourceDown
+          expr: rivven_bridge_source_up == 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: The source of a bridge does not answer, or refuses it.
+        - alert: RivvenSourceDown
+          # A stopped source is tried again, and may be up for a moment each time.
+          expr: max without (instance, pod, node_id) (avg_over_time(rivven_source_up[5m])) < 0.5
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: A PostgreSQL source has stopped, waits or no longer reports.
+        - alert: RivvenSourceLagging
+          expr: max without (instance, pod, node_id) (rivven_source_lag_seconds) > 300
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A PostgreSQL source is more than five minutes behind its database.
+        - alert: RivvenConnectionsRefused
+          expr: rate(rivven_connections_refused_total[5m]) > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A limit keeps turning connections away.
+        - alert: RivvenRequestsFailing
+          # The series appears with the first failure, which increase() would miss.
+          expr: rivven_requests_failed_total > 0 unless rivven_requests_failed_total == rivven_requests_failed_total offset 15m
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: A request ended in an unexpected error.
+        - alert: RivvenLoginsFailing
+          expr: rate(rivven_authentication_failures_total[5m]) > 0.2
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: More than 12 logins a minute fail.
+        - alert: RivvenCertificateExpiring
+          expr: rivven_tls_expiry_days < 14
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A certificate ends within 14 days.
+        - alert: RivvenFileRefused
+          expr: rivven_tls_refused > 0 or rivven_followed_file_refused > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A changed file was refused, and its old content still counts.
+        - alert: RivvenAuditOutputFailing
+          expr: rivven_audit_output_healthy == 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: An output of the audit trail takes no lines.
+        - alert: RivvenKeysUnavailable
+          expr: rivven_topics_without_keys > 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: Some topics are offline because their keys cannot be fetched.
+        - alert: RivvenCompactionStopped
+          expr: rivven_uncleanable_partitions > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: Some partitions are not compacted because they are damaged.
+        - alert: RivvenRemoteFault
+          expr: rivven_remote_faults > 0
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: The bucket refuses, is out of reach, or has lost or changed an object.
+        - alert: RivvenBackupIsOld
+          expr: rivven_remote_backup_age_seconds > 2 * rivven_remote_backup_interval_seconds + 30
+          for: 2m
+          labels: {severity: critical}
+          annotations:
+            summary: The backup lacks records or changes that are older than twice its interval.
+        - alert: RivvenDeadLettersBlocked
+          expr: rivven_dead_letters_blocked > 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A share group cannot write its dead letters, and stops when too many wait.
+        - alert: RivvenWorkerCannotStart
+          # The first failure may come before the first scrape, and increase() would miss it.
+          expr: rivven_worker_start_failures_total > 0 unless rivven_worker_start_failures_total == rivven_worker_start_failures_total offset 15m
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: A worker process could not start, so compaction and look-ups by time fail.
+        - alert: RivvenRuleMatchesLess
+          # A rule that hardly ever matches, such as a detection that finds little, has no usual rate.
+          expr: >-
+            sum by (topic, rule) (rate(rivven_rule_matches_total[10m])) / sum by (topic, rule) (rate(rivven_rule_seen_records_total[10m]))
+            < 0.7 * (sum by (topic, rule) (rate(rivven_rule_matches_total[1d] offset 10m)) / sum by (topic, rule) (rate(rivven_rule_seen_records_total[1d] offset 10m)) > 0.1)
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A rule on data matches far fewer values per record than it did during the last day.
