@@ -100,6 +100,7 @@ class Administration:
     def open(self) -> None:
         """Connect the HTTP servers to their routes and TLS. Raises StartFailed for bad certificates."""
         s = self._services
+        s.relay_handlers["diagnose"] = lambda asked: _diagnose(s, asked.levels_only)
         console = self._console = ConsoleParts(s)
         if self._config.dev:
             self._tell_clients()
@@ -142,6 +143,7 @@ class Administration:
             audit_signing=s.audit_signing,
             changes=self._changes(s.metadata),
             kafka=lambda: s.kafka_relay,
+            check_topic_deletion=lambda *asked: s.handlers.topics.check_deletion(*asked),
             nodes=lambda: s.node_relay,
             source_board=console.source_board,
             regions=lambda: s.regions,
@@ -240,7 +242,8 @@ class Administration:
         document, names = OpenApiDocument(), self._config.admin_names
         rows = all_routes(services, self._features, document)
         console = partial(self._build_console, rows, services) if self.console_url else None
-        api = build_application(rows, self._entrance[1], document, names, __version__, console)
+        answered = services.broker.metrics.admin_answered
+        api = build_application(rows, self._entrance[1], document, names, __version__, console, answered)
         return LateMount(api, REGISTRY_ROOT, partial(self._build_registry, names))
 
     def _build_console(self, admin_rows: Sequence[Route], services: AdminServices) -> Console:
@@ -281,6 +284,12 @@ def _bound(section: str, bind: str) -> tuple[AdminServer, str]:
         return server, str(server.bind())
     except OSError as error:
         raise address_failure(section, bind, error) from None
+
+
+async def _diagnose(s: Services, levels_only: bool) -> object:
+    from rivven.app.diagnostics import diagnose
+
+    return await diagnose(s, levels_only)
 
 
 def _early_answers(view: BrokerView) -> dict[bytes, AsgiApplication]:

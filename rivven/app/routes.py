@@ -34,6 +34,7 @@ from rivven.http.admin import (
     broker,
     cluster,
     cluster_status,
+    debug,
     deleted_topics,
     groups,
     keys,
@@ -49,6 +50,7 @@ from rivven.http.admin import (
     sources,
     streams_groups,
     tokens,
+    topics,
     transactions,
     users,
 )
@@ -61,16 +63,17 @@ from rivven.rights.explain import Explainer
 
 def all_routes(services: AdminServices, features: Features, document: OpenApiDocument) -> list[Route]:
     """Returns the Admin API's route table. Raises ValueError if two routes share method and path."""
-    users_known = services.authentication.users
-    explainer = Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
+    explainer = _explainer(services)
     rows = [
         *broker.routes(services.broker),
         *cluster_status.routes(services.broker, services.metadata, services.membership),
         *node_urls.routes(services.broker, services.metadata, services.membership),
         *cluster.routes(services.metadata, services.membership),
         *metadata.routes(services.metadata, services.changes),
+        *debug.routes(services),
         *sessions.routes(services.sessions),
         *transactions.routes(services.transactions),
+        *topics.routes(services),
         *groups.routes(services.kafka),
         *streams_groups.routes(services.groups),
         *caches.routes(features.caches.entry),
@@ -115,11 +118,18 @@ def all_console_routes(
     admin_rows: Sequence[Route], services: AdminServices, features: Features, key_rotation_days: int
 ) -> list[Route]:
     """The routes under /console/api. Only a broker whose console is opened imports them."""
+    from rivven.features.data_rules.console import RulePages
     from rivven.features.registry.console import RegistryPages
     from rivven.http.console.catalogue import console_routes
 
-    schemas = RegistryPages(services.metadata)
-    return console_routes(admin_rows, services, schemas, features.tenants.trails, key_rotation_days)
+    schemas = RegistryPages(services.metadata, features.registry.backend)
+    rules = RulePages(services, features.data_rules.of, _explainer(services))
+    return console_routes(admin_rows, services, schemas, rules, features.tenants.trails, key_rotation_days)
+
+
+def _explainer(services: AdminServices) -> Explainer:
+    users_known = services.authentication.users
+    return Explainer(services.chain, services.roles, users_known, lambda: services.metadata.image.acls)
 
 
 def _security(services: AdminServices) -> list[Route]:

@@ -70,6 +70,7 @@ _TOKEN = {"id": "{ids.token}"}
 _MASK = {"name": "mask", "topics": ["{name}-masked"], "type": "MaskField", "config": {"fields": ["{name}"]}}
 _DEPLOYMENT = {"module": "{name}", "input": "{name}", "outputs": ["{name}-changelog"], "start": "earliest"}
 _DEPLOYMENT |= {"version": 1, "on_error": "stop", "dead_letter": None, "partitioner": "murmur2"}
+_DRAFT = {"name": "{name}-drafted", "type": "AVRO", "text": '"string"', "references": []}
 _RUNNER = {"runner": "runner", "serial": "{ids.serial}"}
 _RULE = {
     "resource_type": 2,
@@ -94,6 +95,11 @@ CASES = {
     "GET /v1/groups": {"kinds": "classic,consumer,share,streams"},
     "GET /v1/groups/{id}": {"id": "{name}-share"},
     "PUT /v1/groups/{id}/start-offsets": {"id": "{name}-started", "offsets": {"0": 0}},
+    "GET /v1/topics": {},
+    "POST /v1/topics": {"name": "{name}-made", "partitions": 1, "settings": {"retention.ms": "7d"}},
+    "GET /v1/topics/{topic}": {},
+    "PATCH /v1/topics/{topic}": {"settings": {"retention.ms": "900000"}},
+    "DELETE /v1/topics/{topic}": {"topic": "{name}-made"},
     "GET /v1/topics/{topic}/masks": {},
     "GET /v1/streams-groups": {},
     "GET /v1/streams-groups/{id}": {"id": "{name}-streams"},
@@ -225,6 +231,8 @@ CASES = {
     "PATCH /console/api/topics/{topic}": {"name": "retention.ms", "value": "800000"},
     "DELETE /console/api/topics/{topic}": {},
     "POST /console/api/topics/{topic}/search": {"field": "{name}"},
+    "POST /console/api/topics/{topic}/search-as": {"field": "{name}", "reader": "user:{name}"},
+    "GET /console/api/topics/{topic}/rules": {},
     "POST /console/api/topics/{topic}/messages": {
         "value": {"text": "{name}"},
         "headers": [["{name}", "{name}"]],
@@ -237,6 +245,9 @@ CASES = {
     "GET /console/api/subjects": {},
     "GET /console/api/subject": {"name": "{name}-value"},
     "GET /console/api/subject/version": {"name": "{name}-value", "version": 1},
+    "GET /console/api/subject/sample": {"name": "{name}-value", "version": 1},
+    "POST /console/api/subject/check": _DRAFT | {"name": "{name}-value"},
+    "POST /console/api/subject/versions": _DRAFT,
     "GET /console/api/partitions": {"sort": "messages"},
     "GET /console/api/groups": {"sort": "lag"},
     "GET /console/api/group": {"sort": "lag"},
@@ -271,6 +282,9 @@ ALSO_THE_OPERATORS = {*TRAILS, "GET /v1/sessions", "DELETE /v1/sessions/{id}"}
 
 OPERATORS = {
     "GET /metrics",
+    "GET /v1/debug/nodes/{node}/log-levels",
+    "PATCH /v1/debug/nodes/{node}/log-levels",
+    "GET /v1/debug/nodes/{node}/diagnostics",
     "GET /v1/listeners",
     "GET /v1/tls/certificates",
     "GET /v1/cluster",
@@ -323,5 +337,6 @@ OPERATORS = {
     "DELETE /console/api/sessions/{id}",
     "GET /console/api/expiries",
     "GET /console/api/disks",
+    "GET /console/api/broker-settings",
 }
 """The routes that refuse every tenant. The list is not the broker's, so that a wrong reach shows."""
