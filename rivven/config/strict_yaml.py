@@ -114,7 +114,7 @@ def _merge_keys(node: yaml.Node) -> None:
         for item in node.value:
             _merge_keys(item)
     elif isinstance(node, yaml.MappingNode):
-        own, sources = [], []
+        own, sources = [], list[yaml.Node]()
         for key, value in node.value:
             if not isinstance(key, yaml.ScalarNode):
                 raise YamlProblem(_where(key.start_mark), "a key must be a plain text")

@@ -48,7 +48,8 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
     if found.get("bridges"):  # Omit mirror topics: a topic created before its bridge never becomes a mirror.
         mirrors = BridgeHandler(site).mirrors()
         found["topics"] = [each for each in found["topics"] if each["name"] not in mirrors]
-        if mirrors and found.pop("schemas", None):
+        if mirrors and found.get("schemas"):
+            del found["schemas"]
             warn("the file leaves out schemas, because they would take the ids that a bridge has to copy")
     for line in _left_out(site):
         warn(f"the file leaves out {line}")

@@ -50,7 +50,10 @@ def _entry(registry: RegistryApi, subject: str) -> Members:
             if theirs in found or (versions and versions[-1].get(name)):
                 version[name] = found.get(theirs, {})
         compared = versions if settings["compatibility"].endswith("_TRANSITIVE") else versions[-1:]
-        if any(registry.incompatibilities(subject, found, each["version"]) for each in compared):
-            version["breaking"] = True  # It was registered under another level.
+        try:
+            if any(registry.incompatibilities(subject, found, each["version"]) for each in compared):
+                version["breaking"] = True  # It was registered under another level.
+        except ClientFailed as failure:  # A broker without the extra `registry` only serves its schemas.
+            warn(f"version {number} of {subject} was not compared with the earlier ones: {failure.reason}")
         versions.append(version)
     return {"subject": subject, **settings, **versions[-1], **filled({"earlier": versions[:-1]})}

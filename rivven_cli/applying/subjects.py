@@ -153,6 +153,8 @@ class SubjectHandler(Handler):
         targets, texts = [], dict[str, str]()
         for reference in version.entry.references:
             targets.append(target := self._resolved(self._target(version, reference), (*chain, version)))
+            if target.number and reference.version not in (None, target.number, target.entry.version):
+                raise ValueError(f"it refers to version {reference.version}, which {target.subject} lacks")
             for name, text in (*target.source.references, (reference.name, target.source.text)):
                 texts.setdefault(name, text)
         version.targets, version.source = targets, version.source._replace(references=tuple(texts.items()))

@@ -145,6 +145,8 @@ def test_what_the_registry_would_refuse_is_refused_in_the_plan(broker, admin):
         refusal = run(broker, {"schemas": [entry]}, code=16)
         assert reason in refusal
         assert "nothing was changed" in refusal
+    pinned = bill | {"references": [{"name": "Money", "subject": "b-money", "version": 2}]}
+    assert "which b-money lacks" in run(broker, {"schemas": [pinned, money]}, code=16)
     assert "b-bill refers to it" in run(broker, {"schemas": [bill]}, "--name", "b", *PRUNE, code=16)
     api_of(broker).post("/v1/users", {"name": "reader", "password": PASSWORD})
     run(broker, {"acls": [{"principal": "user:reader", "resource": "topic:b-*", "actions": ["consume"]}]})

@@ -161,12 +161,12 @@ def test_a_refusal_names_file_key_and_reason(tmp_path: Path, text: str, key: str
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("a: [1", "line 2 column 1: did not find"),
+        ("a: [1", "line 2 column 1: a comma or a closing bracket"),
         ("a: 1\na: 2\n", "line 2 column 1: the key 'a' is given twice"),
         ("- 1\n", "must hold a mapping"),
         ("# für\n".encode("latin-1").decode("latin-1"), "listeners: is required"),
         ("? [a]\n: 1\n", "a key must be a plain text"),
-        ("a: !!python/object/apply:os.system [id]\n", "could not determine a constructor"),
+        ("a: !!python/object/apply:os.system [id]\n", "tags are not accepted"),
         ("\x00", "is not a YAML text"),
         ("[" * 100_000, "nested deeper than 20"),
         ("a: &x [1]\nb: *x\n", "aliases are not accepted"),
