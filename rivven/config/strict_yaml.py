@@ -221,7 +221,9 @@ def _check_shape(text: str, aliases: bool) -> None:
 
 
 _UNUSUAL_SPACE = "holds a non-breaking space, as copied from a page: type a plain one"
+_NOT_YAML = "is not YAML: look at the quotes, brackets and indentation"
 _IN_OUR_WORDS = {
+    "sequence entries are not allowed": "an entry of a list needs a line of its own",
     "mapping values are not allowed": "no place for a colon: a text with one needs quotes, a key a line",
     "unknown escape character": "between double quotes \\ begins an escape: use single quotes",
     "found another document": "a second document begins here: a file holds one",
@@ -241,7 +243,7 @@ def _explained(text: str, error: yaml.MarkedYAMLError) -> YamlProblem:
     mark, begun = error.problem_mark or error.context_mark, error.context_mark
     reason = str(error.problem or error.context)
     if mark is None:
-        return YamlProblem("", reason)
+        return YamlProblem("", _NOT_YAML)
     lines = [*_LINE_END.split(text), ""]
     line = lines[min(mark.line, len(lines) - 1)]
     for number in (mark.line, mark.line - 1):
@@ -258,7 +260,7 @@ def _explained(text: str, error: yaml.MarkedYAMLError) -> YamlProblem:
     elif "quoted scalar" in str(error.context) and "end of stream" in reason:
         mark, reason = begun, "the quote that begins here does not end"
     else:
-        reason = next((ours for theirs, ours in _IN_OUR_WORDS.items() if theirs in reason), reason)
+        reason = next((ours for theirs, ours in _IN_OUR_WORDS.items() if theirs in reason), _NOT_YAML)
     return YamlProblem(_where(mark), reason)
 
 
