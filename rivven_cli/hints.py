@@ -64,17 +64,18 @@ def needs_of(command: str, parameters: Mapping[str, Any], failure: ClientFailed)
 
 
 def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
+    """Returns "" if the user has all these rights, so that the denial has another cause."""
     try:
         api = AdminApi(profile, timeout_s)
         answers = [api.get("/v1/authz/explain", {"action": a, "resource": r}) for a, r in needs]
     except ClientFailed:
-        answers = []
+        return f"it needs {_listed(needs)}; {_explain(profile, needs[0])}"
     if any("realm" in each and each["resource"] == "cluster" for each in answers):
         # The route may want the right in the whole tenant, which a grant in this namespace would not give.
         return "an administrator of the tenant can do this, or grant the right"
     lacking = [each for each in answers if not each["allowed"]]
     if not lacking:
-        return f"it needs {_listed(needs)}; {_explain(profile, needs[0])}"
+        return ""
     needs = [(each["action"], each["resource"]) for each in lacking]
     hint = f"{lacking[0]['principal']} lacks {_listed(needs)}"
     denied = [operation for each in lacking for operation in each["operations"] if not operation["allowed"]]

@@ -85,6 +85,10 @@ def _views(
 
 def _connections(session: CliSession) -> dict[str, Any]:
     """Returns connection counts by principal, client id and address, or the reason why they are unknown."""
+    from rivven_client.own_rights import may
+
+    if not may(session.connection, "DESCRIBE", "cluster"):
+        return {"connections": None, "connections_unknown": "you are not allowed to describe the cluster"}
     everywhere = LiveSessions(session)
     try:
         found = Counter(

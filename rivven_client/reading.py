@@ -590,11 +590,11 @@ class BatchReading:
                     # librdkafka may still assign partitions while it closes, but answers no offset query.
                     self._ending = True
                     self._called(client.close)
+                    if self._private is not None:
+                        self._called(self._private.close)
                 else:  # librdkafka would wait for the coordinator until the session has ended.
                     self._leave_alone(client)
             finally:
-                if self._private is not None:
-                    in_thread(self._private.close)
                 self._client, self._private, self._ending = None, None, False
                 self._given_before += self._given
                 self._batch, self._given, self._sought = [], 0, {}
@@ -606,6 +606,8 @@ class BatchReading:
         finally:
             self._client = None
             in_thread(client.close)
+            if self._private is not None:
+                in_thread(self._private.close)
 
     def _commit_at_end(self) -> None:
         """librdkafka commits at its close too, but in a rebalance only after it has left the group."""

@@ -16,6 +16,7 @@ _OF_LIBRDKAFKA = (
         "",
     ),
     (r"\b[A-Z]+ worker (?:coordinator request failed|failed to parse response): ", ""),
+    (r"Failed to create (?:admin client|producer|(?:share )?consumer): ", ""),
     (r"Connect to ipv[46]#\S+ failed: ", ""),
     (r"Failed to resolve '[^']*': [^;]*", "the host name is not known"),
     (
