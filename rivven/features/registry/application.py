@@ -17,7 +17,6 @@ from rivven.cluster.metadata.registry.records import (
     RegistryRefusal,
     in_context,
     split_subject,
-    topic_of_subject,
 )
 from rivven.errors import ErrorCode
 from rivven.features.registry.backend import RegistryBackend
@@ -35,7 +34,7 @@ from rivven.http.admin.hygiene import (
 )
 from rivven.http.admin.mounts import REGISTRY_ROOT
 from rivven.http.admin.problems import Problem
-from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, Media, Raw, Route, lacks
+from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, Media, Raw, Route
 from rivven.http.peer import peer_in
 from rivven.types import Operation, ResourceType
 
@@ -156,12 +155,7 @@ def _target(row: RegistryRoute, request: RegistryRequest) -> str:
 def _authorize(row: RegistryRoute, request: RegistryRequest) -> None:
     target = _target(row, request)
     if row.needs is not None and split_subject(target)[1]:
-        try:
-            request.require(row.needs, target)
-        except Problem:
-            if target != request.named or request.import_of(target):  # The caller has not sent that name.
-                raise
-            raise lacks(row.needs, ResourceType.TOPIC, topic_of_subject(target)) from None
+        request.require(row.needs, target)
     elif row.needs is not None and row.changes:
         request.call.require(Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
     else:

@@ -13,13 +13,16 @@ from rivven.cluster.metadata.registry.records import (
     RegistryRefusal,
     in_context,
     split_subject,
+    topic_of_subject,
 )
 from rivven.cluster.metadata.registry.subjects import NUMBER_MAX
 from rivven.config.wording import from_msgspec
 from rivven.features.registry.backend import RegistryBackend
 from rivven.features.registry.imported import IMPORTED
 from rivven.features.registry.view import RegistryView
-from rivven.http.admin.routes import AdminRequest
+from rivven.http.admin.problems import Problem
+from rivven.http.admin.routes import AdminRequest, lacks
+from rivven.types import Operation, ResourceType
 
 SUBJECT_BYTES_MAX = 512
 """The size limit of a subject's name, including its context."""
@@ -95,6 +98,16 @@ class RegistryRequest(RegistryView):
     def subject(self) -> str:
         """The subject in the path, or its target if that subject is an alias."""
         return self.unaliased(self.named)
+
+    def require(self, operation: Operation, subject: str) -> None:
+        """Its 403 names the missing right, but only for the subject that the caller has sent."""
+        try:
+            super().require(operation, subject)
+        except Problem:
+            if subject != self.named:
+                raise
+            topic = self.import_of(subject) or topic_of_subject(subject)
+            raise lacks(operation, ResourceType.TOPIC, topic) from None
 
     def unaliased(self, subject: str) -> str:
         context, name = split_subject(subject)
