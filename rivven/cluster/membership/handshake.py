@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Any
 
 from msgspec import Struct, msgpack
@@ -24,6 +24,8 @@ _log = logging.getLogger("rivven.cluster")
 ANSWER_SECONDS = 2.0
 ENROL_SECONDS = 15.0
 RETRY_SECONDS = 0.5
+FEW_NODES = 4
+"""A node that knows no more addresses than this asks them all in every round."""
 
 _HINTS = {
     ErrorCode.DUPLICATE_BROKER_REGISTRATION: "give this node another node.id; or, if that disk is lost, run:"
@@ -106,6 +108,7 @@ class Handshaker:
         self.refused: Callable[[Peer, str], object] = lambda _peer, _reason: None
         """Called when a joining node is refused because it is in another region."""
         self._moved: dict[int, str] = {}
+        self._round = node_id  # Nodes begin at different places, so that they do not all ask the same one.
         self.verdict = Standing.MEMBER
         """The most severe `Standing` that this node has learnt of itself from handshakes."""
         self.problems: dict[str, RivvenError] = {}
@@ -178,9 +181,30 @@ class Handshaker:
 
     async def ask_standing(self) -> Standing:
         """Handshakes with all nodes, and returns this node's standing: MEMBER unless a member objects."""
+        return await self._ask(self._addresses())
+
+    async def ask_some(self, voters: Collection[int], *, starting: bool) -> Standing:
+        """One round of `ask_standing` for a node without a lease. Repeated rounds reach every address.
+
+        All nodes lose their leases together when the controller is slow or gone. If each then asked every
+        other, the TLS handshakes would keep a large cluster too busy to regain them.
+        """
+        addresses = self._addresses()
+        if len(addresses) > FEW_NODES:
+            self._round += 1
+            # Any member knows of a removal, but only the voters know this node's counter.
+            of_voters = {*map(self._roster.address_of, voters), *map(self._moved.get, voters)}
+            voting = [at for at in addresses if at in of_voters]
+            # If all addresses have changed during a stop, only those of the configuration lead anywhere.
+            joining = [at for at in self._join if starting and at in addresses]
+            due = [group[self._round % len(group)] for group in (voting, joining, addresses) if group]
+            addresses = list(dict.fromkeys(due + voting if self._node_id in voters else due))
+        return await self._ask(addresses)
+
+    async def _ask(self, addresses: Iterable[str]) -> Standing:
         if self._roster.state.outdated:
             self._judge(Standing.OUTDATED)
-        await asyncio.gather(*map(self._compare, self._addresses()))
+        await asyncio.gather(*map(self._compare, addresses))
         self._links.recheck()
         return self.verdict
 

@@ -122,7 +122,7 @@ class Heartbeats:
             epoch, counter, applied, self._clock.now_ms(), self._links.secret_ids, proof, leaving, disk_full
         )
         # A sole voter also sends to the learners, so that another node remembers its counter.
-        nodes = voters.union(map(node_of, status.learners)) if len(voters) == 1 else voters
+        nodes = voters.union(map(node_of, status.learners)) if voters == {self._node_id} else voters
         sent = _Sent(self._clock.monotonic(), heartbeat.now_ms)
         return [self._tasks.spawn(self._send_to(to, heartbeat, sent, voters), "heartbeat") for to in nodes]
 

@@ -267,7 +267,7 @@ class NodeMembership:
                 standing = Standing.OUTDATED
             else:
                 standing = (
-                    await self._handshaker.ask_standing()
+                    await self._handshaker.ask_some(self.voters, starting=not self.epoch)
                     if unleased_beats % 5 == 3
                     else self._handshaker.verdict
                 )

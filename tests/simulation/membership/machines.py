@@ -193,6 +193,7 @@ class Links:
             world.loop.call_at(at, lambda: other.bound and callback(), context=other.process.context)
 
     def cast(self, node_id, call, message):
+        self.world.calls[call] += 1
         with suppress(Unreachable):
             other, client, _ = self.lane(node_id)
             if handler := other.handlers.get(call):
@@ -208,6 +209,7 @@ class Links:
 
     async def ask(self, lane, call, request, seconds):
         (other, client, _), loop = lane, self.world.loop
+        self.world.calls[call] += 1
         if call not in other.handlers:
             raise Unreachable("it is still starting")
         future = loop.create_future()

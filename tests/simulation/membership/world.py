@@ -25,7 +25,7 @@ from rivven.config.models import Config
 from rivven.core.failures import StartFailed
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log import reserve
-from rivven.log.context import NoEvents
+from rivven.telemetry import Metrics
 from tests.simulation.membership.machines import CURRENT, Disk, Links, Loop, Threads
 
 with suppress(ModuleNotFoundError):  # The mark `cluster` skips the tests then.
@@ -67,7 +67,7 @@ class Process:
 
     async def serve(self):
         config, trail = self.host.config(), SimpleNamespace(event=lambda event: None)
-        self.storage = storage.Storage(config, self.world, NoEvents(), None)
+        self.storage = storage.Storage(config, self.world, self.world.metrics, None)
         self.cluster = cluster.Cluster(config, None, self.storage, trail, self.world, self.fail)
         starting = self.spawn(self.start)
         await self.stopping.wait()
@@ -182,6 +182,7 @@ class World(logging.Handler):
         self.hosts, self.ports, self.settings, self.cuts = {}, {}, {}, set()
         self.counts, self.story, self.violations = Counter(), [], []
         self.acknowledged, self.refused, self.records = set(), set(), 0
+        self.calls, self.metrics = Counter(), Metrics()
         self.delays = (0.001, 0.003)
         self.one_history = True
         """False while a test lets two parts of a cluster run that do not know of each other."""
