@@ -72,11 +72,12 @@ class SchemaGraph:
         """
         waiting = deque[tuple[Any, Spot, Path, tuple[Any, ...]]]((each, root, (), ()) for each in self._roots)
         paths: list[Path] = []
-        steps = 0
+        steps, containers = 0, set[Path]()
         while waiting and len(paths) < PATHS_MAX and steps < _STEPS_MAX:
             node, spot, path, within = waiting.popleft()
             edges = [] if (node, spot) in within or len(path) > NESTING_MAX else list(self._edges(node))
             paths += [path] if path and not edges and spot.mask is not None else []
+            containers.add(path[:-1])
             steps, within = steps + len(edges), (*within, (node, spot))
             for kind, inner, names, identities in edges:
                 if kind == "field":
@@ -88,7 +89,7 @@ class SchemaGraph:
                     waiting.append((inner, spot.item(), (*path, "*"), within))
                 else:
                     waiting.append((inner, spot, path, within))
-        return paths
+        return [path for path in paths if path not in containers]  # Such as the null beside a record.
 
 
 _Graph = tuple[list[Any], Callable[[Any], Iterator[_Edge]]]

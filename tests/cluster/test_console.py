@@ -83,6 +83,14 @@ def test_the_console_of_one_node_covers_the_cluster(tmp_path):
             admin.do("DELETE", "/group", group=group)
         assert admin.get("/groups")["items"] == []
 
+        settings = {each["name"]: each["value"] for each in admin.get("/broker-settings", node=3)["items"]}
+        assert settings["node.id"] == "3"
+        mask = {"name": "cards", "topics": [topic], "type": "MaskField", "config": {"fields": ["card"]}}
+        until(lambda: web_of(cluster[2]).ask("PUT", "/v1/rules", {"rules": [mask]}).status == 200)
+        # Each leader withholds its record from that reader, because it is not JSON.
+        until(lambda: admin.found(topic, reader=f"user:{account.user}") == [])
+        assert len(admin.found(topic, reader="user:admin")) == 3
+
         elsewhere = Visitor(web_of(cluster[3]).as_user(account))
         assert elsewhere.cookie["Cookie"].partition("=")[0] != reader.cookie["Cookie"].partition("=")[0]
         (session,) = admin.get("/sessions", node=3, text=account.user)["items"]

@@ -54,6 +54,12 @@ PAGES = {
     "groups": ("groups", "analytics", "1,728", "Stable"),
     "group": ("group?name=billing", "orders 2 173 200 27"),
     "brokers": ("brokers", "Healthy", "broker-data", "SASL_SSL", "orders 2 in sync"),
+    "broker-settings": (
+        "brokers?tab=settings&text=retention",
+        "log.retention.ms",
+        "configuration",
+        "default yes",
+    ),
     "users": ("users", "alice enabled analysts"),
     "tokens": ("tokens", "checkout-prod", "topic:orders:produce", "in 21 days"),
     "acls": ("acls", "Group:analysts deny READ topic:payments"),
@@ -116,10 +122,14 @@ class Console(Browser):
         assert f"(../console/{name}.png)" in guides
         if SCREENSHOTS:
             self.run("document.getElementById('toasts').replaceChildren()")
+            width, height = self.run("[innerWidth, innerHeight]")
+            scheme = "dark" if self.run("matchMedia('(prefers-color-scheme: dark)').matches") else "light"
+            self.screen(*((1366, 768) if width > 760 else (width, height)), scheme)
             small = subprocess.check_output(
                 ["pngquant", "--nofs", "--speed=1", "64", "-"], input=self.screenshot()
             )
             Path(SCREENSHOTS, f"{name}.png").write_bytes(small)
+            self.screen(width, height, scheme)
 
     def raw_values(self):
         """What JavaScript writes for a value that a page has not formatted. A random id may hold "NaN"."""
@@ -187,6 +197,18 @@ def test_each_page(console, name):
     console.picture(name)
     console.screen(360)
     assert console.fits()
+
+
+@pytest.mark.parametrize("height", [768, 625, 1000], ids=["full screen", "in a window", "one column"])
+def test_each_menu_entry_is_in_sight_on_a_laptop(console, height):
+    console.screen(1366, height)
+    console.go("topics")
+    in_sight = console.run("""[...document.querySelectorAll("aside nav a, .account button")].filter((e) => {
+        const { left, right, top, bottom } = e.getBoundingClientRect();
+        const corners = [[left + 3, top + 3], [right - 3, bottom - 3]];
+        return corners.every((at) => document.elementFromPoint(...at) === e);
+    }).map((e) => e.textContent)""")
+    assert in_sight == console.texts("aside nav a, .account button") and "Tenants" in in_sight
 
 
 def test_the_page_of_revocations(console, broker):

@@ -10,6 +10,7 @@ from rivven.core.actions import WordError
 from rivven.errors import RivvenError
 from rivven.features.data_rules.mask_review import MaskReview
 from rivven.features.data_rules.review import is_imported
+from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.authz import explainer_for
 from rivven.http.admin.large_answers import JSON
@@ -77,6 +78,9 @@ class RulePages:
             document_of(rule) | {"masks_caller": rule in own, "fields": paths}
             for rule, paths in zip(rules, fields, strict=True)
         ]
+        for item in items:  # The patterns in a node's configuration are not for tenants.
+            if call.realm is not None and item["name"] == CONFIGURED_RULE:
+                item["config"] = {"set_by": "the operator"}
         return answer(items=items, imported=imported, problem=problem)
 
     def routes(self) -> list[Route]:

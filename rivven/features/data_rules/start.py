@@ -21,6 +21,9 @@ if TYPE_CHECKING:
     from rivven.http.admin.routes import AdminRequest
     from rivven.rights.explain import Explainer
 
+CONFIGURED_RULE = "config:pii_detection"
+"""The colon prevents a clash: no applied data rule can have one in its name."""
+
 
 def _detecting_rule(config: PiiDetectionConfig) -> DataRule:
     patterns = [
@@ -28,8 +31,7 @@ def _detecting_rule(config: PiiDetectionConfig) -> DataRule:
         for each in config.in_force()
     ]
     actions = [SeverityAction(each.type, each.severity) for each in config.actions]
-    # The colon prevents a clash: no applied data rule can have one in its name.
-    return DataRule("config:pii_detection", ("*",), DetectPii(tuple(patterns), tuple(actions)))
+    return DataRule(CONFIGURED_RULE, ("*",), DetectPii(tuple(patterns), tuple(actions)))
 
 
 class DataRulesFeature:

@@ -2,6 +2,7 @@
 
 import json
 from base64 import b64decode
+from dataclasses import replace
 from urllib.parse import quote
 from uuid import UUID
 
@@ -11,10 +12,13 @@ from rivven.records.batch import Record, build_batch
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, now_ms, read_all
 from tests.conformance.web import web_of
+from tests.console.shop import PASSWORD
 from tests.console.test_browser import HOSTILE, Console
 from tests.console.visitor import Visitor
+from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.browser import CHROMIUM
+from tests.shipped.connection import Account
 from tests.shipped.registry import RegistryHttp
 from tests.shipped.tenants import make_tenant
 from tests.unit.rules.test_walk_avro import written
@@ -213,13 +217,221 @@ def test_a_namespace_has_its_own_ids_and_an_import_those_of_the_exporter(broker,
     assert [item["name"] for item in zeta.get("/subjects")["items"]] == ["orders-value"]
     assert "acme" in zeta.get("/subject/version", name="theirs-value", version=1)["text"]
     assert zeta.get("/v1/rules")["rules"] == zeta.get("/v1/rules/findings")["findings"] == []
+    mask = CARDS | {"config": {"fields": ["acme"]}}
+    assert webs["acme"].ask("PUT", "/v1/rules", {"rules": [mask]}).status == 200
+    assert zeta.get("/topics/theirs/rules") == {"items": [], "imported": True, "problem": None}
+    assert zeta.get("/topics/orders/rules")["items"] == []
+    zeta.do("POST", "/acls", principal="user:bea", permission="allow", action="consume", resource="topic:*")
+    assert decoded(values(zeta, "theirs", reader="user:bea")[0]) == {"acme": 0}
+    for stranger in ("user:bea", "user:bea@zeta/prod", "user:admin"):
+        assert values(Visitor(webs["acme"]), "orders", reader=stranger) == []
+
+
+def test_a_view_as_another_reader_has_the_masks_of_both(broker, kafka):
+    tenant = make_tenant(broker, "viewed")
+    web = web_of(broker).as_user(tenant.account())
+    owner, people = Visitor(web), {}
+    rules = [CARDS | {"name": name, "config": {"fields": [name]}} for name in ("card", "mail")]
+    assert web.ask("PUT", "/v1/rules", {"rules": rules}).status == 200
+    order = {"card": CARD, "to": [{"mail": "ada@example.com"}]}
+    with Client(tenant.connection()) as client:
+        produce(client, "orders", (b"ada", json.dumps(order).encode(), []), (None, b"withheld", []))
+    reads, alters = {"topic:orders": "consume"}, {"cluster": "alter"}
+    for name, rights in {
+        "viewer": reads | alters | {"rule:card": "unmask"},
+        "mailer": reads | {"rule:mail": "unmask"},
+        "plain": reads,
+        "blind": alters | {"topic:orders": "describe"},
+    }.items():
+        permissions = [{"resource": resource, "actions": [action]} for resource, action in rights.items()]
+        owner.do("POST", "/v1/users", name=name, password=PASSWORD)
+        owner.do("POST", "/v1/roles", name=name, permissions=permissions)
+        owner.do("POST", f"/v1/roles/{name}/members", members=[f"user:{name}"])
+        people[name] = Visitor(web.as_user(Account(f"{name}@viewed/prod", PASSWORD)))
+
+    def page(visitor, **wanted):
+        return next(visitor.pages("orders", whole=True, **wanted))
+
+    viewer = people["viewer"]
+    for name in ("viewer", "mailer", "plain"):
+        assert page(owner, reader=f"user:{name}")["items"] == page(people[name])["items"] != []
+    both = page(viewer, reader="user:mailer")
+    assert both["items"] == page(people["plain"])["items"]
+    assert (both["reader"]["masks"], both["reader"]["own_masks"]) == (["card"], ["mail"])
+    for wanted in (
+        {"text": CARD},
+        {"text": "ada@"},
+        {"field": "card > 4"},
+        {"key": "ada"},
+        {"text": "withheld"},
+    ):
+        assert owner.found("orders", **wanted) and not viewer.found("orders", reader="user:mailer", **wanted)
+    assert viewer.found("orders", text=CARD)
+    nothing = page(owner, reader="user:blind")
+    assert not nothing["reader"]["may_read"] and nothing["items"] == []
+    for name, reader, status in [
+        ("plain", "user:viewer", 403),
+        ("blind", "user:plain", 403),
+        ("viewer", "x", 422),
+    ]:
+        assert people[name].ask("POST", "/topics/orders/search-as", reader=reader).status == status
+
+    listed = [(each["fields"], each["masks_caller"]) for each in viewer.get("/topics/orders/rules")["items"]]
+    assert listed == [([["card"]], False), ([["to", "*", "mail"]], True)]
+    assert [each["fields"] for each in people["blind"].get("/topics/orders/rules")["items"]] == [[], []]
+    assert people["plain"].ask("GET", "/topics/orders/rules").status == 403
+    views = [
+        each for each in trail.events(broker) if each["action"] == "view_as" and "viewer" in each["principal"]
+    ]
+    assert [each["result"] for each in views[:2]] == ["intent", "success"] and CARD not in json.dumps(views)
+    assert (views[1]["details"]["as"], views[1]["details"]["masks"]) == ("user:mailer", ["card"])
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "broken"),
+    [
+        ("AVRO", json.dumps(ORDER), json.dumps(ORDER).replace("long", "string")),
+        ("PROTOBUF", PAYMENT, PAYMENT.replace("int32", "string")),
+        (
+            "JSON",
+            '{"properties": {"sku": {"pattern": "^A-[0-9]{4}$"}}, "required": ["sku"]}',
+            '{"type": "null"}',
+        ),
+    ],
+    ids=["Avro", "Protobuf", "JSON"],
+)
+def test_a_schema_is_checked_and_registered_and_its_sample_produced(
+    broker, kafka, admin, analyst, kind, text, broken
+):
+    topic = kafka.create_topic(f"samples-{kind.lower()}")
+    draft = {"name": f"{topic}-value", "type": kind, "text": text}
+    checked = admin.do("POST", "/subject/check", **draft)
+    assert checked["is_compatible"] and checked["versions"] == 0
+    assert admin.ask("GET", "/subject/sample", name=draft["name"]).status == 404
+    assert [admin.do("POST", "/subject/versions", **draft)["known"] for _ in range(2)] == [False, True]
+    for wrong, status in ((broken, 409), ("{", 422)):
+        assert not admin.do("POST", "/subject/check", **draft | {"text": wrong})["is_compatible"]
+        assert admin.ask("POST", "/subject/versions", **draft | {"text": wrong}).status == status
+    changes = [each for each in trail.events(broker) if each["resource"] == f"subject:{topic}-value"]
+    assert (changes[1]["event_type"], changes[1]["details"]["version"]) == ("schema_change", 1)
+    sample = admin.get("/subject/sample", name=draft["name"])["text"]
+    admin.do("POST", f"/topics/{topic}/messages", value={"text": sample, "format": "schema"})
+    assert decoded(values(admin, topic)[0]) == json.loads(sample) != {}
+    assert analyst.ask("POST", "/subject/check", **draft).status == 403
+    assert analyst.ask("GET", "/subject/sample", name=draft["name"]).status == 403
+    assert analyst.ask("POST", "/subject/versions", **draft | {"name": "orders-value"}).status == 403
+
+
+def test_a_view_as_another_reader_stays_within_the_scope_of_a_token(broker, admin):
+    scope = ["topic:orders:consume", "cluster:alter"]
+    token = admin.do("POST", "/v1/tokens", name="viewing", scope=scope)["token"]
+    scoped = Visitor(replace(web_of(broker), authorization=f"Bearer {token}"))
+    assert decoded(values(scoped, "orders", reader="user:admin")[0])["card"] == "****1111"
+    assert scoped.ask("POST", "/topics/payments/search-as", reader="user:admin").status == 403
+
+
+def test_masked_fields_are_listed_on_each_path_of_a_schema(broker):
+    account = make_tenant(broker, "marked").account()
+    owner = Visitor(web := web_of(broker).as_user(account))
+    party, ref = (
+        record(field("card", "string"), field("id", "int"), name="Party"),
+        {"$ref": "#/definitions/party"},
+    )
+    schemas = {
+        "AVRO": record(field("by", ["null", party]), field("to", {"type": "array", "items": "Party"})),
+        "PROTOBUF": 'syntax = "proto3"; message Order { Party by = 1; repeated Party to = 2; }'
+        " message Party { string card = 1; int32 id = 2; }",
+        "JSON": {
+            "properties": {"by": ref, "to": {"items": ref}},
+            "definitions": {"party": {"properties": {"card": {}, "id": {}}}},
+        },
+    }
+    rule = CARDS | {"topics": ["*"], "config": {"except": ["id"]}}
+    assert web.ask("PUT", "/v1/rules", {"rules": [rule]}).status == 200
+    for kind, schema in schemas.items():
+        owner.do("POST", "/topics", name=kind, partitions=1)
+        register(broker, f"{kind}-value", schema, kind, account)
+        alone = [["card"]] * (kind == "PROTOBUF")  # A record may hold any message of its schema.
+        (listed,) = owner.get(f"/topics/{kind}/rules")["items"]
+        assert listed["fields"] == [*alone, ["by", "card"], ["to", "*", "card"]]
+
+
+def test_broker_settings_need_their_right(broker, admin, analyst):
+    answer = admin.ask("GET", "/broker-settings", node=1)
+    settings = {each["name"]: (each["value"], each["source"]) for each in answer.json["items"]}
+    assert settings["node.id"] == ("1", "configuration") and settings["num.io.threads"] == ("1", None)
+    assert broker.admin.password.encode() not in answer.text
+    assert not [name for name in settings if name.endswith(("password", "secret", ".key", "jaas.config"))]
+    assert analyst.ask("GET", "/broker-settings", node=1).status == 403
+    assert admin.ask("GET", "/broker-settings", node=7).status == 503
+
+
+def views_as_others(console, kafka):
+    kafka.allow("marketer", Operation.READ, ResourceType.TOPIC, "orders")
+    console.go("topic?name=orders")
+    assert console.texts("td mark") == [f'"{CARD}"'] * 2
+    console.enter(reader="marketer")
+    console.click("Search")
+    console.sees("Viewing as user:marketer, who reads this topic masked by cards")
+    assert console.texts("td mark") == ['"****1111"'] * 2
+    console.picture("view-as")
+    console.click("0")
+    console.sees("offset 0, as user:marketer")
+    assert CARD not in console.text()
+    console.click("Close")
+    console.enter(reader=HOSTILE)
+    console.click("Search")
+    console.sees(f"{HOSTILE} may not read this topic at all")
+    console.go("audit")
+    console.sees("view_as")
+
+
+def registers_and_produces_a_sample(console):
+    console.go("topic?name=orders&tab=schema")
+    console.click("New version")
+    console.enter(text=json.dumps(record(*FIELDS, field("total", "double"), name="Order"), indent=2))
+    console.click("Register")
+    console.sees("This schema cannot be registered.", "total", "compared with version 2")
+    assert "errorType" not in console.text()
+    console.picture("schema-check")
+    console.enter(text=json.dumps(record(*FIELDS, field("total", "double", default=0), name="Order")))
+    console.click("Check")
+    console.sees("The schema is compatible with orders-value.")
+    console.submit("Register")
+    console.sees("orders-value, version 3")
+    console.go("topic?name=orders")
+    console.click("Produce")
+    console.click("Sample value")
+    console.until("document.querySelector('dialog [name=value]').value.includes('total')")
+    console.submit("Produce")
+    console.sees('{"id": 1, "card": "card", "total": 1.5}')
+    console.go("subjects")
+    console.click("Register a schema")
+    console.click("Add reference")
+    console.enter(
+        name="carts-value",
+        text='{"type": "array", "items": "Order"}',
+        reference="Order",
+        reference_subject="orders-value",
+    )
+    console.click("Check")
+    console.sees("carts-value has no version to compare it with")
+    console.submit("Register")
+    console.click("Sample value")
+    console.sees('[ { "id": 1,')
 
 
 @pytest.mark.interop
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
 def test_the_pages_in_a_browser(broker, kafka, tmp_path):
     pages = {
-        "decoded": ("topic?name=orders", '{"id": 7001, "card"', '"ada"'),
+        "decoded": ("topic?name=orders", '{"id": 7001, "card"', '"ada"', "Masked for others: card"),
+        "topic-schema": ("topic?name=orders&tab=schema", "orders-value, version 2", "orders-key, version 1"),
+        "topic-rules": (
+            "topic?name=orders&tab=rules",
+            "Readers without rule:cards:unmask",
+            "card, all headers",
+        ),
         "subjects": ("subjects", "orders-value AVRO 2 2 BACKWARD", "PROTOBUF"),
         "subject": ("subject?name=orders-value&version=2&against=1", '+ "name": "note",', "Changes from 1"),
         "rules": ("rules", "cards MaskField orders", "2 in force", "added pii", "changed cards"),
@@ -238,6 +450,9 @@ def test_the_pages_in_a_browser(broker, kafka, tmp_path):
             console.picture(name)
             console.screen(360)
             assert console.fits()
+        console.screen()
+        views_as_others(console, kafka)
+        console.screen(360)
         console.go("rules")
         console.click("2")
         console.sees('+ mask_patterns: {"PCI":"****{last4}"}')
@@ -259,6 +474,7 @@ def test_the_pages_in_a_browser(broker, kafka, tmp_path):
         console.enter(value='{"id": 7003, "card": "5500005555555559", "note": ""}')
         console.submit("Produce")
         console.sees('"bea" {"id": 7003, "card"')
+        registers_and_produces_a_sample(console)
         register(broker, HOSTILE, record(doc=HOSTILE))
         console.go("subjects")
         console.click(HOSTILE)

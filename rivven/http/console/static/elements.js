@@ -66,6 +66,10 @@ export function heading(title, summary, ...actions) {
   return h("header.heading", {}, h("div", {}, h("h1", { tabindex: -1 }, title), h("p", {}, summary)), h("div.actions", {}, actions));
 }
 
+export function tabBar(label, page, query, names, current) {
+  return h("nav.tabs", { "aria-label": label }, names.map((tab) => h("a", { href: href(page, { ...query, tab }), "aria-current": tab === current && "page" }, tab)));
+}
+
 export function facts(values, style = "facts") {
   const given = Object.entries(values).filter(([, value]) => value != null && value !== "" && value !== false);
   return h(`dl.${style}`, {}, given.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));

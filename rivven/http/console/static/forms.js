@@ -79,10 +79,15 @@ export function showSecret(title, secret) {
 }
 
 // Asks before `action` runs. The promise has its result or true, and undefined if it was cancelled.
-export function ask(title, content, verb, action, style = "primary", width = "") {
+// The dialog stays open if the result is false. `other` is a further button.
+export function ask(title, content, verb, action, style = "primary", width = "", other = null) {
   return dialog(width, title, (close) => {
-    const footer = h("footer", {}, button("Cancel", close), submit(verb, style));
-    return form("stack", async (values) => close((await action(values)) ?? true), content, footer);
+    const footer = h("footer", {}, button("Cancel", close), other, submit(verb, style));
+    const run = async (values) => {
+      const result = await action(values);
+      if (result !== false) close(result ?? true);
+    };
+    return form("stack", run, content, footer);
   });
 }
 

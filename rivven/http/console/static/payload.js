@@ -52,11 +52,30 @@ export function compact(field) {
 export const asJson = (field) => compact(field) && indented(asText(field));
 
 // The parts of a JSON text, which may be cut off. A long one stays plain, because its elements would slow the page.
-export function coloured(json) {
+// `marker` gets the path of each value, and returns why that value is marked, or false.
+export function coloured(json, marker) {
   if (json.length > COLOURED_MAX) return json;
   const parts = json.split(/("[^"\\]*(?:\\.[^"\\]*)*"?|-?\d[\d.eE+-]*|true|false|null)/);
   const kind = (token, after) => (token[0] !== '"' ? "literal" : /^\s*:/.test(after) ? "name" : "string");
-  return parts.map((part, at) => (at % 2 ? h(`span.json-${kind(part, parts[at + 1])}`, {}, part) : part));
+  const path = [];
+  return parts.map((part, at) => {
+    if (at % 2 === 0) {
+      for (const [bracket] of part.matchAll(/[{}[\]]/g)) "{[".includes(bracket) ? path.push("*") : path.pop();
+      return part;
+    }
+    const style = kind(part, parts[at + 1]);
+    if (style === "name") path.splice(-1, 1, unquoted(part));
+    const title = style !== "name" && marker?.(path);
+    return h(`${title ? "mark" : "span"}.json-${style}`, { title }, part);
+  });
+}
+
+function unquoted(name) {
+  try {
+    return JSON.parse(name);
+  } catch {
+    return name;
+  }
 }
 
 // It indents the text itself, because parsing would round large numbers.

@@ -20,8 +20,8 @@ export function refill(element, ...children) {
 }
 
 // An element with what `render` returns. Of overlapping reloads, the one that began last is shown.
-export function view(render) {
-  const element = h("div.view", {}, h("p.empty", {}, "Loading…"));
+export function view(render, meanwhile = h("p.empty", {}, "Loading…")) {
+  const element = h("div.view", {}, meanwhile);
   let newest = 0;
   element.reload = async () => {
     const turn = ++newest;

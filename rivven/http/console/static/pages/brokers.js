@@ -1,9 +1,10 @@
 import { get } from "../api.js";
-import { badge, badges, code, detail, figures, h, heading, section, silentNodes, table } from "../elements.js";
+import { badge, badges, code, detail, figures, h, heading, section, silentNodes, tabBar, table } from "../elements.js";
 import { count, size } from "../format.js";
 import { checkbox, filters, searchField } from "../forms.js";
 import { diskLimits, healthFigures, percent, troubles, usedPart } from "../health.js";
 import { list, view } from "../views.js";
+import brokerSettings from "./broker-settings.js";
 import partitions from "./partitions.js";
 
 async function overview() {
@@ -38,7 +39,7 @@ async function disks() {
   ], items, "No disks to show.")];
 }
 
-export default function brokers(page) {
+function nodes(page) {
   const [summary, space, rows] = [view(overview), view(disks), partitions(page)];
   const listeners = list((part) => get("/v1/listeners", part), [
     ["Listener", (listener) => listener.name],
@@ -51,10 +52,18 @@ export default function brokers(page) {
   page.every(5, () => Promise.all([summary.reload(), listeners.reload()]));
   page.every(10, space.reload);
   return [
-    heading("Brokers", "The nodes, their disks, and where each partition lives."),
     summary,
     section("Disks", space),
     section(`Listeners of node ${page.me.node}`, listeners),
     section("Partitions", filters(page, rows, searchField(page, "Part of a topic's name"), internal), rows),
+  ];
+}
+
+export default function brokers(page) {
+  const current = page.query.tab === "settings" ? "settings" : "nodes";
+  return [
+    heading("Brokers", "The nodes, their disks and settings, and where each partition lives."),
+    page.me.may.includes("DESCRIBE_CONFIGS") && tabBar("Brokers", "brokers", {}, ["nodes", "settings"], current),
+    current === "settings" ? brokerSettings(page) : nodes(page),
   ];
 }

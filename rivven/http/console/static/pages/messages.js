@@ -5,9 +5,11 @@ import { button, code, facts, fill, h, link, muted, notice, section, table, toas
 import { download, FORMATS, jsonLine, wasCut } from "../export.js";
 import { count, counted, size, time } from "../format.js";
 import { checkbox, choice, field, form, searchField, show, showField, submit, valuesOf } from "../forms.js";
+import { markerOf, masksOf } from "../masked.js";
 import { asHex, asJson, asText, bytesOf, coloured, isCut, isText, oneLine } from "../payload.js";
-import { failure, refill } from "../views.js";
+import { failure, refill, view } from "../views.js";
 import { fitsTheForm } from "./produce.js";
+import { loadRules, maskSummary } from "./topic-rules.js";
 
 const ROWS_MAX = 1000;
 const LIVE_ROWS_MAX = 200;
@@ -15,9 +17,9 @@ const WHOLE_AT_ONCE = 100;
 const EXPORT_CHARACTERS_MAX = 256 << 20;
 const STARTS = [["newest", "Newest first"], ["oldest", "Oldest first"], ["offset", "From offset"], ["time", "From time"]];
 
-function shortened(field) {
+function shortened(field, marker) {
   const text = oneLine(field);
-  return code([/^\s*[{[]/.test(text) ? coloured(text) : text, isCut(field) && "…"]);
+  return code([/^\s*[{[]/.test(text) ? coloured(text, marker) : text, isCut(field) && "…"]);
 }
 
 // The button itself says that it has worked, because a toast would lie behind the dialog.
@@ -30,17 +32,17 @@ function copyButton(title, text) {
   return navigator.clipboard && element;
 }
 
-const preview = (field) => (field ? shortened(field.decoded ?? field) : muted("null"));
+const preview = (field, marker) => (field ? shortened(field.decoded ?? field, marker) : muted("null"));
 const schemaOf = ({ type, id, subject, version }) =>
   h("small", {}, `${type} schema ${id}`, subject && [", ", link(`${subject}, version ${version}`, "subject", { name: subject, version })]);
 const hasMore = (answer) => Object.keys(answer.left).length > 0;
 
-function payload(title, field) {
+function payload(title, field, marker) {
   if (!field) return section(title, muted("null"));
   const { decoded, schema, problem } = field;
   const [json, shown] = [decoded ? (asJson(decoded) ?? `${asText(decoded)}…`) : asJson(field), bytesOf(field).length];
   const name = decoded ? "Decoded" : "JSON";
-  const formats = { ...(json && { [name]: () => coloured(json) }), Text: () => asText(field), Hex: () => asHex(field) };
+  const formats = { ...(json && { [name]: () => coloured(json, marker) }), Text: () => asText(field), Hex: () => asHex(field) };
   const text = h("pre", { tabindex: 0 });
   const buttons = Object.keys(formats).map((name) => button(name, () => choose(name)));
   function choose(name) {
@@ -55,8 +57,8 @@ function payload(title, field) {
     schema && schemaOf(schema), problem && notice("warn", `It cannot be decoded: ${problem}.`));
 }
 
-async function open({ route, topic, write }, { partition, offset }) {
-  const [message] = (await send("POST", route, { left: { [partition]: [offset, offset + 1] }, whole: true })).items;
+async function open({ route, topic, write, wanted, marker }, { partition, offset }) {
+  const [message] = (await send("POST", route, { reader: wanted.reader, left: { [partition]: [offset, offset + 1] }, whole: true })).items;
   if (!message) throw new Problem(404, { detail: "this message cannot be read now; it may have been deleted" });
   const { headers, header_count: all } = message;
   const columns = [["Header", ([name]) => preview(name)], ["Value", ([, value]) => preview(value)]];
@@ -64,23 +66,23 @@ async function open({ route, topic, write }, { partition, offset }) {
     document.querySelector("dialog").close();
     return write(message);
   };
-  show(`Partition ${partition}, offset ${offset}`,
+  show(`Partition ${partition}, offset ${offset}${wanted.reader ? `, as ${wanted.reader}` : ""}`,
     h("div.pager", {}, facts({ Time: `${time(message.timestamp)} (${message.timestamp})` }),
       copyButton("Copy message", () => jsonLine(topic.name, message)),
       write && !wasCut(message) && ![message.key, message.value].some((field) => field && isCut(field)) && fitsTheForm(message) && button("Produce a copy", again)),
     payload("Key", message.key),
-    payload("Value", message.value),
+    payload("Value", message.value, marker),
     all > 0 && table(columns, headers),
     headers.length < all && muted(`The first ${headers.length} of ${count(all)} headers.`));
 }
 
 // The list has only the beginnings of its messages, so they are fetched again, with the reader's masks.
-async function* whole(route, { key, text, field }, rows) {
+async function* whole(route, { key, text, field, reader }, rows) {
   for (const [partition, listed] of Map.groupBy(rows, (row) => row.partition)) {
     let offsets = listed.map((row) => row.offset).sort((a, b) => a - b);
     while (offsets.length) {
       const range = { left: { [partition]: [offsets[0], offsets.at(-1) + 1] }, limit: Math.min(offsets.length, WHOLE_AT_ONCE) };
-      const { items, left, unavailable } = await send("POST", route, { key, text, field, newest_first: false, whole: true, ...range });
+      const { items, left, unavailable } = await send("POST", route, { key, text, field, reader, newest_first: false, whole: true, ...range });
       if (unavailable[partition]) throw new Problem(503, { detail: `nothing was exported. Partition ${partition}: ${unavailable[partition]}` });
       yield* items.filter((message) => offsets.includes(message.offset));
       offsets = offsets.filter((offset) => offset >= left[partition]?.[0]);
@@ -113,29 +115,48 @@ function warnings({ unavailable, unreadable, undecoded }) {
   ];
 }
 
+function readerNotice(topic, name, { may_read: mayRead, masks, own_masks: own, imported }) {
+  const why = link("Why?", "denials", { principal: name, action: "consume", resource: `topic:${topic.name}` });
+  if (!mayRead) return notice("warn", `${name} may not read this topic at all. `, why);
+  const effect = imported ? "under the exporter's masks" : masks.length ? `masked by ${masks.join(", ")}` : "without masks";
+  return notice("accent", h("strong", {}, `Viewing as ${name}`), `, who reads this topic ${effect}. `,
+    own.length > 0 && `You see less, because you may not unmask ${own.join(", ")}. `, "This view is audited.");
+}
+
 // One search and its results. A new search gets a new element, so that a late answer changes nothing.
 class Results {
   element = h("div.view", { "aria-busy": true }, h("p.empty", {}, "Searching…"));
   rows = [];
   searched = 0;
 
-  constructor(topic, write, wanted, live) {
-    Object.assign(this, { topic, write, wanted, live, route: path`/topics/${topic.name}/search` });
+  constructor(topic, write, wanted, live, masks) {
+    Object.assign(this, { topic, write, wanted, live, masks, route: path`/topics/${topic.name}/${wanted.reader ? "search-as" : "search"}` });
     this.exports = Object.entries(FORMATS).map(([extension, { title }]) => button(`Export ${title}`, () => exportRows(this, extension)));
     this.more();
   }
 
   async ask(position, merge) {
-    let problem;
+    this.problem = null;
     try {
       this.last = await send("POST", this.route, { ...this.wanted, ...position });
       this.searched += this.last.searched;
       this.rows = merge(this.last);
     } catch (error) {
-      problem = failure(error);
+      this.problem = failure(error);
     }
-    refill(this.element, problem, this.last && this.render());
+    this.draw();
     this.element.ariaBusy = null;
+  }
+
+  draw() {
+    refill(this.element, this.problem, this.last && this.render());
+  }
+
+  // In another reader's view, only the masks that were applied are marked.
+  get marker() {
+    const { reader } = this.last;
+    const applied = (rule) => !reader || [...reader.masks, ...reader.own_masks].includes(rule.name);
+    return markerOf(this.masks.filter(applied));
   }
 
   more() {
@@ -155,7 +176,9 @@ class Results {
   }
 
   render() {
-    const { last, live, rows } = this;
+    const { last, live, rows, marker } = this;
+    const reader = last.reader && readerNotice(this.topic, this.wanted.reader, last.reader);
+    if (reader && !last.reader.may_read) return reader;
     const paused = last.paused_at != null;
     const status = [
       live && "Live",
@@ -171,9 +194,10 @@ class Results {
       ["Partition", (message) => message.partition],
       ["Time", (message) => time(message.timestamp), "short"],
       ["Key", (message) => preview(message.key), "clipped.key"],
-      ["Value", (message) => preview(message.value), "clipped"],
+      ["Value", (message) => preview(message.value, marker), "clipped"],
     ];
     return [
+      reader,
       warnings(last),
       live && footer,
       table(columns, rows, live ? "Waiting for messages…" : more ? "Nothing found so far." : "No messages found."),
@@ -189,9 +213,20 @@ export default function messages(page, topic, write) {
   const offset = field("Offset", "offset", { type: "number", min: 0, required: true, value: query.offset ?? 0 });
   const from = field("Time", "time", { type: "datetime-local", step: 1, required: true, value: query.time });
   const live = checkbox("Live", "live", query.live);
+  const viewAs = page.mayAlter && field("View as", "reader", { placeholder: "Yourself", title: "A user's name, or group:NAME", value: query.reader });
+  const masks = [];
   let results;
+  const summary = view(async () => {
+    const rules = await loadRules(page, topic);
+    if (masks.push(...masksOf(rules)) && results?.last) results.draw();
+    return maskSummary(topic, rules);
+  }, null);
 
   function search(values) {
+    const reader = values.reader?.trim().replace(/^(?!(user|group):)(?=.)/i, "user:") || undefined;
+    // Each request in another reader's view is audited, so that view does not poll.
+    showField(live, values.start === "newest" && !reader);
+    summary.hidden = !!reader;
     page.remember({ offset: "", time: "", live: "", ...values });
     const wanted = {
       newest_first: values.start === "newest",
@@ -201,8 +236,9 @@ export default function messages(page, topic, write) {
       key: values.key || null,
       text: values.text,
       field: values.field.trim(),
+      reader,
     };
-    results = new Results(topic, write, wanted, !!values.live);
+    results = new Results(topic, write, wanted, live.control.checked && !live.hidden, masks);
     fill(place, results.element);
   }
 
@@ -219,9 +255,9 @@ export default function messages(page, topic, write) {
     choice("Partition", "partition", [["", "All"], ...Array(topic.partitions).keys()], query.partition),
     field("Key", "key", { placeholder: "Exact key", value: query.key }),
     field("Field", "field", { placeholder: "status = paid", title: "A field of the value, one of = != < <= > >= ~, and a value", value: query.field }),
-    searchField(page, "Any text"), submit("Search"), live);
+    viewAs, searchField(page, "Any text"), submit("Search"), live);
   toolbar.addEventListener("change", (event) => event.target.matches("select, [type=checkbox]") && arrange());
   arrange();
   page.every(1, () => results?.follow());
-  return [toolbar, place];
+  return [toolbar, summary, place];
 }

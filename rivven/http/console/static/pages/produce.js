@@ -1,17 +1,19 @@
 // The form that produces one message.
 
 import { get, nullOn, path, Problem, send } from "../api.js";
-import { button, h, toast } from "../elements.js";
+import { button, fill, h, notice, toast } from "../elements.js";
 import { ask, checkbox, choice, field, showField } from "../forms.js";
 import { asText, bytesOf, coloured, compact, hexOf, indented, isText } from "../payload.js";
 
 const FORMATS = [["text", "Text"], ["json", "JSON"], ["hex", "Hex"], ["schema", "JSON, by a schema"]];
 
 // The newest schema of the topic's own subject, if it has one.
-async function newestSchema(name) {
+export async function newestSchema(name) {
   const newest = (await get("/subject", { name }).catch(nullOn(403, 404)))?.versions.find(({ deleted }) => !deleted);
   return newest && { name, ...newest, ...(await get("/subject/version", { name, version: newest.version })) };
 }
+
+export const schemaText = ({ type, text }) => h("pre", { tabindex: 0 }, type === "PROTOBUF" ? text : coloured(indented(text)));
 
 // A text area would change carriage returns, so only hex keeps them.
 function draftOf(field) {
@@ -28,11 +30,21 @@ function part(title, name, topic, schema, draft = {}) {
   const format = choice(`${title} format`, `${name}_format`, FORMATS, draft.format ?? (schema ? "schema" : "text"));
   const subject = field("Subject", `${name}_subject`, { required: true, value: draft.subject ?? `${topic}-${name}` });
   const version = field("Version", `${name}_version`, { type: "number", min: 1, placeholder: "Newest", value: draft.version });
-  const source = schema && h("details", {}, h("summary", {}, `${schema.name}, version ${schema.version} (${schema.type})`),
-    h("pre", { tabindex: 0 }, schema.type === "PROTOBUF" ? schema.text : coloured(indented(schema.text))));
-  const element = h("fieldset", { "aria-label": title, onchange: arrange }, text, h("div.fields", {}, format, subject, version), source);
+  const source = schema && h("details", {}, h("summary", {}, `${schema.name}, version ${schema.version} (${schema.type})`), schemaText(schema));
+  const problem = h("div.problem", {});
+  const sample = button(`Sample ${name}`, async () => {
+    fill(problem);
+    try {
+      text.control.value = (await get("/subject/sample", { name: subject.control.value, version: version.control.value })).text;
+      text.control.rows = Math.min(10, Math.max(text.control.rows, text.control.value.split("\n").length));
+    } catch (error) {
+      fill(problem, notice("bad", error.message));
+    }
+  });
+  const element = h("fieldset", { "aria-label": title, onchange: arrange }, text, h("div.fields", {}, format, subject, version, sample), problem, source);
   function arrange() {
     for (const each of [subject, version]) showField(each, format.control.value === "schema");
+    sample.hidden = subject.hidden;
     if (source) source.hidden = subject.hidden;
   }
   arrange();

@@ -5,7 +5,7 @@ import { count } from "../format.js";
 import { show } from "../forms.js";
 import { list, slice } from "../views.js";
 
-const spelled = ({ config }) => Object.entries(config).map(([name, value]) => `${name}: ${JSON.stringify(value)}`);
+export const spelled = ({ config }) => Object.entries(config).map(([name, value]) => `${name}: ${JSON.stringify(value)}`);
 const linesOf = (rule) => [`${rule.name}: ${rule.type}`, ...[`topics: ${JSON.stringify(rule.topics)}`, ...spelled(rule)].map((line) => `  ${line}`)];
 const textOf = (answer) => (answer?.rules ?? []).flatMap(linesOf).join("\n");
 

@@ -34,8 +34,9 @@ function written(setting) {
   return step ? `${number / step[0]}${step[1]}` : setting.value;
 }
 
-function shown(setting) {
-  if (withUnit(setting)) return [withUnit(setting), detail(setting.value === "-1" ? "-1" : `${setting.value} ${suffix(setting)}`)];
+export function shown(setting) {
+  const [rounded, exact] = [withUnit(setting), setting.value === "-1" ? "-1" : `${setting.value} ${suffix(setting)}`];
+  if (rounded) return [rounded, exact !== rounded && detail(exact)];
   return setting.value ? code(setting.value) : muted("empty");
 }
 

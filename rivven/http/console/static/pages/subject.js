@@ -1,9 +1,10 @@
 import { get } from "../api.js";
 import { difference, listing } from "../difference.js";
-import { badge, facts, h, heading, link, section, when } from "../elements.js";
-import { choice, filters } from "../forms.js";
-import { indented } from "../payload.js";
+import { badge, button, facts, h, heading, link, section, when } from "../elements.js";
+import { choice, filters, show } from "../forms.js";
+import { coloured, indented } from "../payload.js";
 import { list, slice, view } from "../views.js";
+import { editSchema } from "./subjects.js";
 
 // What makes one version differ from another, as lines.
 function textOf({ type, text, references, metadata, rule_set: rules }) {
@@ -18,7 +19,7 @@ function textOf({ type, text, references, metadata, rule_set: rules }) {
 export default async function subject(page) {
   const { query } = page;
   const { name } = query;
-  const { versions, compatibility, mode } = await get("/subject", { name });
+  const { versions, compatibility, mode, may_register: mayRegister } = await get("/subject", { name });
   const numbers = versions.map(({ version }) => version);
   const load = (version) => get("/subject/version", { name, version }).then(textOf);
   query.version ??= (versions.find(({ deleted }) => !deleted) ?? versions[0]).version;
@@ -38,8 +39,12 @@ export default async function subject(page) {
     ["Registered", (version) => when(version.created_ms), "short"],
     ["Difference", ({ version }) => changes(version), "short"],
   ], "No versions.");
+  const chosen = (route) => get(route, { name, version: query.version });
+  const sample = async () => show(`A sample value of version ${query.version}`, listing(coloured((await chosen("/subject/sample")).text)));
+  const edit = async () => editSchema({ name, ...(await chosen("/subject/version")) }, mayRegister);
   return [
-    heading(name, "A subject of the schema registry."),
+    heading(name, "A subject of the schema registry.",
+      button("Sample value", sample), mayRegister ? button("New version", edit, "primary") : button("Check a schema", edit)),
     h("div.card", {}, facts({ Compatibility: compatibility, Mode: mode })),
     filters(page, { restart: shown.reload },
       choice("Version", "version", numbers, query.version),

@@ -1,8 +1,15 @@
 import { get } from "../api.js";
-import { badge, heading, link, when } from "../elements.js";
+import { badge, button, heading, href, link, when } from "../elements.js";
 import { count } from "../format.js";
 import { filters, searchField } from "../forms.js";
 import { list } from "../views.js";
+import schemaForm from "./schema-form.js";
+
+// Opens the form, and then the version that it has registered.
+export async function editSchema(schema, mayRegister) {
+  const made = await schemaForm(schema, mayRegister);
+  if (made) location.hash = href("subject", { name: made.name, version: made.version });
+}
 
 export default function subjects(page) {
   const rows = list((part) => get("/subjects", { ...part, text: page.query.text }), [
@@ -14,7 +21,8 @@ export default function subjects(page) {
     ["Registered", ({ latest }) => when(latest.created_ms), "short"],
   ], "No subjects to show.");
   return [
-    heading("Schemas", "Open a subject to see its versions and what has changed between them."),
+    heading("Schemas", "Open a subject to see its versions and what has changed between them.",
+      page.me.writes_topics && button("Register a schema", () => editSchema({}, true), "primary")),
     filters(page, rows, searchField(page, "Part of a name")),
     rows,
   ];

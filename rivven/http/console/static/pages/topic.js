@@ -1,5 +1,5 @@
 import { get, path, send } from "../api.js";
-import { button, figures, h, heading, href, link, notice, toast } from "../elements.js";
+import { button, figures, h, heading, href, link, notice, tabBar, toast } from "../elements.js";
 import { count, counted, duration, messageCount, rate, retention, size } from "../format.js";
 import { ask, choice, field, show, showField } from "../forms.js";
 import { list, slice, view } from "../views.js";
@@ -8,6 +8,8 @@ import messages from "./messages.js";
 import partitions from "./partitions.js";
 import produce from "./produce.js";
 import settings from "./settings.js";
+import topicRules, { loadRules, maskSummary } from "./topic-rules.js";
+import topicSchema from "./topic-schema.js";
 
 const CUTS = [["latest", "All messages"], ["time", "Those before a time"], ["offset", "Those before an offset"]];
 
@@ -77,18 +79,19 @@ export default async function topic(page) {
   const write = may("WRITE") && changing((like) => produce(topic, like));
   const tabs = {
     messages: () => (topic.may.includes("READ") ? messages(page, topic, write) : refused(topic, "consume", "You may not read this topic.")),
+    schema: () => [view(async () => maskSummary(topic, await loadRules(page, topic)), null), view(() => topicSchema(topic, changing))],
+    ...(page.me.may.includes("DESCRIBE") && { rules: () => view(async () => topicRules(await get(`${route}/rules`))) }),
     consumers: () => groupList(page, name),
     partitions: () => [partitions(page, name), may("ALTER") && h("div", {}, button("Add partitions", changing(() => grow(topic, route))))],
     settings: () => (topic.settings ? settings(page, topic, route) : refused(topic, "describe", "You may not see these settings.")),
   };
   const current = Object.hasOwn(tabs, tab) ? tab : "messages";
-  const tabLink = (tab) => h("a", { href: href("topic", { name, tab }), "aria-current": tab === current && "page" }, tab);
   return [
     heading(name, `${counted(topic.partitions, "partition")}, ${counted(topic.copies, "replica")} of each`,
       write && button("Produce", () => write(), "primary"),
       may("DELETE") && [button("Delete messages", changing(() => trim(topic, route))), button("Delete topic", () => remove(topic, route, page.me.grace_ms))]),
     summary,
-    h("nav.tabs", { "aria-label": "Topic" }, Object.keys(tabs).map(tabLink)),
+    tabBar("Topic", "topic", { name }, Object.keys(tabs), current),
     tabs[current](),
   ];
 }
