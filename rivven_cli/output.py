@@ -88,16 +88,16 @@ def confirm(question: str, yes: bool) -> None:
     click.confirm(question, abort=True, err=True)
 
 
-def readable(name: str, value: Any) -> Any:
+def readable(name: str, value: Any, *, exact: bool = False) -> Any:
     """The value of the field `name` for a table: sizes, principals and quotas as commands take them."""
     if name in ("quotas", "used") and isinstance(value, Mapping):
-        return {quota_name(key): readable(key, inner) for key, inner in value.items()}
+        return {quota_name(key): readable(key, inner, exact=name == "quotas") for key, inner in value.items()}
     if name in _PRINCIPALS and isinstance(value, str):
         return re.sub("^(User|Group|Role):", lambda kind: kind[0].lower(), value)
     if _SIZE.fullmatch(name) and (number := re.fullmatch(r"([0-9]{1,19})(\.[0-9]+)?", str(value))):
         size = int(number[1])
-        # Settings come as text. People compare and copy them, so they are never rounded.
-        return size_text(size, exact=isinstance(value, str)) if size >= 1024 else value
+        # People compare and copy quotas and settings, so those are never rounded. Settings come as text.
+        return size_text(size, exact=exact or isinstance(value, str)) if size >= 1024 else value
     return value
 
 

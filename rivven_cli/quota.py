@@ -73,7 +73,7 @@ def list_(session: CliSession, output: str) -> None:
         {
             "entity": quota["key"],
             "quota": name,
-            "value": readable(name, value) if output == "table" else value,
+            "value": readable(name, value, exact=True) if output == "table" else value,
         }
         for quota in session.admin.listing(path("quotas"))
         for name, value in quota["values"].items()

@@ -171,7 +171,7 @@ def usage(session: CliSession, name: str, output: str) -> None:
             "name": each["name"],
             "what": quota_name(what),
             "used": readable(what, each["used"].get(what)),
-            "quota": readable(what, each["quotas"].get(what)),
+            "quota": readable(what, each["quotas"].get(what), exact=True),
         }
         for each in (found, *found.get("namespaces", ()))
         for what in each["used"] | each["quotas"]

@@ -74,7 +74,7 @@ def test_the_admin_api_is_found_for_a_user_without_rights(home, broker, stranger
     assert "admin.url" not in json.loads(refused.stdout)["settings"]
     found = json.loads(home.ok(*create, text=stranger.account.password))["settings"]["admin.url"]
     assert found.rpartition(":")[2] == broker.admin_url().rpartition(":")[2]
-    assert "User:mallory" in home.ok("whoami", "--profile", "here")
+    assert "user:mallory" in home.ok("whoami", "--profile", "here")
 
 
 @pytest.mark.slow
