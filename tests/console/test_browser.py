@@ -28,7 +28,8 @@ from tests.shipped import trail
 from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.browser import CHROMIUM, Browser
 from tests.shipped.connection import Account
-from tests.shipped.tenants import admin_of
+from tests.shipped.registry import user_with
+from tests.shipped.tenants import admin_of, rivven_as
 from tests.shipped.waiting import until
 
 pytestmark = [
@@ -734,3 +735,23 @@ def test_lists_are_sorted_and_things_deleted_after_a_question(console, kafka):
     console.go("topic?name=inventory")
     console.click("Delete topic")
     console.sees("It is being read by warehouse.")
+
+
+@pytest.mark.nightly
+def test_a_refused_producer_is_offered_produce(console, broker, kafka):
+    kafka.create_topic("returns", 1)
+    user = user_with(broker, {"topic:other": ["list"]})
+    assert rivven_as(broker, user, "produce", "returns", "one").returncode == 12
+    trail.wait_for(
+        broker,
+        lambda event: (
+            (event["action"], event["resource"]) == ("describe", "topic:returns")
+            and event["result"] == "denied"
+        ),
+    )
+    console.go("denials")
+    console.click("Why?", row="topic:returns")
+    console.sees("To produce", "To consume", "Only to see it")
+    command = next(text for text in console.texts(".card code") if text.startswith("rivven "))
+    rivven_as(broker, None, *command.split()[1:], check=True)
+    rivven_as(broker, user, "produce", "returns", "one", check=True)
