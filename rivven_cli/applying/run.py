@@ -35,13 +35,15 @@ _SIGNS = {"create": ("+", "green"), "change": ("~", "yellow"), "delete": ("-", "
 def exported(session: CliSession) -> dict[str, list[Members]]:
     site, found = ApplySite(session), {}
     for section, handler in SECTIONS.items():
+        # A root reader may be unable to list tenants, and a namespace administrator to list users.
+        above = section in ("tenants", "namespaces") or (section == "users" and "/" in site.realm)
         try:
+            if above and not (site.tenant and section == "tenants"):  # Asking leaves no denial.
+                site.require(site.tenant, "DESCRIBE" if site.tenant else "ALTER")
             found[section] = handler(site).exported()
         except ClientFailed as failure:
             if "no such page" in failure.reason:  # An older broker lacks this resource kind.
                 continue
-            # A root reader may be unable to list tenants, and a namespace administrator to list users.
-            above = section in ("tenants", "namespaces") or (section == "users" and "/" in site.realm)
             if failure.kind is not FailureKind.DENIED or not above:
                 raise
             warn(f"you may not list the {section}, so they are left out")
@@ -58,15 +60,18 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
 
 def _left_out(site: ApplySite) -> Iterator[str]:
     """Yields a description of each resource that an export cannot hold, if the caller may list it."""
-    lists = [(site.route(site.namespace, noun), text) for noun, text in _NOT_IN_FILES.items()]
-    lists.append((path("revocations"), "revocations of certificates and JWTs"))
+    lists = [(site.route(site.namespace, noun), text, "") for noun, text in _NOT_IN_FILES.items()]
+    lists.append((path("revocations"), "revocations of certificates and JWTs", "DESCRIBE"))
     if site.tenant:
-        lists.append((path("tenants", site.tenant, "idp-issuers"), "the identity provider {issuer}"))
-    for route, text in lists:
+        lists.append((path("tenants", site.tenant, "idp-issuers"), "the identity provider {issuer}", "ALTER"))
+    for route, text, needed in lists:
         with suppress(ClientFailed):  # An older node lacks the route.
+            if needed:
+                site.require(site.tenant, needed)
             yield from dict.fromkeys(text.format_map(each) for each in site.api.listing(route))
     if site.tenant:
         with suppress(ClientFailed):
+            site.require(site.tenant, "DESCRIBE")
             others = (each["name"] for each in site.api.listing(path("namespaces")))
             yield from (f"what is inside the namespace {name}" for name in others if name != site.namespace)
 
