@@ -435,7 +435,8 @@ class LogDirectory:
 
     def set_producer_expiration(self, expiration_ms: int) -> None:
         """Change producer.id.expiration.ms, from the next pass of retention on."""
-        self._context.limits = dataclasses.replace(self._context.limits, producer_expiration_ms=expiration_ms)
+        if (limits := self._context.limits).producer_expiration_ms != expiration_ms:
+            self._context.limits = dataclasses.replace(limits, producer_expiration_ms=expiration_ms)
 
     async def close(self, clean: bool = True) -> None:
         """Flush, save the state for a fast start, and release the lock. Without `clean`, only stop."""

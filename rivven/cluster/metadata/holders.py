@@ -57,8 +57,9 @@ class Holders:
                 self.by_topic.pop(topic_id, None)
             case NodeChanged(node) if self._seen.get(node.node_id) != (node.member, node.encrypts):
                 self._seen[node.node_id] = node.member, node.encrypts
-                for topic in topics.by_id.values():
-                    self._note(topic, topic.rows, nodes)
+                if topics.replica_counts[node.node_id]:  # A new node must not cost every node a full pass.
+                    for topic in topics.by_id.values():
+                        self._note(topic, topic.rows, nodes)
 
     def _note(self, topic: Topic, rows: Iterable[PartitionRow], nodes: Nodes) -> None:
         old = self.by_topic.get(topic.topic_id) or TopicHolders(topic.topic_id, key_names=())

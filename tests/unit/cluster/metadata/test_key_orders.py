@@ -72,6 +72,14 @@ def test_an_erasure_waits_for_all_who_ever_had_a_copy_and_names_those_who_left()
     assert ClusterErasure.of(order, world.image)[2:5] == ([b"pending", b"done"], [1], [2, 3])
 
 
+def test_a_node_that_joins_causes_no_pass_over_the_topics():
+    world = World()
+    topic_id = world.topic(1)
+    before = world.image.of(Holders).by_topic[topic_id]
+    world.image.apply(NodeChanged(Node(4, member_of(4, 9), "key", "a:1")))
+    assert world.image.of(Holders).by_topic[topic_id] is before
+
+
 def test_no_protection_stops_a_shredding():
     world = World()
     topic_id = world.topic(1)
