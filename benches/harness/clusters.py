@@ -1,4 +1,4 @@
-"""Three nodes of Rivven for the scenarios that measure it alone. Clients reach them without TLS."""
+"""A cluster of Rivven for the scenarios that measure it alone. Clients reach it without TLS."""
 
 from __future__ import annotations
 
@@ -69,7 +69,8 @@ class Nodes:
         def whole() -> bool:
             answer = client.call(ApiKey.METADATA, 12, m.MetadataRequest(topics=None), WAIT_SECONDS_MAX)
             rows = (row for topic in answer.topics for row in topic.partitions)
-            return len(answer.brokers) == 3 and all(len(r.isr_nodes) == len(r.replica_nodes) for r in rows)
+            synced = all(len(row.isr_nodes) == len(row.replica_nodes) for row in rows)
+            return synced and len(answer.brokers) == len(self.addresses)
 
         with self.client(via) as client:
             until(whole, 0.5)
@@ -123,9 +124,9 @@ class Nodes:
 
 
 @contextmanager
-def rivven_nodes(directory: Path) -> Iterator[tuple[Nodes, ShippedCluster]]:
+def rivven_nodes(directory: Path, size: int = 3) -> Iterator[tuple[Nodes, ShippedCluster]]:
     extra = {"authorization": {"super_users": ["User:admin", "User:ANONYMOUS"]}}
-    with ShippedCluster(directory, protocols=("plaintext",), extra=extra) as cluster:
+    with ShippedCluster(directory, size, protocols=("plaintext",), extra=extra) as cluster:
         addresses = {key: node.connection("plaintext").bootstrap for key, node in cluster.nodes.items()}
         nodes = Nodes(
             "Rivven", addresses, lambda n: cluster[n].pid, lambda n: cluster[n].kill(), cluster.start

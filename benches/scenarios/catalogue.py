@@ -27,6 +27,7 @@ from benches.scenarios import (
     bridges,
     clients,
     cluster_limits,
+    cluster_size,
     data_rules,
     fixture,
     growth,
@@ -152,6 +153,11 @@ class Scenarios:
         """10,000 partitions with three replicas."""
         if self._can_cluster():
             replication.at_scale(self._report, self._directory / "cluster-scale", self._seconds)
+
+    def cluster_size(self) -> None:
+        """3, 10 and 30 nodes, without topics and with 10,000."""
+        if self._can_cluster():
+            cluster_size.measure(self._report, self._directory / "cluster-size", 2 * self._seconds)
 
     def _can_cluster(self) -> bool:
         if not (built := importlib.util.find_spec("rivven_raft") is not None):
