@@ -38,7 +38,7 @@ tests:
 # A line, and what must be in its output; {name} is filled in by the test.
 LINES = [
     ("cluster describe", "controller"),
-    ("whoami", "User:admin"),
+    ("whoami", "user:admin"),
     ("bridge allow west --topics 'orders*' --region eu-west-1", "rivven-token:"),
     ("bridge consents", "eu-west-1"),
     ("bridge revoke west --yes", "revoked"),
@@ -47,7 +47,7 @@ LINES = [
     ("bench fetch --records 20000", "records_per_s"),
     ("bench latency --seconds 0.5", "received_ms"),
     ("bench connections --connections 3 --seconds 0.5", "requests_per_s"),
-    ("top --count 1 --interval 0.2", "User:admin"),
+    ("top --count 1 --interval 0.2", "user:admin"),
     (
         "profile create manual --bootstrap-server localhost:1 --admin-url= --user mina"
         " --password-file {password}",
@@ -131,7 +131,7 @@ LINES = [
     ("quota alter --user mina producer_byte_rate=1000000", "user=mina"),
     ("quota list", "mina"),
     ("quota delete --user mina producer_byte_rate", ""),
-    ("session list", "User:admin"),
+    ("session list", "user:admin"),
     ("session delete --principal user:admin --yes", "ended"),
     ("revocation create --certificate {certificate} --reason 'laptop lost'", ""),
     ("revocation list", "laptop lost"),
@@ -167,6 +167,10 @@ LINES = [
     ("audit verify {audit}", ""),
     ("config check {config}", ""),
     ("config describe {config}", "data_dir"),
+    ("debug log-level alter debug --for 1m", ""),
+    ("debug log-level list", "rivven"),
+    ("debug log-level reset", ""),
+    ("debug bundle", ""),
     ("config defaults", "listeners"),
     ("completion bash", "rivven"),
     ("tls init-ca --cn 'Manual CA' --dir {pki}", "Manual CA"),
