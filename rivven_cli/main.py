@@ -24,14 +24,13 @@ SECTIONS = {
         "produce": CommandPlace("rivven_cli.produce", "produce", "Write records to a topic."),
         "consume": CommandPlace("rivven_cli.consume", "consume", "Read records from topics."),
         "group": CommandPlace(
-            "rivven_cli.group", "group", "List, describe, reset and delete consumer groups."
+            "rivven_cli.group", "group", "Manage groups, and send dead letters back."
         ),
         "query": CommandPlace("rivven_cli.query", "query", "Run SQL in which topics are tables."),
         "schema": CommandPlace("rivven_cli.schema", "schema", "Create, check, describe and delete schemas."),
         "demo": CommandPlace("rivven_cli.demo", "demo", "Fill a development broker with examples."),
     },
     "Setup": {
-        "debug": CommandPlace("rivven_cli.debug", "debug", "Write a support bundle; change log levels."),
         "profile": CommandPlace("rivven_cli.profile", "profile", "Keep addresses and logins under names."),
         "config": CommandPlace("rivven_cli.config", "config", "Check and show configuration."),
         "apply": CommandPlace("rivven_cli.apply", "apply", "Make topics, users and rights match a file."),
@@ -45,6 +44,7 @@ SECTIONS = {
         "doctor": CommandPlace(
             "rivven_cli.doctor", "doctor", "Find out why a client cannot work, and the cure."
         ),
+        "debug": CommandPlace("rivven_cli.debug", "debug", "Write a support bundle; change log levels."),
         "top": CommandPlace("rivven_cli.top", "top", "Watch topics, groups with lag, and connections."),
         "bench": CommandPlace("rivven_cli.bench", "bench", "Measure what a cluster takes and gives."),
         "log": CommandPlace("rivven_cli.log", "log", "Verify and dump log files of a stopped broker."),
