@@ -70,7 +70,7 @@ class MessageQuery(Input):
 
 
 class ReaderQuery(MessageQuery):
-    reader: Name = Field(description="Whose masks apply beside the caller's: user:NAME or group:NAME.")
+    member: Name = Field(alias="reader", description="Whose masks also apply: user:NAME or group:NAME.")
 
 
 @dataclass(slots=True)
@@ -236,7 +236,7 @@ def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: Co
                 del running[who]
 
     async def search_as(call: AdminRequest) -> Raw:
-        view = rules.view_as(call, call.body.reader)
+        view = rules.view_as(call, call.body.member)
         call.outcome = {"may_read": view.may_read, "masks": view.masks, "own_masks": view.own_masks}
         query = call.body if view.may_read else call.body.model_copy(update={"left": {}})
         reader = {**call.outcome, "imported": view.imported}
@@ -259,6 +259,6 @@ def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: Co
             audited=DATA_RULE,
             action=VIEW_AS,
             target="topic:{topic}",
-            facts=lambda call: {"as": call.body.reader, **call.outcome},
+            facts=lambda call: {"as": call.body.member, **call.outcome},
         ),
     ]

@@ -63,6 +63,7 @@ WAYS = {
     ),
     "dead letter out": Way("rivven.features.dead_letters.sender"),
     "console search": Way("rivven.http.console.messages, POST /console/api/topics/{topic}/search"),
+    "console view as": Way("POST /console/api/topics/{topic}/search-as"),
     "cache get": Way(
         "rivven.features.caches.service, rivven.features.caches.index, GET /v1/caches/{cache}/{key}"
     ),
@@ -93,6 +94,7 @@ NO_WAYS = {
     " rivven.features.tenants.audit.topics,"
     " rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.trial",
+    "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
     "It is an ordinary client.": "rivven_cli.bench_sockets",
     "They name a topic, and neither take nor give a record.": (
         "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"
@@ -102,6 +104,7 @@ NO_WAYS = {
         " PUT /console/api/topics/{topic}/partitions, GET /console/api/topics/{topic}/messages/plan,"
         " DELETE /console/api/topics/{topic}/messages, GET /console/api/partitions,"
         " POST /v1/deleted-topics/{topic}/purge, GET /v1/topics/{topic}/masks,"
+        " GET /v1/topics/{topic}, PATCH /v1/topics/{topic}, DELETE /v1/topics/{topic},"
         " PUT /v1/groups/{id}/start-offsets,"
         " GET /console/api/groups, GET /console/api/group/plan, PUT /console/api/group/offsets"
     ),

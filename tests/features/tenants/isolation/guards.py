@@ -110,6 +110,7 @@ NO_GUARDS = {
     "translation is not None and not translation.owns(stored)": "It picks a cache entry for an import.",
     "filter(context.names.owns, ": "It keeps imports out of the used bytes. The listing has its own guard.",
     "owned = self._rules_of(topic), call.owns(topic)": "It tells a scan that it reads an import.",
+    "if call.owns(topic) else rules.masks": "It tells the route about masks that the topic is an import.",
     "if call.owns(self._stored):": "It tells a cache that it is an import. Its fetch is masked either way.",
     "not context.names.owns(stored)": "It tells a bridge that it reads an import, which it may not copy.",
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
