@@ -13,6 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from rivven.config.problems import ConfigError
+from rivven.config.wording import from_msgspec
 from rivven_connect.config import TransformTrust
 from rivven_keys.files import KeyFileRefused, check_directory_of
 from rivven_keys.wasm_signatures import (
@@ -88,7 +89,9 @@ class Pins:
             else:
                 self._known = _RunnerState(os.urandom(8).hex())
                 self._save()
-        except (OSError, KeyFileRefused, msgspec.DecodeError) as error:
+        except msgspec.DecodeError:
+            raise ConfigError.of("transforms.state_dir", f"{self.path}: the file is damaged") from None
+        except (OSError, KeyFileRefused) as error:
             raise ConfigError.of("transforms.state_dir", f"{self.path}: {error}") from None
         self.runner = self._known.runner
         """The runner's id. It survives restarts, so a new process fences the old one's transaction."""
@@ -112,7 +115,9 @@ class Pins:
                     verify_statement(statement, "deployment", self._keys()), SignedDeployment
                 )
             except msgspec.ValidationError as error:
-                raise SignatureRefused(f"this runner cannot read the deployment: {error}") from None
+                path, reason = from_msgspec(error)
+                where = ".".join(map(str, path))
+                raise SignatureRefused(f"this runner cannot read the deployment: {where} {reason}") from None
             if found.cluster_id != self._cluster_id:
                 raise SignatureRefused("the deployment is meant for another cluster")
             if found.tenant != self._realm:

@@ -160,6 +160,8 @@ def guard_quotas(site: ApplySite, planned: Mapping[ThingKey, PlannedChange]) -> 
                 added.setdefault(name, Counter()).update(counts)
     for realm, more in added.items():
         try:
+            if site.tenant:  # Asking leaves no denial.
+                site.require(site.tenant, "DESCRIBE")
             found = site.api.get(site.route(realm))
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.SETTINGS):

@@ -34,6 +34,7 @@ from rivven_cli.output import warn
 from rivven_client import topics, trials
 from rivven_client.admin import path
 from rivven_client.failures import ClientFailed, NotAllowed
+from rivven_client.own_rights import may
 from rivven_client.quorum import current_admin
 
 _THROTTLE = ".replication.throttled."
@@ -169,7 +170,9 @@ class TopicHandler(Handler):
             names = (f"{name[:240]}{number}" if number else name for number in count())
             free = next(each for each in names if collision_key(each) not in taken)
             with suppress(NotAllowed):
-                self._create(replace(change, key=change.key._replace(name=free)), site.namespace, trial=True)
+                if may(site.session.connection, "create", f"topic:{free}"):
+                    elsewhere = replace(change, key=change.key._replace(name=free))
+                    self._create(elsewhere, site.namespace, trial=True)
 
     def _check_login(self, realm: str) -> None:
         tenant = realm.partition("/")[0]

@@ -203,6 +203,16 @@ def test_an_export_leaves_no_denial(broker, rivven, place):
     assert denials(broker, rivven, user) == []
 
 
+def test_apply_by_a_namespaces_user_leaves_no_denial(broker, rivven, tmp_path):
+    alice, name = make_tenant(broker, "applier").account(), fresh("applier")
+    made = json.loads(rivven("user", "create", name, "--generate", "-o", "json", by=alice))
+    rivven("role", "grant", "admin", f"user:{name}", by=alice)
+    (tmp_path / "topics.yaml").write_text("topics: [{name: orders}]")
+    rivven("apply", "-f", "topics.yaml", by=(user := Account(f"{name}@applier/prod", made["password"])))
+    rivven("role", "revoke", "admin", f"user:{name}", by=alice)
+    assert denials(broker, rivven, user) == []
+
+
 def consumer(broker, user, topic):
     servers, tls = broker.connection().bootstrap, TLS(ca=broker.pki.ca)
     return sync.Consumer(
