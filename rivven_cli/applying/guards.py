@@ -161,7 +161,7 @@ def guard_quotas(site: ApplySite, planned: Mapping[ThingKey, PlannedChange]) -> 
     for realm, more in added.items():
         try:
             if site.tenant:  # Asking leaves no denial.
-                site.require(site.tenant, "DESCRIBE")
+                site.require(realm, "DESCRIBE")
             found = site.api.get(site.route(realm))
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.SETTINGS):
