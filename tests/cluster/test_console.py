@@ -88,8 +88,8 @@ def test_the_console_of_one_node_covers_the_cluster(tmp_path):
         mask = {"name": "cards", "topics": [topic], "type": "MaskField", "config": {"fields": ["card"]}}
         until(lambda: web_of(cluster[2]).ask("PUT", "/v1/rules", {"rules": [mask]}).status == 200)
         # Each leader withholds its record from that reader, because it is not JSON.
-        until(lambda: admin.found(topic, reader=f"user:{account.user}") == [])
-        assert len(admin.found(topic, reader="user:admin")) == 3
+        until(lambda: admin.found(topic, member=f"user:{account.user}") == [])
+        assert len(admin.found(topic, member="user:admin")) == 3
 
         elsewhere = Visitor(web_of(cluster[3]).as_user(account))
         assert elsewhere.cookie["Cookie"].partition("=")[0] != reader.cookie["Cookie"].partition("=")[0]

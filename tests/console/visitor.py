@@ -29,7 +29,7 @@ class Visitor:
         return self.do("GET", route, **query)
 
     def pages(self, topic: str, **wanted: object):
-        route = "search-as" if "reader" in wanted else "search"
+        route = "search-as" if "member" in wanted else "search"
         while wanted.get("left") != {}:
             page = self.do("POST", f"/topics/{topic}/{route}", **wanted)
             assert not page["unavailable"] and not page["unreadable"], page

@@ -70,7 +70,7 @@ class MessageQuery(Input):
 
 
 class ReaderQuery(MessageQuery):
-    member: Name = Field(alias="reader", description="Whose masks also apply: user:NAME or group:NAME.")
+    member: Name = Field(description="Whose masks also apply: user:NAME or group:NAME.")
 
 
 @dataclass(slots=True)

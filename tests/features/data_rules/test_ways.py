@@ -336,7 +336,7 @@ def console_view_as(w):
     for viewer, reader in (people, people[::-1]):
         visitor = Visitor(web_of(w.home.broker).as_user(viewer))
         for at, topic in enumerate(topics):
-            found[at] += CARD * len(visitor.found(topic, text=CARD.decode(), reader=f"user:{reader.user}"))
+            found[at] += CARD * len(visitor.found(topic, text=CARD.decode(), member=f"user:{reader.user}"))
     return found
 
 

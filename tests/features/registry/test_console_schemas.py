@@ -222,9 +222,9 @@ def test_a_namespace_has_its_own_ids_and_an_import_those_of_the_exporter(broker,
     assert zeta.get("/topics/theirs/rules") == {"items": [], "imported": True, "problem": None}
     assert zeta.get("/topics/orders/rules")["items"] == []
     zeta.do("POST", "/acls", principal="user:bea", permission="allow", action="consume", resource="topic:*")
-    assert decoded(values(zeta, "theirs", reader="user:bea")[0]) == {"acme": 0}
+    assert decoded(values(zeta, "theirs", member="user:bea")[0]) == {"acme": 0}
     for stranger in ("user:bea", "user:bea@zeta/prod", "user:admin"):
-        assert values(Visitor(webs["acme"]), "orders", reader=stranger) == []
+        assert values(Visitor(webs["acme"]), "orders", member=stranger) == []
 
 
 def test_a_view_as_another_reader_has_the_masks_of_both(broker, kafka):
@@ -254,8 +254,8 @@ def test_a_view_as_another_reader_has_the_masks_of_both(broker, kafka):
 
     viewer = people["viewer"]
     for name in ("viewer", "mailer", "plain"):
-        assert page(owner, reader=f"user:{name}")["items"] == page(people[name])["items"] != []
-    both = page(viewer, reader="user:mailer")
+        assert page(owner, member=f"user:{name}")["items"] == page(people[name])["items"] != []
+    both = page(viewer, member="user:mailer")
     assert both["items"] == page(people["plain"])["items"]
     assert (both["reader"]["masks"], both["reader"]["own_masks"]) == (["card"], ["mail"])
     for wanted in (
@@ -265,16 +265,16 @@ def test_a_view_as_another_reader_has_the_masks_of_both(broker, kafka):
         {"key": "ada"},
         {"text": "withheld"},
     ):
-        assert owner.found("orders", **wanted) and not viewer.found("orders", reader="user:mailer", **wanted)
+        assert owner.found("orders", **wanted) and not viewer.found("orders", member="user:mailer", **wanted)
     assert viewer.found("orders", text=CARD)
-    nothing = page(owner, reader="user:blind")
+    nothing = page(owner, member="user:blind")
     assert not nothing["reader"]["may_read"] and nothing["items"] == []
     for name, reader, status in [
         ("plain", "user:viewer", 403),
         ("blind", "user:plain", 403),
         ("viewer", "x", 422),
     ]:
-        assert people[name].ask("POST", "/topics/orders/search-as", reader=reader).status == status
+        assert people[name].ask("POST", "/topics/orders/search-as", member=reader).status == status
 
     listed = [(each["fields"], each["masks_caller"]) for each in viewer.get("/topics/orders/rules")["items"]]
     assert listed == [([["card"]], False), ([["to", "*", "mail"]], True)]
@@ -326,8 +326,8 @@ def test_a_view_as_another_reader_stays_within_the_scope_of_a_token(broker, admi
     scope = ["topic:orders:consume", "cluster:alter"]
     token = admin.do("POST", "/v1/tokens", name="viewing", scope=scope)["token"]
     scoped = Visitor(replace(web_of(broker), authorization=f"Bearer {token}"))
-    assert decoded(values(scoped, "orders", reader="user:admin")[0])["card"] == "****1111"
-    assert scoped.ask("POST", "/topics/payments/search-as", reader="user:admin").status == 403
+    assert decoded(values(scoped, "orders", member="user:admin")[0])["card"] == "****1111"
+    assert scoped.ask("POST", "/topics/payments/search-as", member="user:admin").status == 403
 
 
 def test_masked_fields_are_listed_on_each_path_of_a_schema(broker):

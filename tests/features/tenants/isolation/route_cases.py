@@ -231,7 +231,7 @@ CASES = {
     "PATCH /console/api/topics/{topic}": {"name": "retention.ms", "value": "800000"},
     "DELETE /console/api/topics/{topic}": {},
     "POST /console/api/topics/{topic}/search": {"field": "{name}"},
-    "POST /console/api/topics/{topic}/search-as": {"field": "{name}", "reader": "user:{name}"},
+    "POST /console/api/topics/{topic}/search-as": {"field": "{name}"},
     "GET /console/api/topics/{topic}/rules": {},
     "POST /console/api/topics/{topic}/messages": {
         "value": {"text": "{name}"},

@@ -58,7 +58,7 @@ function payload(title, field, marker) {
 }
 
 async function open({ route, topic, write, wanted, marker }, { partition, offset }) {
-  const [message] = (await send("POST", route, { reader: wanted.reader, left: { [partition]: [offset, offset + 1] }, whole: true })).items;
+  const [message] = (await send("POST", route, { member: wanted.member, left: { [partition]: [offset, offset + 1] }, whole: true })).items;
   if (!message) throw new Problem(404, { detail: "this message cannot be read now; it may have been deleted" });
   const { headers, header_count: all } = message;
   const columns = [["Header", ([name]) => preview(name)], ["Value", ([, value]) => preview(value)]];
@@ -66,7 +66,7 @@ async function open({ route, topic, write, wanted, marker }, { partition, offset
     document.querySelector("dialog").close();
     return write(message);
   };
-  show(`Partition ${partition}, offset ${offset}${wanted.reader ? `, as ${wanted.reader}` : ""}`,
+  show(`Partition ${partition}, offset ${offset}${wanted.member ? `, as ${wanted.member}` : ""}`,
     h("div.pager", {}, facts({ Time: `${time(message.timestamp)} (${message.timestamp})` }),
       copyButton("Copy message", () => jsonLine(topic.name, message)),
       write && !wasCut(message) && ![message.key, message.value].some((field) => field && isCut(field)) && fitsTheForm(message) && button("Produce a copy", again)),
@@ -77,12 +77,12 @@ async function open({ route, topic, write, wanted, marker }, { partition, offset
 }
 
 // The list has only the beginnings of its messages, so they are fetched again, with the reader's masks.
-async function* whole(route, { key, text, field, reader }, rows) {
+async function* whole(route, { key, text, field, member }, rows) {
   for (const [partition, listed] of Map.groupBy(rows, (row) => row.partition)) {
     let offsets = listed.map((row) => row.offset).sort((a, b) => a - b);
     while (offsets.length) {
       const range = { left: { [partition]: [offsets[0], offsets.at(-1) + 1] }, limit: Math.min(offsets.length, WHOLE_AT_ONCE) };
-      const { items, left, unavailable } = await send("POST", route, { key, text, field, reader, newest_first: false, whole: true, ...range });
+      const { items, left, unavailable } = await send("POST", route, { key, text, field, member, newest_first: false, whole: true, ...range });
       if (unavailable[partition]) throw new Problem(503, { detail: `nothing was exported. Partition ${partition}: ${unavailable[partition]}` });
       yield* items.filter((message) => offsets.includes(message.offset));
       offsets = offsets.filter((offset) => offset >= left[partition]?.[0]);
@@ -130,7 +130,7 @@ class Results {
   searched = 0;
 
   constructor(topic, write, wanted, live, masks) {
-    Object.assign(this, { topic, write, wanted, live, masks, route: path`/topics/${topic.name}/${wanted.reader ? "search-as" : "search"}` });
+    Object.assign(this, { topic, write, wanted, live, masks, route: path`/topics/${topic.name}/${wanted.member ? "search-as" : "search"}` });
     this.exports = Object.entries(FORMATS).map(([extension, { title }]) => button(`Export ${title}`, () => exportRows(this, extension)));
     this.more();
   }
@@ -177,7 +177,7 @@ class Results {
 
   render() {
     const { last, live, rows, marker } = this;
-    const reader = last.reader && readerNotice(this.topic, this.wanted.reader, last.reader);
+    const reader = last.reader && readerNotice(this.topic, this.wanted.member, last.reader);
     if (reader && !last.reader.may_read) return reader;
     const paused = last.paused_at != null;
     const status = [
@@ -236,7 +236,7 @@ export default function messages(page, topic, write) {
       key: values.key || null,
       text: values.text,
       field: values.field.trim(),
-      reader,
+      member: reader,
     };
     results = new Results(topic, write, wanted, live.control.checked && !live.hidden, masks);
     fill(place, results.element);
