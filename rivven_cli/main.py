@@ -23,9 +23,7 @@ SECTIONS = {
         ),
         "produce": CommandPlace("rivven_cli.produce", "produce", "Write records to a topic."),
         "consume": CommandPlace("rivven_cli.consume", "consume", "Read records from topics."),
-        "group": CommandPlace(
-            "rivven_cli.group", "group", "Manage groups, and send dead letters back."
-        ),
+        "group": CommandPlace("rivven_cli.group", "group", "Manage groups, and send dead letters back."),
         "query": CommandPlace("rivven_cli.query", "query", "Run SQL in which topics are tables."),
         "schema": CommandPlace("rivven_cli.schema", "schema", "Create, check, describe and delete schemas."),
         "demo": CommandPlace("rivven_cli.demo", "demo", "Fill a development broker with examples."),
