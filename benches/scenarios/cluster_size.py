@@ -23,6 +23,7 @@ TOPICS, TOPICS_PER_REQUEST = 10_000, 500
 CHANGES = 50
 PAUSE_SECONDS = 0.1
 SETTLE_SECONDS = 3.0
+RESTART_SECONDS_MAX = 300
 
 Figures = dict[str, str]
 
@@ -35,6 +36,7 @@ def measure(report: Report, directory: Path, seconds: float) -> None:
             empty[size] = _idle(cluster, seconds) | _delays(clients)
             filling = _fill(cluster, clients[0])
             full[size] = filling | _idle(cluster, seconds) | _delays(clients) | _lose_controller(cluster)
+            full[size] |= _restart(cluster)
         tables = _table("a new cluster", empty), _table(f"with {TOPICS:,} topics", full)
         report.section("cluster size", "\n\n".join(tables))
 
@@ -134,3 +136,14 @@ def _lose_controller(cluster: ShippedCluster) -> Figures:
         "the same just after the controller is killed, ms": f"{1000 * delay:,.0f}",
         "running nodes that were ever fenced": str(len(fenced)),
     }
+
+
+def _restart(cluster: ShippedCluster) -> Figures:
+    for node_id in list(cluster.running):
+        cluster[node_id].kill()
+    began = time.monotonic()
+    for node in cluster.nodes.values():
+        node.spawn()
+    for node in cluster.nodes.values():
+        node.wait_until_ready(RESTART_SECONDS_MAX)
+    return {"all ready after all were killed, s": f"{time.monotonic() - began:.0f}"}

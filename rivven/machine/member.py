@@ -231,7 +231,7 @@ class RaftMember:
             return None
         try:
             result = step(*arguments)
-            self._runner.lead(self._node.deciding_term)
+            self._runner.lead(self._node.deciding_term, woken=step == self._turn)
             if self._node.has_ready:
                 self._wake()
         except (Exception, Panic) as error:  # noqa: BLE001

@@ -148,14 +148,17 @@ class ReplicatedRunner(Generic[M]):
         """Start notifying listeners after the journal's load. `wake_member` must lead to `propose`."""
         self._wake_member = wake_member
 
-    def lead(self, term: int | None) -> None:
+    def lead(self, term: int | None, *, woken: bool = True) -> None:
         """Note the term in which this node may decide, if there is one, and prepare for it.
 
         A large state is copied over many calls, or the new leader would be silent long enough to be deposed.
-        Nobody decides meanwhile, so the state does not change.
+        Nobody decides meanwhile, so the state does not change. The copy goes on only when the member was
+        `woken`, because one turn of the loop may bring a message from every node.
         """
         if term != self._applied_term or self._wake_member is None:
             self._speculative = self._copying = None
+        elif self._copying is not None and not woken:
+            self._wake_member()
         elif self._speculative is None and not self._decided and not self._proposed:
             machine, rest = self._copying or (self._factory(), iter(self.committed.snapshot()))
             events = list(islice(rest, LOAD_SLICE))

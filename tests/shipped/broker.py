@@ -283,17 +283,17 @@ class ShippedBroker:
     def _write_config(self) -> None:
         self.config_path.write_text(yaml.safe_dump(self._config))
 
-    def wait_until_ready(self) -> None:
+    def wait_until_ready(self, seconds: float = START_SECONDS_MAX) -> None:
         """Wait for the ready file and remember the addresses in it."""
         assert self._process is not None
-        deadline = time.monotonic() + START_SECONDS_MAX
+        deadline = time.monotonic() + seconds
         while not self._ready_path.exists():
             if self._process.poll() is not None:
                 code, self._process = self._process.returncode, None
                 raise BrokerDidNotStart(f"exit code {code}: {self.tail()}")
             if time.monotonic() > deadline:
                 self.kill()
-                raise BrokerDidNotStart(f"no ready file after {START_SECONDS_MAX} s: {self.tail()}")
+                raise BrokerDidNotStart(f"no ready file after {seconds} s: {self.tail()}")
             time.sleep(_POLL_SECONDS)
         self.ready = json.loads(self._ready_path.read_text())
 

@@ -43,6 +43,9 @@ DEAD_SECONDS = LEASE_SECONDS + 0.1
 VOTER_GONE_SECONDS = 600.0
 PREFERRED_SECONDS = 300.0
 """How long a node must have been up before it is elected as preferred leader again."""
+FENCES_AT_ONCE = 3
+"""Each fence passes over all partitions. A controller that fenced a whole restarted cluster in one step would
+be silent long enough to be deposed, and so would each successor."""
 MOVES_AT_ONCE = 16
 ELECTIONS_AT_ONCE = 500
 
@@ -121,6 +124,8 @@ class Supervisor:
             else:
                 listened = now - listening_since > GRACE_SECONDS
                 for node in self._nodes:
+                    if len(self._heartbeats.fencing) >= FENCES_AT_ONCE:
+                        break
                     if node.alive and self._heartbeats.fencing.get(node.node_id) != node.epoch:
                         self._check_session(node, now, listened=listened)
                 self._keep_voters(listened=listened)

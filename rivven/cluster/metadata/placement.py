@@ -214,9 +214,10 @@ class _Draft:
         """Applies `decide` to a node's partitions, or to all. Equal partition states are decided once."""
         decided: dict[tuple[PartitionRow, PartitionRules], PartitionRow] = {}
         for topic in self.topics.by_id.values():
-            rules = self._rules_of(topic.configs)
+            rules = None
             for index, row in enumerate(topic.rows):
                 if node_id is None or node_id in row.replicas:
+                    rules = rules or self._rules_of(topic.configs)
                     new = decided.get((row, rules)) or decided.setdefault((row, rules), decide(row, rules))
                     if new != row:
                         self._rows.setdefault(topic.topic_id, {})[index] = new

@@ -99,6 +99,18 @@ async def test_all_addresses_change_and_the_one_that_is_named_starts_last(world)
     await world.whole()
 
 
+@pytest.mark.slow
+@simulated
+async def test_many_lost_nodes_are_fenced_a_few_at_a_time(world):
+    await world.grow(NODES)
+    leader, commits = world.leader, []
+    leader.log.on_commit.append(lambda _events: commits.append(world.loop.now))
+    for host in learners(world):
+        host.kill()
+    await world.until(lambda: leader.image.nodes.alive == leader.voters)
+    assert max(Counter(commits).values()) <= 3
+
+
 def creation(world, name):
     return CreateTopic(name, UUID(int=world.random.getrandbits(128), version=4), 1)
 
