@@ -13,7 +13,6 @@ from typing import IO, Any
 
 import click
 
-from rivven import __version__
 from rivven.text import json_text
 from rivven_cli.debug_nodes import DebugNodes
 from rivven_cli.exits import CommandFailed, Exit
@@ -33,6 +32,8 @@ def check_target(file: str) -> None:
 
 def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, bytes]]:
     """Returns the summary, and the archive's files by name. Raises ClientFailed if the caller is denied."""
+    from rivven import __version__
+
     answers, failures = nodes.ask("diagnostics")
     for failure in failures.values():
         if failure.kind is FailureKind.DENIED and not answers:

@@ -15,7 +15,7 @@ import click
 from rivven.text import cell
 from rivven_cli.amounts import Time
 from rivven_cli.live_sessions import LiveSessions
-from rivven_cli.output import output_option, show_next, show_rows
+from rivven_cli.output import output_option, readable, show_next, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed
 
@@ -145,7 +145,7 @@ def _drawn(view: dict[str, Any], rows_max: int) -> Group:
                 no_wrap=True,
             )
         for row in view[name][:rows_max]:
-            table.add_row(*(Text(cell(_text(row[column]))) for column in columns))
+            table.add_row(*(Text(cell(_text(readable(column, row[column])))) for column in columns))
         parts.append(table)
     return Group(*parts)
 

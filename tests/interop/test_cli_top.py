@@ -67,7 +67,7 @@ def test_a_screen_that_q_ends(broker: ShippedBroker, topic: str, tmp_path: Path)
     ) as process:
         os.close(theirs)
         shown = b""
-        while not (topic.encode() in shown and b"User:admin" in shown):
+        while not (topic.encode() in shown and b"user:admin" in shown):
             assert select.select([ours], [], [], SECONDS_MAX)[0], shown
             shown += os.read(ours, 65_536)
         os.write(ours, b"q")

@@ -173,7 +173,7 @@ async def test_hooks_may_use_the_consumer(login, topic):
 
 async def test_failures_say_what_to_do(login, topic, broker):
     async with Producer(**login) as producer:
-        with pytest.raises(Refused, match="Unknown partition"):
+        with pytest.raises(Refused, match="there is no such partition"):
             await producer.send(topic, b"x", partition=9)
         with pytest.raises(Refused, match="too large"):
             await producer.send(topic, bytes(2_000_000))

@@ -524,6 +524,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "42209",
             "bytes",
         ),
+        L("parts of a sample value", "schemas.sampling:_STEPS_MAX", "the console offers no sample"),
         L("name of a subject", "features.registry.request:SUBJECT_BYTES_MAX", "42208", "bytes"),
         L("versions of a subject", "cluster.metadata.registry.subjects:SUBJECT_VERSIONS_MAX", "42202"),
         L(
@@ -688,7 +689,7 @@ LIMITS: Final[dict[str, tuple[Limit, ...]]] = {
             "the series that was idle longest is dropped",
         ),
         L(
-            "topics in the metrics by topic, of the root and of all tenants",
+            "topics that one scrape names for the root, and as many for the tenants",
             "telemetry.topic_metrics:TOPICS_SHOWN_MAX",
             "the smaller and quieter ones count as `(others)`",
         ),

@@ -9,7 +9,6 @@ import asyncio
 import base64
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import Any, Protocol
 
 from rivven.clock import Clock
@@ -147,7 +146,7 @@ class MetadataService:
 
     async def submit(self, command: Any) -> Any:
         """Decide and commit one of `metadata.commands`; returns its reply or raises RivvenError."""
-        return await self._submitted(command)
+        return await self._timed(self._submitted(command))
 
     async def rehearse(self, command: Any, now_ms: int) -> Any:
         """Returns or raises what `submit` would, and commits nothing."""
@@ -158,21 +157,20 @@ class MetadataService:
     async def submit_all(self, commands: Sequence[Any]) -> list[Any]:
         """Decides commands in order, and commits them together. Returns each one's reply or exception."""
         futures = [self._submitted(command) for command in commands]
-        return await asyncio.gather(*futures, return_exceptions=True)
+        return list(await self._timed(asyncio.gather(*futures, return_exceptions=True))) if futures else []
 
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
         if isinstance(command, CreateTopic | CreatePartitions) and self.disk_is_full():
             refused: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
             refused.set_exception(DiskFull())
             return refused
-        began, reply = self._clock.monotonic(), self._runner.submit(command)
-        if not reply.done():
-            reply.add_done_callback(partial(self._answered, began))
-        return reply
+        return self._runner.submit(command)
 
-    def _answered(self, began: float, reply: asyncio.Future[Any]) -> None:
-        if not reply.cancelled() and reply.exception() is None:
-            self.commit_timed(self._clock.monotonic() - began)
+    async def _timed(self, commit: asyncio.Future[Any]) -> Any:
+        began = self._clock.monotonic()
+        reply = await commit
+        self.commit_timed(self._clock.monotonic() - began)
+        return reply
 
     def partition_count(self, name: str) -> int:
         """How many partitions a topic has, 0 if there is no such topic."""

@@ -9,6 +9,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 # Offline tools and the server itself; passwords.py and actions.py take only rules and words.
 MAY_IMPORT_THE_BROKER = {
+    "debug_bundle.py",
     "entry.py",
     "hints.py",
     "actions.py",

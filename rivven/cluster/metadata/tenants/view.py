@@ -92,6 +92,9 @@ class RealmMetadata(MetadataService):
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
         return self.root._submitted(self._for_the_root(command))
 
+    async def _timed(self, commit: asyncio.Future[Any]) -> Any:
+        return await self.root._timed(commit)
+
     def _for_the_root(self, command: Any) -> Any:
         # `InitialiseCluster` changes nothing. Handlers send it to bring this node up to date.
         if isinstance(command, (*_WITH_STORED_NAMES, InitialiseCluster)):
