@@ -13,6 +13,7 @@ from confluent_kafka import KafkaException, Message, TopicPartition
 from rivven_client.connection import Connection
 from rivven_client.consuming import END_FETCH_WAIT_MS, END_TIMEOUT_S, NO_GROUP
 from rivven_client.failures import ClientFailed, FailureKind, Refused, from_kafka_error
+from rivven_client.topics import partition_numbers
 
 Ranges = dict[int, range]
 """The offsets to read, by partition."""
@@ -93,6 +94,7 @@ class RangeReader:
         if connection.refusal() or quiet_s > connection.timeout_s:
             connection.check()
         if quiet_s > max(END_TIMEOUT_S, connection.timeout_s):
+            partition_numbers(connection, topic)  # Buffered records may have hidden the start of an outage.
             raise ClientFailed(f"{topic}: no record came, though the end is not reached", FailureKind.TIMEOUT)
 
 

@@ -264,6 +264,7 @@ def test_errors_are_in_our_words(broker, rivven, topic):
     https = broker.admin_url().removeprefix("https://")
     errors = [
         rivven("produce", topic, "x", "-p", "7", code=Exit.NOT_FOUND),
+        rivven("produce", topic, "x", by=user_with(broker, {"topic:*": ["consume"]}), code=Exit.DENIED),
         rivven("group", "reset-offsets", "g", "--to-latest", "-y", by=nobody, code=Exit.DENIED),
         rivven(*listed, settings="sasl.password=wrong", code=Exit.AUTHENTICATION),
         rivven(*listed, settings="ssl.ca.location=.", code=Exit.AUTHENTICATION),
@@ -276,4 +277,4 @@ def test_errors_are_in_our_words(broker, rivven, topic):
         rivven("authz", "explain", "--action", "x" * 5000, "--resource", "cluster", code=Exit.REFUSED),
     ]
     foreign = r"Local:|Broker:|KafkaError|in state|/bootstrap|worker|routines|\.c:|Errno|property|should|POLL"
-    assert [error for error in errors if re.search(foreign, error)] == []
+    assert [error for error in errors if re.search(foreign + "|PID", error)] == []
