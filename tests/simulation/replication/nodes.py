@@ -246,6 +246,9 @@ class World:
     def now_ms(self):
         return 1_800_000_000_000 + int(self.loop.now * 1000)
 
+    def expiry_ms(self):
+        return self.now_ms()
+
     def monotonic(self):
         return self.loop.now
 

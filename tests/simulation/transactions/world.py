@@ -191,6 +191,9 @@ class World:
             runner.run(self.history())
         return sum(attempt.committed for attempt in self.attempts.values())
 
+    def expiry_ms(self):
+        return self.now_ms()
+
     def monotonic(self):
         return self.loop.time()
 
