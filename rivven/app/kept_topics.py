@@ -16,6 +16,7 @@ from rivven.cluster.metadata.commands import PurgeTopic
 from rivven.cluster.metadata.kept_topics import crowded_out, oldest_first
 from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
 from rivven.cluster.metadata.topics import KeptTopic, Topic
+from rivven.core.ages import Ages
 from rivven.errors import RivvenError
 from rivven.log.removal import DELETED_SUFFIX
 from rivven.protocol.namespaces import local, realm_of
@@ -36,6 +37,7 @@ class GracePeriods:
 
     def __init__(self, s: Services) -> None:
         self._s = s
+        self._ages = Ages(s.clock)
         self._version: object = None
         self._kept: list[tuple[Topic, KeptTopic]] = []
         self._crowded: tuple[Topic, str] | None = None
@@ -56,9 +58,11 @@ class GracePeriods:
         if self._version != (version := (image.topics_version, image.realms.layout_version)):
             self._version, self._kept = version, oldest_first(image)
             self._crowded = crowded_out(image, [topic for topic, _ in self._kept])
+        # Every node watches the ages, because any may become the controller.
+        ages = self._ages.of((kept.deleted_ms for _, kept in self._kept), s.clock.expiry_ms())
         if s.membership is None or s.membership.controller == s.metadata.node_id:
-            now_ms = s.clock.now_ms()
-            if due := [topic for topic, kept in self._kept if kept.until_ms <= now_ms]:
+            due = [t for t, kept in self._kept if ages[kept.deleted_ms] >= kept.until_ms - kept.deleted_ms]
+            if due:
                 for topic in due:
                     await self._purge(topic, "its grace period is over", logging.INFO)
                 return True

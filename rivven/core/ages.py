@@ -1,0 +1,43 @@
+"""Tells how old stored dates certainly are, although a wrong clock may have written them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from rivven.clock import Clock
+
+BACK_MS = 10_000
+"""A clock that is further behind the latest time that was reached has been set back."""
+
+
+class Ages:
+    """Watches a changing set of dates. Ask it regularly, and always about all of them.
+
+    A date in the future, or one that was written after the clock was set back, ages on the monotonic clock
+    from its first sight. No date is corrected, because the present clock may be the wrong one.
+    """
+
+    __slots__ = ("_asked_at", "_clock", "_doubted", "_reached_ms")
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._asked_at = clock.monotonic()
+        self._reached_ms = 0
+        self._doubted: dict[int, tuple[float, bool]] = {}
+        """By date: when it was first seen, and whether it may be too early."""
+
+    def of(self, dates: Iterable[int], expiry_ms: int) -> dict[int, int]:
+        """Returns the least age of each date, in milliseconds."""
+        now_ms, now = self._clock.now_ms(), self._clock.monotonic()
+        set_back = now_ms < self._reached_ms - BACK_MS
+        new_ms = now_ms - 1000 * (now - self._asked_at) - BACK_MS
+        ages, doubted = {}, {}
+        for date in dates:
+            ages[date] = expiry_ms - date
+            if date in self._doubted or date > now_ms or (set_back and date >= new_ms):
+                seen_at, early = doubted[date] = self._doubted.get(date, (now, date <= now_ms))
+                watched_ms = round(1000 * (now - seen_at))
+                ages[date] = watched_ms if early else max(watched_ms, ages[date])
+        self._doubted, self._asked_at = doubted, now
+        self._reached_ms = max(self._reached_ms, min(now_ms, expiry_ms))
+        return ages

@@ -1,0 +1,50 @@
+"""The age of a stored date, when the clock is wrong now or was wrong at the writing."""
+
+import pytest
+
+from rivven.core.ages import Ages
+from tests.unit.clock import ManualClock, WanderingClock
+
+DAY_MS = 86_400_000
+
+
+class Watch:
+    def __init__(self):
+        self.world = ManualClock(1000 * DAY_MS)
+        self.clock = WanderingClock(self.world)
+        self.ages = Ages(self.clock)
+        self.ages.of((), self.clock.expiry_ms())
+
+    def after(self, ms, date):
+        self.world.ms += ms
+        return self.ages.of([date], min(self.world.ms, self.clock.now_ms()))[date]
+
+
+def test_a_date_ages_with_the_time_that_was_certainly_reached():
+    watch = Watch()
+    date = watch.clock.now_ms()
+    watch.clock.leap(8 * DAY_MS)
+    assert watch.after(500, date) == 500
+    assert watch.ages.of([date], 0)[date] < 0
+
+
+@pytest.mark.parametrize("leap_ms", [8 * DAY_MS, -8 * DAY_MS])
+def test_a_date_from_a_wrong_clock_ages_from_its_first_sight(leap_ms):
+    watch = Watch()
+    watch.clock.leap(leap_ms)
+    date = watch.clock.now_ms()
+    watch.after(0, date)
+    watch.clock.mend()
+    assert watch.after(0, date) == 0
+    assert watch.after(DAY_MS, date) == DAY_MS
+    assert watch.after(8 * DAY_MS, date) == 9 * DAY_MS
+
+
+def test_a_right_date_keeps_its_age_through_a_clock_that_was_behind():
+    watch = Watch()
+    date = watch.clock.now_ms()
+    assert watch.after(DAY_MS, date) == DAY_MS
+    watch.clock.leap(-8 * DAY_MS)
+    assert watch.after(0, date) == 0
+    watch.clock.mend()
+    assert watch.after(500, date) == DAY_MS + 500
