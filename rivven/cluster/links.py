@@ -13,6 +13,7 @@ from msgspec import MsgspecError, Struct, msgpack
 
 from rivven.cluster.metadata.disks import BalanceState, Disks
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.log.sync_times import SyncDelay
 
 T = TypeVar("T")
 
@@ -162,6 +163,7 @@ class QuorumMember(Struct, frozen=True):
     clock_offset_ms: int
     """How far the node's clock is ahead of the controller's."""
     disk_full: bool = False
+    sync_delay: SyncDelay | None = None
 
 
 class Quorum(Struct, frozen=True):
@@ -172,6 +174,8 @@ class Quorum(Struct, frozen=True):
     committed: int
     members: tuple[QuorumMember, ...]
     balance: BalanceState = BalanceState()
+    voters_max: int = 3
+    """The controller's `cluster.voters`. An older controller does not tell."""
 
 
 class Membership(Protocol):
@@ -211,6 +215,10 @@ class Membership(Protocol):
     @property
     def voters(self) -> list[int]:
         """The node ids of the Raft voters, as far as this node knows."""
+        ...
+
+    def sync_delay(self, node_id: int) -> SyncDelay | None:
+        """Returns what a node's heartbeats say of its disk. None if this node gets none: only voters do."""
         ...
 
     async def disks(self) -> Disks:

@@ -18,6 +18,7 @@ from typing import Protocol
 
 from rivven.log.descriptors import with_retries
 from rivven.log.files import Files, start_write_back
+from rivven.log.sync_times import SyncTimes
 from rivven.log.threads import Job, Threads
 
 _log = logging.getLogger("rivven.log")
@@ -89,6 +90,7 @@ class Committer:
         on_failed: Callable[[OSError], None],
         on_round: Callable[[int, float], None] | None = None,
         notes: RoundNotes | None = None,
+        monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self._files = files
         self._root = root
@@ -96,6 +98,7 @@ class Committer:
         self._on_failed = on_failed
         self._on_round = on_round
         self._notes = notes
+        self.times = SyncTimes(monotonic)
         self.worker = threads.worker("commit")
         files.watch(root)
         self._dirty: dict[Syncable, None] = {}
@@ -154,6 +157,7 @@ class Committer:
         for member in members:
             member.begin_sync(plan)
         self.running = True
+        self.times.begin("round")
         self.covers_all = len(plan.files) + len(plan.directories) >= SYNCFS_FROM
         if plan.ends and self._notes is not None:
             self._notes.move(plan.ends)
@@ -189,6 +193,7 @@ class Committer:
     ) -> None:
         self.running = False
         self.covers_all = False
+        self.times.end("round")
         if self._on_round is not None:
             self._on_round(files, seconds)
         if error is None and self.failure is not None:

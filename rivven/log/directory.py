@@ -153,7 +153,7 @@ class LogDirectory:
         def failed(error: OSError) -> None:
             directory._failed(error)
 
-        committer = Committer(files, path, threads, failed, events.commit_round, state.ends)
+        committer = Committer(files, path, threads, failed, events.commit_round, state.ends, clock.monotonic)
         keeper.attach(committer)
         if opener is None:
             opener = ThreadBatchOpener(threads)

@@ -22,6 +22,7 @@ from rivven.cluster.membership.roster import NodeRoster, hello_of
 from rivven.cluster.metadata.nodes import node_of
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidRequest, RivvenError
+from rivven.log.sync_times import SyncDelay
 
 _log = logging.getLogger("rivven.cluster")
 
@@ -29,10 +30,12 @@ HEARTBEAT_SECONDS = 0.4
 LEASE_SECONDS = 1.0
 DEAF_BEATS = 10
 """After this many confirmed heartbeats without a Raft message, this node counts as unreachable."""
+DELAY_KNOWN_SECONDS = 2.0
+"""How long a heartbeat's report on the disk holds. A node that has fallen silent since has another fault."""
 
 
 class NodeHeartbeat(Struct, frozen=True):
-    """A heartbeat request. `applied` is the sender's applied Raft index, or -1 if Raft cannot reach it."""
+    """A heartbeat request. `applied` is the sender's applied Raft index, or -1 to let its session end."""
 
     epoch: int
     counter: int
@@ -43,6 +46,8 @@ class NodeHeartbeat(Struct, frozen=True):
     leaving: bool = False
     """Asks the controller to fence the sender, which is shutting down and could not submit `FenceNode`."""
     disk_full: bool = False
+    sync_delay: SyncDelay | None = None
+    """None from an older node."""
 
 
 class HeartbeatAnswer(Struct, frozen=True):
@@ -85,6 +90,7 @@ class Heartbeats:
         self._clock = clock
         self._tasks = tasks
         self.heard: dict[int, ReceivedHeartbeat] = {}
+        self._sync_delays: dict[int, tuple[float, SyncDelay | None]] = {}
         self.fencing: dict[int, int] = {}
         """By node id: the node epoch that this controller is in the process of fencing."""
         self._lease = _Sent()
@@ -112,14 +118,35 @@ class Heartbeats:
         clock = self._clock
         return clock.monotonic() < at + LEASE_SECONDS and clock.now_ms() <= now_ms + LEASE_SECONDS * 1000
 
+    def sync_delay(self, node_id: int) -> SyncDelay | None:
+        """Returns what a node has just reported of its disk, even if it is fenced, or None."""
+        at, delay = self._sync_delays.get(node_id, (-math.inf, None))
+        return delay if self._clock.monotonic() - at < DELAY_KNOWN_SECONDS else None
+
     def send(
-        self, epoch: int, counter: int, *, leaving: bool = False, disk_full: bool = False
+        self,
+        epoch: int,
+        counter: int,
+        *,
+        leaving: bool = False,
+        disk_full: bool = False,
+        sync_delay: SyncDelay | None = None,
+        renewing: bool = True,
     ) -> list[asyncio.Task[None]]:
         status = self._log.member.status()
         voters = set(map(node_of, status.voters))
-        applied, proof = -1 if self._deaf() else self._log.applied_index, self._roster.proof(counter)
+        applied = -1 if self._deaf() or not renewing else self._log.applied_index
+        proof = self._roster.proof(counter)
         heartbeat = NodeHeartbeat(
-            epoch, counter, applied, self._clock.now_ms(), self._links.secret_ids, proof, leaving, disk_full
+            epoch,
+            counter,
+            applied,
+            self._clock.now_ms(),
+            self._links.secret_ids,
+            proof,
+            leaving,
+            disk_full,
+            sync_delay,
         )
         # A sole voter also sends to the learners, so that another node remembers its counter.
         nodes = voters.union(map(node_of, status.learners)) if voters == {self._node_id} else voters
@@ -187,6 +214,7 @@ class Heartbeats:
 
     def _note(self, node_id: int, heartbeat: NodeHeartbeat) -> bool:
         node = self._log.committed.image.nodes.by_id.get(node_id)
+        self._sync_delays[node_id] = self._clock.monotonic(), heartbeat.sync_delay
         if node is None or heartbeat.epoch < node.epoch:
             return False
         heard = self.heard.setdefault(node_id, ReceivedHeartbeat(heartbeat))

@@ -63,6 +63,7 @@ class MemberFile:
         self.state = MemberState() if found is None else json.decode(found[1], type=MemberState)
         self.durable_counter = self.state.counter
         self.saving = False
+        self.sync_times = directory.committer.times
         self._failure: str | None = None
         self._worker = directory.threads.worker("member")  # Commit rounds must not wait for this file.
 
@@ -81,6 +82,7 @@ class MemberFile:
         counter, content = self.state.counter, framed_file.encode(_MAGIC, _VERSION, json.encode(self.state))
         write = partial(framed_file.replace, self._directory.files, self._path, content)
         self.saving = True
+        self.sync_times.begin(MEMBER_NAME)
         try:
             await on_worker(self._directory.threads, self._worker, write)
         except OSError as error:
@@ -89,6 +91,7 @@ class MemberFile:
             raise
         finally:
             self.saving = False
+            self.sync_times.end(MEMBER_NAME)
         self.durable_counter = counter
 
     def close(self) -> None:

@@ -28,6 +28,7 @@ from rivven.config.cluster import ClusterConfig
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
+from rivven.log.sync_times import SyncDelay
 
 if TYPE_CHECKING:
     from rivven.cluster.membership.balancer import Balancer
@@ -38,7 +39,8 @@ COUNTER_SECONDS = 1.0
 CUT_OFF_SECONDS = 2.0
 ISOLATED_SECONDS = 10.0
 HUNG_BEATS = 25
-"""A node stops its heartbeats when one disk write outlasts this many, so that its partitions fail over."""
+"""A node lets its session end when one disk write outlasts this many heartbeats, so that its partitions fail
+over. The heartbeats go on, so that the others know why."""
 LEAVE_SECONDS = 3.0
 """How long a stopping node waits for the controller. The last nodes of a cluster to stop have none."""
 
@@ -109,6 +111,9 @@ class NodeMembership:
     @property
     def voters(self) -> list[int]:
         return sorted(map(node_of, self._log.member.status().voters))
+
+    def sync_delay(self, node_id: int) -> SyncDelay | None:
+        return self._heartbeats.sync_delay(node_id)
 
     async def unheard(self) -> list[int]:
         return await self._propagation.unheard()
@@ -220,9 +225,14 @@ class NodeMembership:
         began, hung = self._clock.monotonic(), 0
         while True:
             hung = hung + 1 if self._file.saving else 0
-            if hung < HUNG_BEATS:
-                self._heartbeats.send(self.epoch, self._file.durable_counter, disk_full=self._file.disk_full)
-            elif hung == HUNG_BEATS:
+            self._heartbeats.send(
+                self.epoch,
+                self._file.durable_counter,
+                disk_full=self._file.disk_full,
+                sync_delay=self._file.sync_times.delay(),
+                renewing=hung < HUNG_BEATS,
+            )
+            if hung == HUNG_BEATS:
                 _log.error("the disk does not answer: this node gives up its leaderships until it does")
             await asyncio.sleep(HEARTBEAT_SECONDS)
             before = self.isolated

@@ -107,9 +107,12 @@ class Supervisor:
                     heard.heartbeat.secret_ids if heard else (),
                     heard.clock_offset_ms if heard else 0,
                     heard is not None and heard.heartbeat.disk_full,
+                    self._heartbeats.sync_delay(node_of(member)),
                 )
             )
-        return Quorum(self._log.leader, status.term, status.commit, tuple(members))
+        return Quorum(
+            self._log.leader, status.term, status.commit, tuple(members), voters_max=self._config.voters
+        )
 
     # -- nodes -----------------------------------------------------------------------------------------------
 
@@ -142,6 +145,8 @@ class Supervisor:
         elif listened and behind > max(DEAD_SECONDS, self._config.session_timeout_secs):
             slow = silent < LEASE_SECONDS
             reason = "it does not keep up with the metadata" if slow else f"no heartbeat for {silent:.0f} s"
+            if (delay := self._heartbeats.sync_delay(node.node_id)) and delay.ms:
+                reason = "its disk does not answer" if delay.hanging else f"its disk is slow, and {reason}"
         else:
             return
         _log.warning("fencing node %d: %s", node.node_id, reason)

@@ -198,6 +198,31 @@ async def test_a_node_whose_disk_hangs_is_fenced_until_it_answers(world):
     await world.whole()
 
 
+@simulated
+async def test_the_controller_knows_that_a_disk_hangs_for_as_long_as_it_hears_the_node(world):
+    hosts = await world.grow(3)
+
+    async def reported(host):
+        quorum = await next(other for other in hosts if other is not host).membership.quorum()
+        return next(member.sync_delay for member in quorum.members if member.node_id == host.id)
+
+    for host in (next(host for host in hosts if host is not world.leader), world.leader):
+        host.process.disk_hangs = True
+        await fenced(world, host, 40)
+        await world.wait(30)
+        assert (await reported(host)).hanging
+        assert any(f"fencing node {host.id}: its disk does not answer" in line for line in world.story)
+        assert host.id not in world.leader.image.nodes.alive
+        world.cut(host)
+        await world.wait(3)
+        assert await reported(host) is None
+        world.cuts.clear()
+        host.process.disk_hangs = False
+        await world.whole()
+        await world.wait(12)
+        assert (await reported(host)).ms == 0
+
+
 # -- starts --------------------------------------------------------------------------------------------------
 
 
