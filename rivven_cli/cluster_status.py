@@ -42,6 +42,16 @@ _OF_NODES = {
     "waiting": ("node {id} waits for approval, with key {fingerprint}", "rivven cluster admit {id}"),
     "replaced": ("node {id} was replaced", "start it with: rivven cluster join"),
 }
+_OF_DISKS = {
+    "slow": (
+        "the disk of node {id} is slow: a sync takes {seconds:.1f} s",
+        "see its device, and what else uses that",
+    ),
+    "hanging": (
+        "the disk of node {id} hangs: a sync has not returned for {seconds:.0f} s",
+        "see its device and the kernel's log; the node goes on by itself once the disk answers",
+    ),
+}
 _OF_PARTITIONS = {
     "offline": (
         "partitions without a leader",
@@ -53,6 +63,11 @@ _OF_PARTITIONS = {
     "stranded": (
         "partitions that cannot leave a drained node",
         "add or start a node, or keep fewer replicas: rivven topic alter NAME --replication-factor N",
+    ),
+    "bear_fewer": (
+        "topics that bear fewer losses than the cluster",
+        "wait for their replicas, lower their min.insync.replicas, or:"
+        " rivven topic alter NAME --replication-factor {voters}",
     ),
     "few_copies": (
         "topics with fewer than three replicas",
@@ -91,11 +106,17 @@ def status(session: CliSession, wait: bool, nodes: int | None, within: float | N
     if nodes is not None and not wait:
         raise click.UsageError("--nodes goes with --wait.")
     found = _whole(session, nodes or 1, within) if wait else fetch(session)
-    notes = [{"problem": problem, "next": step} for problem, step in advice(found, _others(session, found))]
+    others = _others(session, found)
+    found["nodes"] = [_with_own_disk(node, others) for node in found["nodes"]]
+    notes = [{"problem": problem, "next": step} for problem, step in advice(found, others)]
     if output != "table":
         show_one(output, found | {"advice": notes})
         return
     facts = {key: found[key] for key in ("cluster_id", "whole", "level", "partitions")}
+    if found.get("bears_losses") is not None:
+        facts["bears_losses"] = found["bears_losses"]
+        if found["bear_fewer"]["count"]:
+            facts["topics_that_bear_fewer"] = listed(**found["bear_fewer"])
     if (balance := found.get("balance")) and balance["state"] != "off":
         facts["balance"] = balance["state"]
     show_one(output, facts)
@@ -130,6 +151,16 @@ def _others(session: CliSession, found: Status) -> NodeFinder | None:
         node["id"] for node in found["nodes"] if node["state"] in ("silent", "down") and node["version"]
     ]
     return NodeFinder(session.admin, found, unheard) if unheard else None
+
+
+def _with_own_disk(node: dict[str, Any], others: NodeFinder | None) -> dict[str, Any]:
+    """Adds what a node says of its own disk, if no heartbeat has told."""
+    if others is None or node.get("disk") or node["id"] not in others.statuses:
+        return node
+    own: Status = next(
+        (each for each in others.statuses[node["id"]]["nodes"] if each["id"] == node["id"]), {}
+    )
+    return node | {key: own[key] for key in ("disk", "sync_ms") if key in own}
 
 
 def node_in(found: Status, node_id: int) -> dict[str, Any]:
@@ -183,14 +214,19 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         for node in nodes
         if node.get("disk_full")
     ]
+    lagging = {node["id"]: node for node in nodes if node.get("disk") in _OF_DISKS}
+    for number, node in lagging.items():
+        problem, step = _OF_DISKS[node["disk"]]
+        yield problem.format(id=number, seconds=node["sync_ms"] / 1000), step
+    hanging = [number for number, node in lagging.items() if node["disk"] == "hanging"]
     if not found["clustered"]:
-        if not found["whole"]:
+        if not found["whole"] and not hanging:
             yield "the data directory or a partition is offline", "see the broker's log"
         yield from full
         yield "this is a single node", "to grow it, add the section cluster to its configuration"
         return
     if not found["quorum"]:
-        yield _without_quorum(found, others)
+        yield _without_quorum(found, others, hanging)
         if others is not None and any(seen["quorum"] for seen in others.statuses.values()):
             yield from full
             return  # A node that is cut off has a stale view, so advise no repairs from it.
@@ -200,12 +236,16 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         if others is not None and state in ("silent", "down") and node["id"] in others.statuses:
             # A node that is only slow has a quorum. Replacing its disk would help in neither case.
             state = "silent" if others.statuses[node["id"]]["quorum"] else "cut off"
+        # A hanging disk costs a node its quorum too. One with a slow disk has to be cut off for that.
+        if node["id"] in hanging or (node["id"] in lagging and state in ("silent", "down")):
+            continue
         if state in _OF_NODES:
             problem, step = _OF_NODES[state]
             yield problem.format(**node), step.format(**node)
     for key, (problem, step) in _OF_PARTITIONS.items():
-        if found.get(key, {}).get("count"):
-            yield f"{problem}: {listed(**found[key])}", step
+        repeats = key == "bear_fewer" and found.get(key) == found.get("few_copies")
+        if found.get(key, {}).get("count") and not repeats:
+            yield f"{problem}: {listed(**found[key])}", step.format(voters=len(found.get("voters", ())))
     if (balance := found.get("balance")) and balance["state"] in _OF_BALANCING:
         yield (
             f"automatic balancing is {balance['state']}: {balance['reason']}",
@@ -214,7 +254,7 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
     yield from _upkeep(nodes, found["level"])
 
 
-def _without_quorum(found: Status, others: NodeFinder | None) -> tuple[str, str]:
+def _without_quorum(found: Status, others: NodeFinder | None, hanging: list[int]) -> tuple[str, str]:
     """Returns the problem and advice for a lost quorum. Recovery beside a live majority would split the
     cluster, so it is advised only if most voters do not answer."""
     own, by_id = found["node_id"], {node["id"]: node for node in found["nodes"]}
@@ -223,16 +263,22 @@ def _without_quorum(found: Status, others: NodeFinder | None) -> tuple[str, str]
         return problem, "see `rivven cluster status`"
     if majority := sorted(key for key, seen in others.statuses.items() if seen["quorum"]):
         url = next((by_id[key]["admin"] for key in majority if by_id.get(key, {}).get("admin")), "URL")
+        cause, mend = ("its disk hangs", "disk") if own in hanging else ("it is cut off", "network")
         return (
-            f"node {own} has no quorum because it is cut off, and its view is outdated;"
+            f"node {own} has no quorum because {cause}, and its view is outdated;"
             f" the cluster goes on with {_named(majority)}",
-            f"mend its network, and meanwhile ask another: rivven --admin-url {url} cluster status",
+            f"mend its {mend}, and meanwhile ask another: rivven --admin-url {url} cluster status",
         )
     # A node that refuses the login or the certificate is running, so it does not count as silent.
     silent = [key for key, failure in others.missing.items() if failure.kind in _NO_ANSWER]
     voters = found.get("voters") or list(by_id)
     if 2 * len(set(voters).difference(silent)) > len(voters):
         running = sorted(set(voters).difference(silent))
+        if 2 * len(set(running).difference(hanging)) <= len(voters):
+            return (
+                f"{problem}; most voters run, but too many wait for their disks",
+                f"mend the disk of {_named(hanging)}",
+            )
         return (
             f"{problem}; most voters run ({_named(running)}),"
             " but are cut off from each other or hold an election",
@@ -289,6 +335,7 @@ def _row(node: dict[str, Any], leader: int | None) -> dict[str, Any]:
     if node.get("beside") is not None:
         role = f"beside {node['beside']}"
     marks = [mark for mark, key in (("draining", "draining"), ("disk-full", "disk_full")) if node.get(key)]
+    marks += [f"disk-{node['disk']}"] if node.get("disk") in _OF_DISKS else []
     clients = list(node.get("clients", {}).values())
     state = ",".join([node["state"], *marks])
     return node | {"role": role, "state": state, "replicas": node["copies"], "clients": clients}

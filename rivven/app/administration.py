@@ -124,6 +124,7 @@ class Administration:
             certificates=s.tls.server_chains,
             endpoints=s.network.endpoints,
             disk_full=lambda: not s.replicas.directory.accepting,
+            sync_delay=lambda: s.replicas.directory.committer.times.delay(),
         )
         services = AdminServices(
             broker=view,

@@ -17,6 +17,7 @@ from rivven.identity.services import AuthenticationServices
 from rivven.identity.sessions import Sessions
 from rivven.identity.token_service import TokenService
 from rivven.keys.secrets import SecretService
+from rivven.log.sync_times import SyncDelay
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
@@ -63,6 +64,7 @@ class BrokerView(Struct, frozen=True):
     endpoints: Callable[[], Mapping[str, tuple[str, int]]]
     """Returns the advertised host and port by listener name."""
     disk_full: Callable[[], bool]
+    sync_delay: Callable[[], SyncDelay]
 
 
 class AuditServices(Struct, frozen=True):

@@ -9,23 +9,27 @@ export const usedPart = ({ total, free }) => (total > 0 ? 1 - free / total : 0);
 export const percent = (part) => `${Math.round(part * 100)}%`;
 export const diskLimits = { high: DISK_WARNING, low: DISK_WARNING, optimum: 0 };
 
-export const healthFigures = ({ whole, nodes, partitions, under_replicated }) => ({
+export const healthFigures = ({ whole, nodes, clustered, bears_losses, partitions, under_replicated }) => ({
   Health: whole ? "Healthy" : "Degraded",
   "Nodes up": `${nodes.filter((node) => node.state === "up").length} of ${nodes.length}`,
+  ...(clustered && bears_losses != null && { "Losses it bears": count(bears_losses) }),
   Partitions: count(partitions),
   "Under-replicated": count(under_replicated.count),
 });
 
 export function troubles(cluster) {
   const affected = (tone, title, { count, names }) => count > 0 && notice(tone, `${title}: ${names.slice(0, 8).join(", ")}`, count > 8 && " and more");
-  const absent = cluster.nodes.filter(({ state }) => state === "down" || state === "silent").map(({ id }) => id);
+  const absent = cluster.nodes.filter(({ state, disk }) => (state === "down" || state === "silent") && disk !== "hanging").map(({ id }) => id);
   return [
     !cluster.quorum && notice("bad", `There is no quorum at node ${cluster.node_id}. Nothing can be changed here, and this page may be outdated. Try another node.`),
     absent.length > 0 && notice("bad", `Not up: node ${absent.join(", ")}.`),
     cluster.nodes.filter((node) => node.disk_full).map((node) => notice("bad", `The disk of node ${node.id} is full. It takes no records.`)),
+    cluster.nodes.filter(({ disk }) => disk === "hanging").map(({ id }) => notice("bad", `The disk of node ${id} hangs.`)),
+    cluster.nodes.filter(({ disk }) => disk === "slow").map(({ id, sync_ms }) => notice("warn", `The disk of node ${id} is slow. A sync takes ${count(sync_ms)} ms.`)),
     affected("bad", "Without a leader", cluster.offline),
     affected("warn", "Under-replicated", cluster.under_replicated),
     affected("warn", "Moves that wait for a node", cluster.stalled),
+    affected("", "Topics that bear fewer losses than the cluster", cluster.bear_fewer),
     affected("", "Moving", cluster.moving),
     cluster.balance?.state === "blocked" && notice("warn", `Automatic balancing is blocked: ${cluster.balance.reason}`),
   ];

@@ -14,6 +14,7 @@ from rivven.cluster.metadata.nodes import ClusterChanged
 from rivven.cluster.metadata.placement import RecoverCluster
 from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata
+from rivven.log.sync_times import SyncDelay
 from rivven_cli.cluster_status import advice
 from rivven_client.failures import ClientFailed, FailureKind
 from tests.unit.cluster.metadata.controller import Controller
@@ -46,8 +47,13 @@ class World(Controller):
     async def quorum(self):
         return Quorum(1, 1, 10, tuple(self.members))
 
+    def sync_delay(self, node_id):
+        return None
+
     async def status(self):
-        broker = SimpleNamespace(cluster_id="c", node_id=1, version="1", started_at_ms=0)
+        broker = SimpleNamespace(
+            cluster_id="c", node_id=1, version="1", started_at_ms=0, sync_delay=SyncDelay
+        )
         return (await cluster_status.routes(broker, self, self)[0].handler(CALL)).model_dump()
 
 
