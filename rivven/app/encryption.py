@@ -27,7 +27,7 @@ from rivven.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
 from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.held_topics import TracesOf
-from rivven.keys.key_file import KeyFileRefused, PrivateOsFiles, make_directory
+from rivven.keys.key_file import KeyFileRefused, make_directory
 from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store
 from rivven.keys.keyring_file import KEYRING_NAME, open_keyring
 from rivven.keys.loader import load_provider
@@ -84,6 +84,7 @@ class Encryption:
         opened: OpenedKeys,
         secrets: Secrets,
         topic_keys: TopicKeys,
+        files: Files,
         *,
         journal_was_sealed: bool,
         copies: StoreCopies,
@@ -98,7 +99,7 @@ class Encryption:
         self.journal_was_sealed = journal_was_sealed
         self.known_keys = KnownKeys(opened.provider)
         self.key_names: KeyNames = self.known_keys
-        self.files = ErasureFiles(PrivateOsFiles(), opened.store)
+        self.files = ErasureFiles(files, opened.store)
         self.signing = ErasureSigning(secrets, os.urandom)
 
     def journal_key(self) -> JournalKey:
@@ -213,7 +214,7 @@ async def open_encryption(
         raise refusal(settings, error) from None
     _log.info("keys: provider %s, metadata key under %s", provider.name, opened.metadata_key.kek_id)
     copies = StoreCopies(config.storage.remote)
-    return Encryption(settings, opened, secrets, topic_keys, journal_was_sealed=marked, copies=copies)
+    return Encryption(settings, opened, secrets, topic_keys, files, journal_was_sealed=marked, copies=copies)
 
 
 def open_keys(

@@ -108,8 +108,10 @@ class Services:
         pool = partial(WorkerPool, start_failed=metrics.worker_start_failed)
         self.client_workers = pool(CLIENT_PROCESSES_MAX)
         self.storage = Storage(config, clock, metrics, self.client_workers)
-        self.cleaners = pool(job_seconds_max=JOB_SECONDS_MAX, niceness=NICENESS)
-        self.quick_cleaners = pool(job_seconds_max=JOB_SECONDS_MAX, niceness=NICENESS)
+        self.cleaners, self.quick_cleaners = (
+            pool(job_seconds_max=JOB_SECONDS_MAX, niceness=NICENESS, sync_failed=self.storage.sync_failed)
+            for _ in range(2)
+        )
         self.rewritten_now: set[PartitionKey] = set()
         """Partitions whose segments are being replaced by compaction or re-encryption."""
         self.auditing = Auditing(config, self.storage.files, clock, metrics)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -22,7 +22,7 @@ from rivven.log.batch_opener import WorkerBatchOpener
 from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.context import LogLimits
 from rivven.log.directory import PARTITIONS_NAME, LogDirectory
-from rivven.log.files import OsFiles
+from rivven.log.files import OsFiles, WatchedFiles
 from rivven.log.identity import (
     IDENTITY_NAME,
     DirectoryNotPermitted,
@@ -67,12 +67,13 @@ class Storage:
         self._clock = clock
         self._metrics = metrics
         self._workers = workers
-        self.reserve = DiskReserve(OsFiles(), str(config.data_dir), CHECKPOINT_NAME, os.urandom)
-        self.files = ReservedFiles(OsFiles(), self.reserve)
+        files = WatchedFiles(OsFiles(), self.sync_failed)
+        self.reserve = DiskReserve(files, str(config.data_dir), CHECKPOINT_NAME, os.urandom)
+        self.files = ReservedFiles(files, self.reserve)
         self.directory: LogDirectory | None = None
         self.encryption: Encryption | None = None
         """The keys, where anything in the directory is, was or is to be encrypted."""
-        self._private = ReservedFiles(PrivateOsFiles(), self.reserve)
+        self._private = ReservedFiles(WatchedFiles(PrivateOsFiles(), self.sync_failed), self.reserve)
         self.secrets = Secrets(self._private, str(config.data_dir), os.urandom)
         """The secrets that the broker generates once. They are in the key store, if there is one."""
 
@@ -116,6 +117,17 @@ class Storage:
         if self.is_member:
             self.directory.become_replicated()
         return self.directory
+
+    def sync_failed(self, path: str, error: OSError) -> None:
+        """Take the directory offline, unless `path` is an audit log or key store on a disk of its own. Any
+        thread may call."""
+        if (directory := self.directory) is None:
+            return
+        with suppress(OSError):  # A disk that cannot tell may be this one.
+            outside = not path.startswith(f"{directory.path}/")
+            if outside and self.files.disk_of(path) != self.files.disk_of(directory.path):
+                return
+        directory.committer.sync_failed(path, error)
 
     def _failure(self, error: DirectoryRefused) -> StartFailed:
         hint = volume_hint(self._config.data_dir) if isinstance(error, DirectoryNotPermitted) else None

@@ -108,6 +108,8 @@ class Committer:
         self.covers_all = False
         """True while a group commit uses syncfs, which can stall writes to any file of the directory."""
         self.failure: OSError | None = None
+        self._lost: OSError | None = None
+        """A failed sync that the commit thread must know of before the loop has set `failure`."""
 
     def mark_dirty(self, member: Syncable) -> None:
         """Include the member in the next round. Members marked in one loop iteration share a round."""
@@ -146,6 +148,12 @@ class Committer:
         self._on_failed(error)
         self._tell_all(list(dirty), error)
 
+    def sync_failed(self, _path: str, error: OSError) -> None:
+        """Fail the directory because of a sync, in a round or outside. Any thread may call."""
+        if self._lost is None:
+            self._lost = error
+            self._threads.post(partial(self.fail, error))
+
     def _start_round(self) -> None:
         self._scheduled = False
         if self.running:
@@ -181,7 +189,9 @@ class Committer:
                     file.sync()
                 for directory in plan.directories:
                     with_retries(partial(self._files.sync_directory, directory))
-            if note is not None:
+            # After another caller has got the kernel's error, this round's syncs prove nothing.
+            error = self._lost
+            if note is not None and error is None:
                 note()
         except OSError as raised:
             error = raised

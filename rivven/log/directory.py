@@ -40,7 +40,7 @@ from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import SegmentKeys
 from rivven.log.epoch_file import save_epochs
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.files import FileCache, Files, Lock, PatientFiles, SharingFiles
+from rivven.log.files import FileCache, Files, Lock, PatientFiles, SharingFiles, WatchedFiles
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.free_space import FreeSpaceWatch
 from rivven.log.identity import (
@@ -131,6 +131,13 @@ class LogDirectory:
 
         Raises DirectoryRefused (with a hint) when it is locked, too new, damaged, or not permitted.
         """
+        committer: Committer | None = None
+
+        def sync_failed(synced: str, error: OSError) -> None:
+            if committer is not None:  # Until then, the error refuses the start.
+                committer.sync_failed(synced, error)
+
+        files = WatchedFiles(files, sync_failed)
         records = files
         if reserve is not None:
             records, files = ReservedFiles(files, reserve, contents=False), ReservedFiles(files, reserve)
@@ -373,6 +380,8 @@ class LogDirectory:
                 self._adopt(log, opened)
             else:
                 log.take_offline(str(opened))
+            if self.failure is not None:
+                log.take_offline(self.failure)
 
     def _adopt(self, log: PartitionLog, opened: OpenedPartition) -> None:
         log.adopt(opened)

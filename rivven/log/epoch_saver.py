@@ -17,7 +17,7 @@ from rivven.errors import DiskFull
 from rivven.log.committer import SYNCFS_FROM, Committer
 from rivven.log.epoch_file import EPOCHS_NAME, epochs_file
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.files import NO_SPACE, Files
+from rivven.log.files import NO_SPACE, Files, WatchedFiles
 from rivven.log.framed_file import write_whole
 from rivven.log.threads import Cancellable, Threads
 
@@ -45,7 +45,8 @@ class EpochSaver:
     """
 
     def __init__(self, files: Files, root: str, threads: Threads, committer: Committer) -> None:
-        self._files = files
+        # Its syncfs takes the errors of all files, which the next round then no longer gets.
+        self._files = WatchedFiles(files, committer.sync_failed)
         self._root = root
         self._threads = threads
         self._committer = committer
@@ -120,7 +121,7 @@ class EpochSaver:
             for log, epochs in saving.items():
                 log.epochs_saved(epochs)
             self._start()
-        elif self._disk_full:
+        elif self._disk_full and self._committer.failure is None:
             if not was_full:
                 _log.error("leader epochs are not saved and will be tried again: %s", error)
             for log in saving:

@@ -31,6 +31,9 @@ from rivven_keys.files import OpenMode as OpenMode
 NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT})
 """The errors of a write to a full disk. The disk is healthy and may have room again later."""
 
+_NOT_OPENED = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EACCES})
+"""With these errors a directory was not opened, so no sync began. A deletion may just have renamed it."""
+
 T = TypeVar("T")
 
 OPEN_RETRIES_MAX = 8
@@ -315,8 +318,8 @@ def start_write_back(files: Iterable[object]) -> None:
 
     This makes nothing durable. The call does not wait, so the following sync still reports any write error.
     """
-    for file in files:
-        if _SYNC_FILE_RANGE is not None and isinstance(file, OsFile):
+    for file in map(os_file, files):
+        if _SYNC_FILE_RANGE is not None and file is not None:
             try:
                 _SYNC_FILE_RANGE(file._fd, 0, 0, _RANGE_WRITE)
             except OSError as error:
@@ -539,22 +542,17 @@ class FileCache:
                 self._open.popitem(last=False)
 
 
-class SharingFiles:
-    """Wraps `Files` and closes cached files when a call finds no free descriptor.
+class WrappedFiles:
+    """Passes every call on to other `Files`. A subclass changes some."""
 
-    `sync_all` does nothing unless all files that rely on it are on `one_disk`.
-    """
-
-    def __init__(self, files: Files, cache: FileCache, *, one_disk: bool = True) -> None:
+    def __init__(self, files: Files) -> None:
         self._files = files
-        self._cache = cache
-        self._one_disk = one_disk
 
     def open(self, path: str, mode: OpenMode) -> File:
-        return self._cache.retrying(lambda: self._files.open(path, mode))
+        return self._files.open(path, mode)
 
     def list(self, directory: str) -> list[str]:
-        return self._cache.retrying(lambda: self._files.list(directory))
+        return self._files.list(directory)
 
     def exists(self, path: str) -> bool:
         return self._files.exists(path)
@@ -581,6 +579,131 @@ class SharingFiles:
         self._files.remove_directory(path)
 
     def sync_directory(self, path: str) -> None:
+        self._files.sync_directory(path)
+
+    def watch(self, path: str) -> None:
+        self._files.watch(path)
+
+    def sync_all(self, path: str) -> bool:
+        return self._files.sync_all(path)
+
+    def free_bytes(self, path: str) -> int:
+        return self._files.free_bytes(path)
+
+    def disk_of(self, path: str) -> int:
+        return self._files.disk_of(path)
+
+    def lock(self, path: str) -> Lock | None:
+        return self._files.lock(path)
+
+
+class WrappedFile:
+    """Passes every call on to another `File`. A subclass changes some."""
+
+    __slots__ = ("_file", "_path")
+
+    def __init__(self, file: File, path: str) -> None:
+        self._file = file
+        self._path = path
+
+    def read(self, size: int, position: int) -> bytes:
+        return self._file.read(size, position)
+
+    def read_cached(self, size: int, position: int) -> memoryview | None:
+        return self._file.read_cached(size, position)
+
+    def write(self, buffers: Sequence[Buffer], position: int) -> int:
+        return self._file.write(buffers, position)
+
+    def truncate(self, size: int) -> None:
+        self._file.truncate(size)
+
+    def allocate(self, position: int, size: int) -> bool:
+        return self._file.allocate(position, size)
+
+    def sync(self) -> None:
+        self._file.sync()
+
+    def size(self) -> int:
+        return self._file.size()
+
+    def forget_cached(self, position: int) -> None:
+        self._file.forget_cached(position)
+
+
+def os_file(file: object) -> OsFile | None:
+    """The file of the operating system behind any wrappers, or None for a simulated one."""
+    while isinstance(file, WrappedFile):
+        file = file._file
+    return file if isinstance(file, OsFile) else None
+
+
+SyncListener = Callable[[str, OSError], None]
+"""Gets the path and the error of a failed sync, on the thread that made the call."""
+
+
+class WatchedFiles(WrappedFiles):
+    """Tells `failed` of every failed sync before its caller gets the error, so that no caller can hide one.
+
+    The kernel reports a lost write only once, and syncfs reports those of any file. ENOSPC and EDQUOT count
+    too: from a sync, they mean that pages were dropped.
+    """
+
+    def __init__(self, files: Files, failed: SyncListener) -> None:
+        super().__init__(files)
+        self._failed = failed
+
+    def open(self, path: str, mode: OpenMode) -> File:
+        return _WatchedFile(self._files.open(path, mode), path, self._failed)
+
+    def sync_directory(self, path: str) -> None:
+        self._sync(self._files.sync_directory, path)
+
+    def sync_all(self, path: str) -> bool:
+        return self._sync(self._files.sync_all, path)
+
+    def _sync(self, sync: Callable[[str], T], path: str) -> T:
+        try:
+            return sync(path)
+        except OSError as error:
+            if not is_shortage(error) and error.errno not in _NOT_OPENED:
+                self._failed(path, error)
+            raise
+
+
+class _WatchedFile(WrappedFile):
+    __slots__ = ("_failed",)
+
+    def __init__(self, file: File, path: str, failed: SyncListener) -> None:
+        super().__init__(file, path)
+        self._failed = failed
+
+    def sync(self) -> None:
+        try:
+            self._file.sync()
+        except OSError as error:
+            self._failed(self._path, error)
+            raise
+
+
+class SharingFiles(WrappedFiles):
+    """Wraps `Files` and closes cached files when a call finds no free descriptor.
+
+    `sync_all` does nothing unless all files that rely on it are on `one_disk`.
+    """
+
+    def __init__(self, files: Files, cache: FileCache, *, one_disk: bool = True) -> None:
+        super().__init__(files)
+        self._cache = cache
+        self._one_disk = one_disk
+
+    def open(self, path: str, mode: OpenMode) -> File:
+        return self._cache.retrying(lambda: self._files.open(path, mode))
+
+    def list(self, directory: str) -> list[str]:
+        return self._cache.retrying(lambda: self._files.list(directory))
+
+    def sync_directory(self, path: str) -> None:
         self._cache.retrying(lambda: self._files.sync_directory(path))
 
     def watch(self, path: str) -> None:
@@ -588,12 +711,6 @@ class SharingFiles:
 
     def sync_all(self, path: str) -> bool:
         return self._one_disk and self._files.sync_all(path)
-
-    def free_bytes(self, path: str) -> int:
-        return self._files.free_bytes(path)
-
-    def disk_of(self, path: str) -> int:
-        return self._files.disk_of(path)
 
     def lock(self, path: str) -> Lock | None:
         return self._cache.retrying(lambda: self._files.lock(path))

@@ -29,7 +29,7 @@ from rivven.log.context import LogContext
 from rivven.log.encryption.frame_search import open_at, read_frames
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, FrameRefused, KeyUnavailable
 from rivven.log.file_spans import FileSpan
-from rivven.log.files import Buffer, OsFile
+from rivven.log.files import Buffer, OsFile, os_file
 from rivven.log.index import SegmentIndex
 from rivven.log.scanning import BatchDamaged, Hole, parts_between
 from rivven.log.segment import UNKNOWN_TIMESTAMP, UNREAD, Segment
@@ -113,8 +113,8 @@ class LogReader:
                     segment, file.read_cached(SEGMENT_HEADER_BYTES, 0)
                 ):
                     return None
-                if spans and segment.sealed is None and not segment.holes and isinstance(file, OsFile):
-                    span_of = partial(self._span, file, upper_bound)
+                if spans and segment.sealed is None and not segment.holes and (real := os_file(file)):
+                    span_of = partial(self._span, real, upper_bound)
                     found = find_span(
                         file.read_cached, position, end, request, LOOP_BYTES_MAX, indexed, span_of
                     )

@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from rivven.log.files import NO_SPACE, Buffer, File, Files, Lock, OpenMode
+from rivven.log.files import NO_SPACE, Buffer, File, Files, Lock, OpenMode, WrappedFile, WrappedFiles
 
 RESERVE_NAME: Final = "disk-reserve"
 CHECKPOINTS: Final = 2
@@ -162,12 +162,12 @@ class Ahead:
             self._until = end + AHEAD_BYTES
 
 
-class ReservedFiles:
+class ReservedFiles(WrappedFiles):
     """Wraps `Files` so that changes of names use the reserve on a full disk. Writes use it too if `contents`
     is set or their partition is in `served`."""
 
     def __init__(self, files: Files, reserve: DiskReserve, *, contents: bool = True) -> None:
-        self._files = files
+        super().__init__(files)
         self._reserve = reserve
         self._contents = contents
 
@@ -176,21 +176,6 @@ class ReservedFiles:
         if mode == "read" or not (self._contents or posixpath.dirname(path) in self._reserve.served):
             return file
         return _ReservedFile(file, path, self._reserve)
-
-    def list(self, directory: str) -> list[str]:
-        return self._files.list(directory)
-
-    def exists(self, path: str) -> bool:
-        return self._files.exists(path)
-
-    def size(self, path: str) -> int:
-        return self._files.size(path)
-
-    def modified_ms(self, path: str) -> int:
-        return self._files.modified_ms(path)
-
-    def set_modified_ms(self, path: str, time_ms: int) -> None:
-        self._files.set_modified_ms(path, time_ms)
 
     def make_directory(self, path: str) -> None:
         self._reserve.room_for(path, 0, partial(self._files.make_directory, path))
@@ -205,38 +190,16 @@ class ReservedFiles:
     def remove_directory(self, path: str) -> None:
         self._reserve.room_for(path, 0, partial(self._files.remove_directory, path))
 
-    def sync_directory(self, path: str) -> None:
-        self._files.sync_directory(path)
-
-    def watch(self, path: str) -> None:
-        self._files.watch(path)
-
-    def sync_all(self, path: str) -> bool:
-        return self._files.sync_all(path)
-
-    def free_bytes(self, path: str) -> int:
-        return self._files.free_bytes(path)
-
-    def disk_of(self, path: str) -> int:
-        return self._files.disk_of(path)
-
     def lock(self, path: str) -> Lock | None:
         return self._reserve.room_for(path, 0, partial(self._files.lock, path))
 
 
-class _ReservedFile:
-    __slots__ = ("_file", "_path", "_reserve")
+class _ReservedFile(WrappedFile):
+    __slots__ = ("_reserve",)
 
     def __init__(self, file: File, path: str, reserve: DiskReserve) -> None:
-        self._file = file
-        self._path = path
+        super().__init__(file, path)
         self._reserve = reserve
-
-    def read(self, size: int, position: int) -> bytes:
-        return self._file.read(size, position)
-
-    def read_cached(self, size: int, position: int) -> memoryview | None:
-        return self._file.read_cached(size, position)
 
     def write(self, buffers: Sequence[Buffer], position: int) -> int:
         size = sum(map(len, buffers))
@@ -244,15 +207,3 @@ class _ReservedFile:
 
     def truncate(self, size: int) -> None:
         self._reserve.room_for(self._path, 0, partial(self._file.truncate, size))
-
-    def allocate(self, position: int, size: int) -> bool:
-        return self._file.allocate(position, size)
-
-    def sync(self) -> None:
-        self._file.sync()
-
-    def size(self) -> int:
-        return self._file.size()
-
-    def forget_cached(self, position: int) -> None:
-        self._file.forget_cached(position)

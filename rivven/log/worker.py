@@ -16,7 +16,16 @@ import threading
 import traceback
 from typing import BinaryIO
 
-from rivven.log.worker_jobs import FRAME_BYTES_MAX, failure, find_job, frame, length_prefix, unframe
+from rivven.log.worker_jobs import (
+    FRAME_BYTES_MAX,
+    SYNC_FAILED,
+    failed_syncs,
+    failure,
+    find_job,
+    frame,
+    length_prefix,
+    unframe,
+)
 
 
 def main() -> None:
@@ -41,13 +50,17 @@ def main() -> None:
 def run_job(request: bytes) -> bytes:
     """The framed answer to one request: (True, result) or (False, failure)."""
     name, arguments = unframe(request)
+    failed_syncs.clear()
     try:
-        return frame((True, find_job(name)(*arguments)))
+        framed = frame((True, find_job(name)(*arguments)))
     except Exception as error:  # noqa: BLE001 - whatever a job raises is its answer
         answer = failure(error)
         if answer[0] == "unexpected":
             traceback.print_exc()
-        return frame((False, answer))
+        framed = frame((False, answer))
+    if failed_syncs:
+        framed = frame((False, (SYNC_FAILED, failure(failed_syncs[0])[1])))
+    return framed
 
 
 def _receive(stream: BinaryIO, jobs: queue.SimpleQueue[bytes]) -> None:

@@ -10,10 +10,13 @@ import marshal
 from collections.abc import Callable
 from importlib import import_module
 from struct import Struct
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rivven.errors import CorruptMessage, ErrorCode, InvalidRecord, RivvenError
 from rivven.records.unreadable import RecordsUnreadable
+
+if TYPE_CHECKING:
+    from rivven.log.files import Files
 
 JOBS = {
     "answer_ready": "rivven.log.worker_jobs",
@@ -78,6 +81,23 @@ class WorkersBusy(WorkerFailed):
     """The job is refused, because its principal already has its full share of the queue."""
 
 
+SYNC_FAILED = "sync"
+"""The kind of `failure` of a job in which a sync has failed, whatever the job made of the error."""
+
+failed_syncs: list[OSError] = []
+"""In a worker process: the failed syncs of the running job."""
+
+
+def watched(files: Files) -> Files:
+    """Wrap the file system of a job that writes, so that its failed syncs reach the broker."""
+    from rivven.log.files import WatchedFiles
+
+    def failed(path: str, error: OSError) -> None:
+        failed_syncs.append(OSError(error.errno or 0, error.strerror or str(error), path))
+
+    return WatchedFiles(files, failed)
+
+
 def answer_ready() -> None:
     """The first job of every process: its answer shows that the process has started."""
 
@@ -138,6 +158,6 @@ def raised(kind: str, detail: Any) -> Exception:
     if kind == "rivven":
         message, code = detail
         return RivvenError(message, ErrorCode(code))
-    if kind == "os":
+    if kind in ("os", SYNC_FAILED):
         return OSError(*detail)
     return WorkerFailed(f"a job failed unexpectedly: {detail}")

@@ -19,10 +19,12 @@ from typing import Any, NamedTuple, TypeVar
 from rivven.core.fair_queue import FairQueue
 from rivven.core.tasks import Tasks
 from rivven.core.turns import whose_turn
+from rivven.log.files import SyncListener
 from rivven.log.threads import LoopThreads, Worker, on_worker
 from rivven.log.worker_jobs import (
     FRAME_BYTES_MAX,
     JOBS,
+    SYNC_FAILED,
     JobTooLong,
     WorkerFailed,
     WorkerLost,
@@ -88,7 +90,8 @@ class WorkerPool:
 
     One principal has at most `at_once` of them.
     `niceness` 0-19 lowers the priority of the processes. `job_seconds_max` is the time one job may take.
-    `start_failed` is called for each process that could not be started.
+    `start_failed` is called for each process that could not be started, and `sync_failed` for each job in
+    which a sync has failed, even if nobody waits for the job any more.
     """
 
     def __init__(
@@ -100,7 +103,9 @@ class WorkerPool:
         job_seconds_max: float = JOB_SECONDS_MAX,
         niceness: int = 0,
         start_failed: Callable[[], None] = lambda: None,
+        sync_failed: SyncListener = lambda _path, _error: None,
     ) -> None:
+        self._sync_failed = sync_failed
         self._start_failed = start_failed
         self._max_workers = max_workers
         self._idle_seconds = idle_seconds
@@ -186,7 +191,7 @@ class WorkerPool:
             request = frame((job.name, job.args))
             process = process or await self._start_process()
             async with asyncio.timeout(self._job_seconds_max):
-                answer = await process.ask(request)
+                succeeded, value = await process.ask(request)
         except WorkerFailed as error:
             _fail(job, error)
             return process
@@ -202,7 +207,10 @@ class WorkerPool:
                 await process.end()
             raise
         else:
-            _finish(job, *answer)
+            if not succeeded and value[0] == SYNC_FAILED:
+                error_of_sync = OSError(*value[1])
+                self._sync_failed(error_of_sync.filename, error_of_sync)
+            _finish(job, succeeded, value)
             return process
         try:
             if process is not None:

@@ -16,7 +16,7 @@ from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.files import OsFiles
 from rivven.log.rewriting import SourceSegment, Target
 from rivven.log.rewriting_keys import SourceFields, TargetFields
-from rivven.log.worker_jobs import JobTooLong, WorkerFailed
+from rivven.log.worker_jobs import JobTooLong, WorkerFailed, watched
 
 
 @dataclass(slots=True)
@@ -64,7 +64,9 @@ def compaction_begin(
     """Map the dirty keys; returns the fields of `MappedKeys`. Any running pass is abandoned."""
     for abandoned in list(_passes):
         compaction_end(abandoned)
-    running = _passes[tag] = _Running(CompactionPass(OsFiles(), PassSettings(*settings)), seconds_max)
+    running = _passes[tag] = _Running(
+        CompactionPass(watched(OsFiles()), PassSettings(*settings)), seconds_max
+    )
     parts = [SourceSegment(*fields) for fields in sources]
     with running.timed() as compaction:
         return (*compaction.map_keys(parts, first_dirty_offset, end_offset),)

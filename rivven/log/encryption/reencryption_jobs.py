@@ -9,6 +9,7 @@ from __future__ import annotations
 from rivven.log.files import Files, OsFiles
 from rivven.log.rewriting import SegmentWriter, SourceSegment, Target, read_batches, seal_for
 from rivven.log.rewriting_keys import SourceFields, TargetFields
+from rivven.log.worker_jobs import watched
 from rivven.records.stored import with_true_timestamp
 
 
@@ -16,7 +17,7 @@ def reencrypt_part(
     source: SourceFields, position: int, target: TargetFields, written: int, size: int
 ) -> tuple[int, int]:
     """See `copy_part`."""
-    return copy_part(OsFiles(), SourceSegment(*source), position, Target(*target), written, size)
+    return copy_part(watched(OsFiles()), SourceSegment(*source), position, Target(*target), written, size)
 
 
 def copy_part(

@@ -37,7 +37,7 @@ def _segments(b: Broker) -> list[str]:
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
-@pytest.mark.parametrize("operation", ["write", "create", "sync"])
+@pytest.mark.parametrize("operation", ["write", "create"])
 def test_a_checkpoint_without_room_is_written_later(code: int, operation: str) -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
@@ -51,10 +51,11 @@ def test_a_checkpoint_without_room_is_written_later(code: int, operation: str) -
         assert b.log.usable().saved_recovery_point == 10
 
 
-def test_another_failure_of_the_checkpoint_is_final() -> None:
+@pytest.mark.parametrize(("code", "operation"), [(errno.EIO, "write"), (errno.ENOSPC, "sync")])
+def test_another_failure_of_the_checkpoint_is_final(code: int, operation: str) -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
-        _full(b, errno.EIO)
+        _full(b, code, operation)
         b.threads.advance(CHECKPOINT_SECONDS)
         assert not b.directory.online
 
