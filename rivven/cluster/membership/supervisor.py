@@ -43,6 +43,9 @@ DEAD_SECONDS = LEASE_SECONDS + 0.1
 VOTER_GONE_SECONDS = 600.0
 PREFERRED_SECONDS = 300.0
 """How long a node must have been up before it is elected as preferred leader again."""
+ROOM_SECONDS = 10.0
+"""How long a voter must have had room before a controller with a full disk hands over to it. Retention frees
+a little on a full disk again and again."""
 FENCES_AT_ONCE = 3
 """Each fence passes over all partitions. A controller that fenced a whole restarted cluster in one step would
 be silent long enough to be deposed, and so would each successor."""
@@ -72,6 +75,8 @@ class Supervisor:
         self._tasks = tasks
         self._since: dict[tuple[int, int, bool], float] = {}
         """When each node was first seen in its present state."""
+        self._full_at: dict[int, float] = {}
+        """When each member's disk was last seen full."""
         self._unsettled = True
         self._planned_version = -1
         log.on_commit.append(self._committed)
@@ -122,6 +127,7 @@ class Supervisor:
             await asyncio.sleep(ROUND_SECONDS)
             now = self._clock.monotonic()
             self._since = {state: self._since.get(state, now) for state in map(_state, self._nodes)}
+            self._note_full_disks(now)
             if not self._log.runner.leads or now - last > STALL_SECONDS:
                 listening_since = now
             else:
@@ -133,6 +139,12 @@ class Supervisor:
                         self._check_session(node, now, listened=listened)
                 self._keep_voters(listened=listened)
             last = now
+
+    def _note_full_disks(self, now: float) -> None:
+        self._full_at = {member: at for member, at in self._full_at.items() if now - at < ROOM_SECONDS}
+        for node in self._nodes:
+            if (heard := self._heartbeats.heard.get(node.node_id)) and heard.heartbeat.disk_full:
+                self._full_at[node.member] = now
 
     def _check_session(self, node: Node, now: float, *, listened: bool) -> None:
         heard, age = self._heartbeats.heard.get(node.node_id), self._age(node)
@@ -179,16 +191,35 @@ class Supervisor:
                 return
         fit = {node.member for node in nodes if node.member in chosen and not node.draining}
         # No command is decided during a handover, so a failed handover must not be retried at once.
-        if status.leader not in fit and listened and not self._heartbeats.fencing:
+        if not listened or self._heartbeats.fencing:
+            return
+        if status.leader not in fit:
             self.hand_over(fit if fit or status.leader in chosen else chosen)
+        elif self._is_full(status.leader) and self.hand_over(self._with_room(fit)):
+            _log.warning("the disk is full: this node hands over the controller's duties")
+
+    def _is_full(self, member: int) -> bool:
+        heard = self._heartbeats.heard.get(node_of(member))
+        return heard is not None and heard.heartbeat.disk_full
+
+    def _with_room(self, members: set[int]) -> set[int]:
+        """Returns those that still send heartbeats, and whose disks have not been full lately."""
+        since, heard = self._clock.monotonic() - LEASE_SECONDS, self._heartbeats.heard
+        return {
+            member
+            for member in members.difference(self._full_at)
+            if node_of(member) in heard and heard[node_of(member)].at > since
+        }
 
     def hand_over(self, candidates: Iterable[int]) -> bool:
-        """Transfers Raft leadership to the live voter in `candidates` with the longest log. False if none."""
+        """Transfers Raft leadership to the live voter in `candidates` with the longest log, if possible one
+        with room on its disk. False if there is none."""
         status = self._log.member.status()
         alive = {node.member for node in self._nodes if node.alive and not self._links.refuses(node.node_id)}
         others = alive.intersection(status.voters, candidates) - {status.leader}
         if others:
-            self._log.member.transfer_to(max(others, key=lambda member: status.matched.get(member, 0)))
+            best = others.difference(self._full_at) or others
+            self._log.member.transfer_to(max(best, key=lambda member: status.matched.get(member, 0)))
         return bool(others)
 
     async def _remind_silent(self) -> None:

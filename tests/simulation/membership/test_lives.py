@@ -460,3 +460,26 @@ def test_the_power_goes_at_any_step_of_a_recovery(stride):
         if not world.counts["power cuts"]:
             break
     assert step > 15
+
+
+@simulated
+async def test_a_controller_with_a_full_disk_hands_over_but_not_to_another_full_one(world):
+    def fill(host, full=True):
+        host.disk.capacity_bytes = host.disk._used_bytes + (1 << 20 if full else 1 << 40)
+
+    first, second, third = await world.grow(3)
+    assert world.leader is first
+    fill(first), fill(second)
+    await world.until(lambda: world.leader is third, "the handover", 10)
+    term = third.log.member.term
+    fill(third)
+    for _ in range(5):  # Room that comes and goes attracts nothing.
+        await world.wait(4)
+        fill(first, False)
+        await world.wait(4)
+        fill(first)
+    assert world.leader is third and third.log.member.term == term
+    fill(second, False)
+    await world.until(lambda: world.leader is second, "the handover", 20)
+    await world.create(second)
+    assert world.acknowledged
