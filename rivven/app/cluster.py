@@ -385,7 +385,7 @@ class Cluster:
                 node in row.synced or node in row.adding or row.leader < 0
                 for topic in self._log.committed.image.topics_by_id.values()
                 for row in topic.rows
-                if node in row.replicas
+                if node in row.hosts
             )
         return self._synced
 

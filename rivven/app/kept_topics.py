@@ -1,30 +1,39 @@
 """Purges kept topics: after their grace period, or earlier if partitions or a disk run short (ADR 0031).
 
-The controller watches the time and the partitions, and each node its own disk. All that they need is in the
-metadata, so a restart or a fail-over loses nothing.
+The controller watches the time and the partitions, and each node its own disk, for which it purges only its
+own replicas. All that they need is in the metadata, so a restart or a fail-over loses nothing.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from contextlib import suppress
+from uuid import UUID
 
 from rivven.app.services import Services
 from rivven.audit.events import AuditEvent, by_operator
 from rivven.cluster.metadata.commands import PurgeTopic
-from rivven.cluster.metadata.kept_topics import crowded_out, oldest_first
-from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
+from rivven.cluster.metadata.kept_topics import crowded_out, oldest_first, worth_purging
+from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL, PURGED_REPLICAS_LEVEL
+from rivven.cluster.metadata.placement import PurgeReplicas
 from rivven.cluster.metadata.topics import KeptTopic, Topic
 from rivven.core.ages import Ages
+from rivven.core.turns import pausing
 from rivven.errors import RivvenError
+from rivven.log.free_space import RESUME_FACTOR
 from rivven.log.removal import DELETED_SUFFIX
+from rivven.log.reserve import BYTES_MIN
 from rivven.protocol.namespaces import local, realm_of
 
 LOOK_SECONDS = 0.5
 
 SCARCE_PART, SCARCE_BYTES_MAX = 0.05, 10 << 30
 """A disk counts as filling once its free space beyond log.dir.reserve.bytes is below both bounds."""
+
+WORTH_PART = 0.2
+"""A purge must free this part of that margin, or else enough for a full disk to take records again."""
 
 REMOVAL_POLLS = 600
 """How many times a purge for disk space checks that the files are gone before the next purge may begin."""
@@ -41,6 +50,8 @@ class GracePeriods:
         self._version: object = None
         self._kept: list[tuple[Topic, KeptTopic]] = []
         self._crowded: tuple[Topic, str] | None = None
+        self._stuck = False
+        """Whether the log has said that replicas cannot be purged yet."""
 
     async def run(self) -> None:
         try:
@@ -69,32 +80,95 @@ class GracePeriods:
             if self._crowded is not None:
                 await self._purge(*self._crowded, logging.WARNING)
                 return True
-        return bool(self._kept) and await self._free_the_disk()
+        if self._kept:
+            await self._free_the_disk()
+        return False
 
-    async def _free_the_disk(self) -> bool:
+    async def _free_the_disk(self) -> None:
+        """Purges this node's replicas that others can stand in for, and only then last copies."""
+        if (least := await self._bytes_that_matter()) is None:
+            self._stuck = False
+            return
+        s, nodes = self._s, self._s.metadata.image.nodes
+        node_id, topics = s.metadata.node_id, {topic.topic_id: topic for topic, _ in self._kept}
+        spare, last, waiting = Counter[UUID](), Counter[UUID](), Counter[UUID]()
+        async for topic in pausing(topics.values()):
+            for partition in s.replicas.partitions_of(topic.name):
+                row, sizes = topic.rows[partition.index] if topic.rows else None, waiting
+                if row is None or row.has_last_copy(node_id):
+                    sizes = last
+                elif row.may_purge(node_id, nodes.alive) and nodes.level >= PURGED_REPLICAS_LEVEL:
+                    sizes = spare
+                elif node_id not in row.hosts:
+                    return  # The disk is about to get this room.
+                sizes[topic.topic_id] += partition.log.disk_bytes
+        for sizes, purge in ((spare, self._purge_replicas), (last, self._purge_last_copy)):
+            if chosen := worth_purging(sizes, least):
+                for topic_id in chosen:
+                    await purge(topics[topic_id])
+                return
+        was_stuck, self._stuck = self._stuck, waiting.total() >= least
+        if self._stuck and not was_stuck:
+            _log.warning(
+                "the disk is filling, and %d bytes of deleted topics stay until %s; `rivven topic purge`"
+                " frees them, and ends the undo",
+                waiting.total(),
+                "another replica is up and in sync"
+                if nodes.level >= PURGED_REPLICAS_LEVEL
+                else "you run `rivven cluster upgrade`",
+            )
+
+    async def _bytes_that_matter(self) -> float | None:
+        """Returns the least that a purge must free to be worth it, or None if the disk has room."""
         s = self._s
         total, usable = await s.storage.space()
         reserve = s.metadata.broker_values["log.dir.reserve.bytes"]
         assert isinstance(reserve, int)
-        if usable >= reserve + min(SCARCE_PART * total, SCARCE_BYTES_MAX) and not s.storage.is_full():
-            return False
-        for topic, _ in self._kept:
-            logs = [partition.log for partition in s.replicas.partitions_of(topic.name)]
-            if any(log.disk_bytes for log in logs):
-                await self._purge(topic, f"the disk of node {s.metadata.node_id} is filling", logging.WARNING)
-                paths = [log.path + suffix for log in logs for suffix in ("", DELETED_SUFFIX)]
-                for _ in range(REMOVAL_POLLS):
-                    if not any(map(s.storage.files.exists, paths)):
-                        break
-                    await asyncio.sleep(0.1)
-                return True
-        return False
+        margin = min(SCARCE_PART * total, SCARCE_BYTES_MAX)
+        if s.storage.is_full() or not s.replicas.directory.accepting:
+            return min(WORTH_PART * margin, max(0, RESUME_FACTOR * reserve - usable) + 2 * BYTES_MIN)
+        return WORTH_PART * margin if usable < reserve + margin else None
+
+    async def _purge_replicas(self, topic: Topic) -> None:
+        assert topic.kept is not None
+        node_id = self._s.metadata.node_id
+        paths = self._paths(topic)
+        indexes = await self._s.metadata.submit(PurgeReplicas(topic.topic_id, topic.kept.deleted_ms, node_id))
+        if indexes:
+            reason = f"the disk of node {node_id} is filling"
+            _log.warning(
+                "this node purges %d of its replicas of the deleted topic %s (%s): %s. The topic can still be"
+                " restored from other nodes",
+                *(len(indexes), topic.known_as, topic.topic_id, reason),
+            )
+            self._audit(topic, "purge_replicas", reason)
+            await self._until_gone([paths[index] for index in indexes if index in paths])
+
+    async def _purge_last_copy(self, topic: Topic) -> None:
+        paths, node_id = self._paths(topic), self._s.metadata.node_id
+        reason = (
+            f"the disk of node {node_id} is filling, and had the last copy. The deletion cannot be undone"
+        )
+        await self._purge(topic, reason, logging.WARNING)
+        await self._until_gone(list(paths.values()))
+
+    def _paths(self, topic: Topic) -> dict[int, str]:
+        return {each.index: each.log.path for each in self._s.replicas.partitions_of(topic.name)}
+
+    async def _until_gone(self, paths: list[str]) -> None:
+        exists = self._s.storage.files.exists
+        for _ in range(REMOVAL_POLLS):
+            if not any(exists(path) or exists(path + DELETED_SUFFIX) for path in paths):
+                return
+            await asyncio.sleep(0.1)
 
     async def _purge(self, topic: Topic, reason: str, level: int) -> None:
         assert topic.kept is not None
         await self._s.metadata.submit(PurgeTopic(topic.topic_id, topic.kept.deleted_ms))
-        name = topic.known_as
-        _log.log(level, "the deleted topic %s (%s) is purged: %s", name, topic.topic_id, reason)
-        details = {"topic_id": str(topic.topic_id)}
-        event = AuditEvent("topic_delete", "purge", f"topic:{local(name)}", reason=reason, details=details)
+        _log.log(level, "the deleted topic %s (%s) is purged: %s", topic.known_as, topic.topic_id, reason)
+        self._audit(topic, "purge", reason)
+
+    def _audit(self, topic: Topic, action: str, reason: str) -> None:
+        name, details = topic.known_as, {"topic_id": str(topic.topic_id)}
+        event = AuditEvent("topic_delete", action, f"topic:{local(name)}", reason=reason, details=details)
         self._s.trail.record(by_operator(event, realm) if (realm := realm_of(name)) else event)

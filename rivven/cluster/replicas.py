@@ -439,7 +439,7 @@ class Replicas:
     def _wanted(self, topic: TopicView) -> Sequence[int]:
         if self._node_id is None:
             return range(topic.partitions)
-        return [index for index, row in enumerate(topic.rows) if self._node_id in row.replicas]
+        return [index for index, row in enumerate(topic.rows) if self._node_id in row.hosts]
 
     def changed(self) -> None:
         """Invalidates cached responses about partitions, by raising `version`."""
@@ -493,14 +493,14 @@ class Replicas:
     # -- replicas in a cluster -------------------------------------------------------------------------------
 
     async def _remove_moved(self) -> None:
-        """Deletes the replicas that were reassigned to other nodes while this node was down."""
+        """Deletes the replicas that were reassigned or purged, if this node was down before it could."""
         async with self._lock:
             await self._delete(
                 (topic_id, index)
                 for topic_id, index in sorted(self._directory.stored())
                 if (topic := self._committed(topic_id))
                 and index < len(topic.rows)
-                and self._node_id not in topic.rows[index].replicas
+                and self._node_id not in topic.rows[index].hosts
                 and self.partition(topic.name, index) is None
             )
 

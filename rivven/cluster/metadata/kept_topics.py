@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
+from uuid import UUID
 
 from msgspec import json
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
 from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
+from rivven.cluster.metadata.partition_state import restored
 from rivven.cluster.metadata.registry.records import in_context
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.tenants.realms import KEPT_PARTITIONS, RealmEvent
@@ -27,6 +29,7 @@ from rivven.cluster.metadata.topics import (
     PARTITIONS_TOTAL_MAX,
     FormerName,
     KeptTopic,
+    Placed,
     Topic,
     TopicDeleted,
     TopicRenamed,
@@ -53,9 +56,8 @@ _SUFFIXES = ("-value", "-key")
 def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImage, now_ms: int) -> Decided:
     if isinstance(command, DeleteTopic):
         return _keep(command, image, now_ms)
-    topic = image.topics_by_id.get(command.topic_id)
-    if topic is None or topic.kept is None or topic.kept.deleted_ms != command.deleted_ms:
-        raise RivvenError("this deleted topic is not kept any more", ErrorCode.RESOURCE_NOT_FOUND)
+    topic = image.of(Topics).still_kept(command.topic_id, command.deleted_ms)
+    assert topic.kept is not None
     if isinstance(command, PurgeTopic):
         return (TopicDeleted(topic.topic_id),), None
     name = command.name
@@ -65,7 +67,11 @@ def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImag
         raise RivvenError(problem, ErrorCode.INVALID_TOPIC_EXCEPTION)
     check_name(image.of(Topics), name)
     _check_masks(topic, topic.kept, name, image)
-    return (TopicRenamed(topic.topic_id, name, topic.former),), replace(topic, name=name, kept=None)
+    rows = tuple(map(restored, topic.rows))
+    refilling = tuple((index, rows[index]) for index, row in enumerate(topic.rows) if row.purged)
+    placed = [Placed(topic.topic_id, refilling)] if refilling else []
+    renamed = TopicRenamed(topic.topic_id, name, topic.former)
+    return (renamed, *placed), replace(topic, name=name, kept=None, rows=rows)
 
 
 def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
@@ -191,6 +197,20 @@ def crowded_out(image: MetadataImage, kept: list[Topic]) -> tuple[Topic, str] | 
         first = next(topic for topic in kept if tenant_of(realm_of(topic.name)) == owner)
         return first, "the limit on partitions is nearly reached"
     return None
+
+
+def worth_purging(sizes: Mapping[UUID, int], least: float) -> list[UUID]:
+    """Returns the topics whose purge frees `least` bytes or more: the oldest that does so alone, or else as
+    few as possible, or none. `sizes` is oldest first."""
+    for topic_id, size in sizes.items():
+        if size >= least:
+            return [topic_id]
+    chosen = []
+    for topic_id in sorted(sizes, key=lambda each: -sizes[each]):
+        chosen.append(topic_id)
+        if (least := least - sizes[topic_id]) <= 0:
+            return chosen
+    return []
 
 
 def _realms_of(topic: Topic) -> tuple[str, ...]:

@@ -50,7 +50,10 @@ KEPT_TOPICS_LEVEL = 7
 DEAD_LETTERS_LEVEL = 8
 """From this level on, every node writes dead letters, and knows the other settings of Kafka 4.4."""
 
-LEVELS = (1, 8)
+PURGED_REPLICAS_LEVEL = 9
+"""From this level on, every node understands that a replica of a kept topic can be purged alone."""
+
+LEVELS = (1, 9)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""
 

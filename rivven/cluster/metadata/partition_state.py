@@ -1,11 +1,12 @@
 """The partition state: a partition's replicas, its ISR and its leader, and the transitions between states.
 
 Every replica in `synced` (the stored ISR) has all committed records, so only those may lead. The set shrinks
-below `min.insync.replicas` only when a replica is lost. Each function returns the next state, or the same
-object if nothing changes. States are stored packed and big-endian::
+below `min.insync.replicas` only when a replica is lost or purged. Each function returns the next state, or
+the same object if nothing changes. States are stored packed and big-endian::
 
     index i32 | leader i32 | leader epoch i32 | partition epoch i32 | unclean epoch i32 | replicas u8
-    then for each replica: node id i32 | state u8 (1 synced, 2 adding, 4 removing, 8 failed)
+    then for each replica: node id i32 | state u8 (1 synced, 2 adding, 4 removing, 8 failed, 16 purged,
+    32 refilling)
 """
 
 from __future__ import annotations
@@ -44,6 +45,24 @@ class PartitionRow(Struct, frozen=True, gc=False):
     """The throttle in bytes per second for the replicas being added, or 0. It is not in the packed form."""
     automatic: bool = False
     """Whether the balancer began this move, and so may change it. It is not in the packed form either."""
+    purged: tuple[int, ...] = ()
+    """Replicas of a kept topic whose nodes have given up their files for disk space, and fetch nothing."""
+    refilling: tuple[int, ...] = ()
+    """Replicas that were purged when the topic was restored, and have not caught up since."""
+
+    @property
+    def hosts(self) -> tuple[int, ...]:
+        """The replicas whose nodes have, or must create, a log."""
+        return without(self.replicas, self.purged) if self.purged else self.replicas
+
+    def may_purge(self, node: int, alive: Collection[int]) -> bool:
+        """Whether the node's replica can be spared, because another live one has all committed records."""
+        return node in self.hosts and bool(without(self.in_sync(alive), (node,)))
+
+    def has_last_copy(self, node: int) -> bool:
+        """Whether no other replica has the records, or may bring them back when it returns."""
+        partial = without(self.adding + self.refilling, self.synced)
+        return node in self.hosts and not without(self.hosts, (node, *partial))
 
     @property
     def moving(self) -> bool:
@@ -59,8 +78,10 @@ class PartitionRow(Struct, frozen=True, gc=False):
         return bool(self.removing) and len(self.replicas) - len(self.removing) == 1
 
     def floor(self, min_insync: int) -> int:
-        """Returns `min.insync.replicas`, capped at the number of replicas that are not being added."""
-        return min(min_insync, len(self.replicas) - len(self.adding))
+        """Returns `min.insync.replicas`, capped at the number of replicas that are neither being added nor
+        purged. A kept topic must still commit the markers of its open transactions."""
+        spare = len({*self.adding, *self.purged}) if self.purged else len(self.adding)
+        return min(min_insync, len(self.replicas) - spare or 1)
 
     def in_sync(self, alive: Collection[int]) -> tuple[int, ...]:
         """Returns Kafka's ISR: the live, healthy members of `synced`. The rest may still be elected."""
@@ -88,7 +109,7 @@ def changed(row: PartitionRow, **fields: Any) -> PartitionRow:
     if "leader" in fields:
         fields["leader_epoch"] = row.leader_epoch + 1
     replicas = fields.get("replicas", row.replicas)
-    for name in ("synced", "adding", "removing", "failed"):
+    for name in ("synced", "adding", "removing", "failed", "purged", "refilling"):
         if members := fields.get(name, getattr(row, name)):
             fields[name] = tuple(node for node in replicas if node in members)
     if row.throttle and not fields.get("adding", row.adding):
@@ -127,10 +148,12 @@ def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
 
 
 def elected_uncleanly(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
-    """Runs an unclean election: the first live replica leads, whatever records it lacks."""
-    for node in without(row.replicas, row.failed):
+    """Runs an unclean election: the first live replica leads, whatever records it lacks. One that was purged
+    is passed over, unless all others have been removed."""
+    for node in without(without(row.replicas, row.purged + row.refilling) or row.replicas, row.failed):
         if node in rules.alive and not predecessors(row, node, rules):
-            return changed(row, leader=node, synced=(node,), unclean_epoch=row.leader_epoch + 1)
+            marks = {"purged": without(row.purged, (node,)), "refilling": without(row.refilling, (node,))}
+            return changed(row, leader=node, synced=(node,), unclean_epoch=row.leader_epoch + 1, **marks)
     return row
 
 
@@ -139,7 +162,8 @@ def altered(
 ) -> PartitionRow:
     """Applies as much of a leader's ISR change as is safe. The partition epoch rises in any case, which tells
     the leader that no retry of its request can take effect later."""
-    row = changed(row, synced=(*row.synced, *joining), failed=without(row.failed, joining))
+    marks = {"failed": without(row.failed, joining), "refilling": without(row.refilling, joining)}
+    row = changed(row, synced=(*row.synced, *joining), **marks)
     for node in joining:
         row = _succeeded(row, node, rules)
     # Dead replicas leave the ISR first, or a lagging one would leave in their place.
@@ -186,6 +210,20 @@ def failed(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     return settled(changed(row, synced=synced, failed=(*row.failed, node), leader=row.leader), rules)
 
 
+def purged(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
+    """Returns the state in which a node may delete its replica of a kept topic, if that can be spared. The
+    new leader epoch makes the leader forget that replica's log end offset."""
+    if not row.may_purge(node, rules.alive):
+        return row
+    others = {name: without(getattr(row, name), (node,)) for name in ("synced", "failed", "refilling")}
+    return settled(changed(row, purged=(*row.purged, node), leader=row.leader, **others), rules)
+
+
+def restored(row: PartitionRow) -> PartitionRow:
+    """Returns the state after a kept topic was restored: its purged replicas fetch again."""
+    return changed(row, purged=(), refilling=row.refilling + row.purged) if row.purged else row
+
+
 def lost(row: PartitionRow, node: int, rules: PartitionRules) -> PartitionRow:
     """Returns the state after a node's disk was lost. The node leaves the ISR even as its last member."""
     return settled(changed(row, synced=without(row.synced, (node,))), rules)
@@ -208,9 +246,9 @@ def _ended_if_complete(row: PartitionRow, rules: PartitionRules) -> PartitionRow
     target = row.target
     staying = without(row.in_sync(rules.alive), row.removing)
     before = len(without(row.synced, row.adding))
-    if without(row.adding, row.synced + row.removing):
+    if without(row.adding, row.synced + row.removing + row.purged):
         return row
-    if len(staying) < min(len(target), max(rules.min_insync, before)):
+    if len(staying) < min(len(without(target, row.purged)) or 1, max(rules.min_insync, before)):
         return row
     if not row.removing:
         return changed(row, adding=())
@@ -229,7 +267,8 @@ def pack_rows(rows: Iterable[tuple[int, PartitionRow]]) -> bytes:
     for index, row in rows:
         epochs = (row.leader_epoch, row.partition_epoch, row.unclean_epoch)
         parts.append(_HEAD.pack(index, row.leader, *epochs, len(row.replicas)))
-        parts.append(_pack_replicas(row.replicas, row.synced, row.adding, row.removing, row.failed))
+        states = (row.synced, row.adding, row.removing, row.failed, row.purged, row.refilling)
+        parts.append(_pack_replicas(row.replicas, *states))
     return b"".join(parts)
 
 
@@ -244,7 +283,8 @@ def _pack_replicas(replicas: tuple[int, ...], *states: tuple[int, ...]) -> bytes
 @lru_cache(1024)
 def _unpack_replicas(packed: bytes) -> tuple[tuple[int, ...], ...]:
     states = list(_REPLICA.iter_unpack(packed))
-    return tuple(tuple(node for node, state in states if state & bit == bit) for bit in (0, 1, 2, 4, 8))
+    bits = (0, 1, 2, 4, 8, 16, 32)
+    return tuple(tuple(node for node, state in states if state & bit == bit) for bit in bits)
 
 
 def unpack_rows(data: bytes) -> tuple[tuple[int, PartitionRow], ...]:
@@ -256,8 +296,10 @@ def unpack_rows(data: bytes) -> tuple[tuple[int, PartitionRow], ...]:
         position = start + count * _REPLICA.size
         if position > len(data):
             break
-        replicas, synced, adding, removing, broken = _unpack_replicas(data[start:position])
+        replicas, synced, adding, removing, broken, gone, behind = _unpack_replicas(data[start:position])
         row = PartitionRow(replicas, synced, leader, epoch, version, unclean, adding, removing, broken)
+        if gone or behind:
+            row = replace(row, purged=gone, refilling=behind)
         rows.append((index, row))
     if position != len(data):
         raise ValueError("a partition's row is cut")

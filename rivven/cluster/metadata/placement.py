@@ -20,7 +20,15 @@ from rivven.cluster.metadata.assignment import check_replicas
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
-from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, NodeRemoved, Nodes
+from rivven.cluster.metadata.nodes import (
+    ENCRYPTED,
+    PURGED_REPLICAS_LEVEL,
+    ClusterChanged,
+    Node,
+    NodeChanged,
+    NodeRemoved,
+    Nodes,
+)
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, PartitionRules, without
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
@@ -108,6 +116,15 @@ class FailReplicas(Struct, frozen=True):
     partitions: tuple[PartitionId, ...]
 
 
+class PurgeReplicas(Struct, frozen=True):
+    """Command: a node that lacks disk space gives up those of its replicas of a kept topic that can be
+    spared. Reply: the indexes of their partitions."""
+
+    topic_id: UUID
+    deleted_ms: int
+    node_id: int
+
+
 class ElectLeaders(Struct, frozen=True):
     """Command: run preferred or `unclean` leader elections. Reply: an error or None for each partition."""
 
@@ -152,6 +169,7 @@ class Placement:
         RemoveNode,
         AlterSynced,
         FailReplicas,
+        PurgeReplicas,
         ElectLeaders,
         Reassign,
         RecoverCluster,
@@ -379,7 +397,9 @@ def _alter_synced(draft: _Draft, command: AlterSynced) -> None:
     def alter(change: SyncedChange, row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         if (row.leader, row.partition_epoch) != (command.node_id, change.partition_epoch):
             return row
-        joining = [node for node, epoch in change.joining if (node, epoch) in lives]
+        joining = [
+            node for node, epoch in change.joining if (node, epoch) in lives and node not in row.purged
+        ]
         if keys := draft.image.of(RemoteKeys).by_topic.get(change.partition[0]):
             joining = [node for node in joining if keys.may_join(row, draft.nodes, node)]
         if change.successor in row.in_sync(rules.alive):
@@ -401,6 +421,15 @@ def _fail_replicas(draft: _Draft, command: FailReplicas) -> None:
                 partition_state.failed(row, node_id, rules) if node_id in row.replicas else row
             ),
         )
+
+
+def _purge_replicas(draft: _Draft, command: PurgeReplicas) -> list[int]:
+    draft.nodes.require_level(PURGED_REPLICAS_LEVEL, "purges of one node's replicas")
+    topic, node_id = draft.topics.still_kept(command.topic_id, command.deleted_ms), command.node_id
+    spare = [index for index, row in enumerate(topic.rows) if row.may_purge(node_id, draft.nodes.alive)]
+    for index in spare:
+        draft.change((topic.topic_id, index), lambda row, rules: partition_state.purged(row, node_id, rules))
+    return spare
 
 
 def _elect(draft: _Draft, command: ElectLeaders) -> list[RivvenError | None]:
@@ -469,6 +498,7 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     RemoveNode: _remove,
     AlterSynced: _alter_synced,
     FailReplicas: _fail_replicas,
+    PurgeReplicas: _purge_replicas,
     ElectLeaders: _elect,
     Reassign: _reassign,
     RecoverCluster: _recover,

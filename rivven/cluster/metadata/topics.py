@@ -293,6 +293,13 @@ class Topics:
     def kept_in(self, prefix: str) -> Mapping[str, Topic]:
         return self.kept.get(prefix, {})
 
+    def still_kept(self, topic_id: UUID, deleted_ms: int) -> Topic:
+        """Returns a soft-deleted topic. Raises RESOURCE_NOT_FOUND if it was purged or restored since."""
+        topic = self.by_id.get(topic_id)
+        if topic is None or topic.kept is None or topic.kept.deleted_ms != deleted_ms:
+            raise RivvenError("this deleted topic is not kept any more", ErrorCode.RESOURCE_NOT_FOUND)
+        return topic
+
     def find(self, stored: str) -> Topic | None:
         """Returns a live topic by its stored name, or a soft-deleted one by its `kept_name`."""
         return self.by_name.get(stored) or self.kept_in(prefix_of(stored)).get(stored)

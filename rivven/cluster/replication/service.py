@@ -115,7 +115,7 @@ class Replication:
         self._metrics.watch_replication(
             leaders=lambda: len(self._leader.replicas),
             under_replicated=lambda: sum(
-                count < len(led.row.replicas) - len(led.row.adding) for led, count in self._in_sync()
+                count < len(without(led.row.hosts, led.row.adding)) for led, count in self._in_sync()
             ),
             below_minimum=lambda: sum(count < led.floor for led, count in self._in_sync()),
             lag=self._largest_lag,
@@ -227,7 +227,7 @@ class Replication:
         if replica.deleted or topic is None or node is None or not 0 < node.epoch == self._membership.epoch:
             return None
         row = topic.rows[replica.index]
-        return row if node_id in row.replicas else None
+        return row if node_id in row.hosts else None  # A purged replica must not report its position.
 
     def _end_role(self, replica: Replica, *, goes_on: bool) -> bool:
         """Returns whether the replica led. With `goes_on` it leads the next epoch, so producers wait on."""
@@ -335,7 +335,9 @@ class Replication:
             if node not in row.replicas or node == row.leader:
                 continue
             why = "it has started again" if node in self.alive else "it is down"
-            if node in row.failed:
+            if node in row.purged:
+                why = "it purges its replica of this deleted topic"
+            elif node in row.failed:
                 why = "it cannot serve its replica; its log says why"
             elif node in self.alive and (node in self._leader.full or node == old.leader):
                 why = (

@@ -199,7 +199,7 @@ class _Survey:
         self._leads[row.leader] += 1
         if row.leader == NO_LEADER:
             self._note(info.offline, topic, name)
-        elif without(row.replicas, row.in_sync(self._alive) + row.adding):
+        elif without(row.hosts, row.in_sync(self._alive) + row.adding):
             self._note(info.under_replicated, topic, name)
         if row.moving:
             self._note(info.moving, topic, name)

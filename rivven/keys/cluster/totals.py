@@ -78,7 +78,7 @@ def total_progress(
 
 
 def _hosts(topic_id: UUID, image: MetadataImage) -> set[int]:
-    return {node for row in image.topics_by_id[topic_id].rows for node in row.replicas}
+    return {node for row in image.topics_by_id[topic_id].rows for node in row.hosts}
 
 
 def _missing(hosts: set[int], answered: Collection[int]) -> list[str]:

@@ -163,7 +163,7 @@ class OrderWorker:
         for topic_id in self._rewriting:
             image = self._metadata.image
             topic = image.topics_by_id.get(topic_id)
-            if topic is None or any(self._metadata.node_id in row.replicas for row in topic.rows):
+            if topic is None or any(self._metadata.node_id in row.hosts for row in topic.rows):
                 continue
             await self._replicas.sync_with(image, [topic_id])
             if all(stored != topic_id for stored, _ in self._replicas.directory.stored()):
