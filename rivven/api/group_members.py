@@ -49,7 +49,8 @@ class MemberRequests:
     async def ask(self, context: RequestContext, command: Any) -> Any:
         """The reply to a JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat. Raises RivvenError."""
         access, coordinator = context.access, self._coordinator
-        rights = access.subject, access.version, context.names.topics_version, context.now_ms // RIGHTS_MS
+        period = coordinator.steady_ms() // RIGHTS_MS
+        rights = access.subject, access.version, context.names.topics_version, period
         shard, resolved, assigned = coordinator.shard_of(command.group_id), None, False
         prepared = None
         for _ in range(ROUNDS_MAX):

@@ -262,7 +262,7 @@ class ProduceHandler:
                         "an epoch begins with sequence 0", ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
                     )
                 if self._topology is None:  # In a cluster every batch gets this check.
-                    self._gaps.check_first(partition, header, context.now_ms)
+                    self._gaps.check_first(partition, header)
         except CoordinatorLoading as error:
             return RivvenError(error.message, ErrorCode.NOT_ENOUGH_REPLICAS)  # All producers retry this.
         except RivvenError as error:

@@ -10,6 +10,7 @@ import math
 from collections import Counter
 from collections.abc import Hashable
 
+from rivven.clock import Clock
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.shares import Ledger
@@ -33,42 +34,44 @@ class ProducerShares:
         self._added: dict[tuple[str, int], Counter[Hashable]] = {}
         """The entries added, by topic and partition, then by principal."""
         self._recounted_ms = -math.inf
-        self._cleared_ms: dict[Hashable, int] = {}
+        self._cleared_ms: dict[Hashable, float] = {}
         """When the idle producers of each principal with a full share were last evicted."""
 
-    def admit(self, who: Hashable, partition: Partition, now_ms: int) -> None:
+    def admit(self, who: Hashable, partition: Partition) -> None:
         """Count a producer that the partition does not know. Raises POLICY_VIOLATION beyond the share."""
         producers = partition.log.usable().producers
         if len(producers) >= producers.maximum:  # The new producer evicts the oldest.
             return
-        if abs(now_ms - self._recounted_ms) >= RECOUNT_MS:
-            self._recount(now_ms)
+        clock = partition.log.context.clock
+        if 1000 * clock.monotonic() - self._recounted_ms >= RECOUNT_MS:
+            self._recount(clock)
         if not self._shares.fits(who, 1, ENTRIES_MAX):
-            self._make_room(who, now_ms)
+            self._make_room(who, clock)
         self._shares.add(who)
         self._added.setdefault((partition.topic_name, partition.index), Counter())[who] += 1
 
-    def _make_room(self, who: Hashable, now_ms: int) -> None:
+    def _make_room(self, who: Hashable, clock: Clock) -> None:
         """Forget the idle producers of a full share. Raises POLICY_VIOLATION if it stays full."""
-        if abs(now_ms - self._cleared_ms.get(who, -math.inf)) >= RECOUNT_AT_BOUND_MS:
-            self._recount(now_ms, full=who)
-            self._cleared_ms[who] = now_ms
+        steady_ms = 1000 * clock.monotonic()
+        if steady_ms - self._cleared_ms.get(who, -math.inf) >= RECOUNT_AT_BOUND_MS:
+            self._recount(clock, full=who)
+            self._cleared_ms[who] = steady_ms
         if not self._shares.fits(who, 1, ENTRIES_MAX):
             raise RivvenError("this user has too many producers (docs/limits.md)", ErrorCode.POLICY_VIOLATION)
 
-    def _recount(self, now_ms: int, full: Hashable = None) -> None:
+    def _recount(self, clock: Clock, full: Hashable = None) -> None:
         """Credit back the entries that expired or were deleted. First evict the idle producers of `full`.
 
         A partition does not record whose entries it has lost, so its principals are credited in proportion.
         """
-        self._recounted_ms = now_ms
+        self._recounted_ms = steady_ms = 1000 * clock.monotonic()
         self._cleared_ms = {
-            who: at_ms for who, at_ms in self._cleared_ms.items() if now_ms - at_ms < RECOUNT_AT_BOUND_MS
+            who: at_ms for who, at_ms in self._cleared_ms.items() if steady_ms - at_ms < RECOUNT_AT_BOUND_MS
         }
         for key, added in list(self._added.items()):
             partition = self._replicas.partition(*key)
             loaded = None if partition is None else partition.log.loaded
-            if loaded is not None and full in added and loaded.producers.expire(now_ms - IDLE_MS):
+            if loaded is not None and full in added and loaded.producers.expire(clock.expiry_ms() - IDLE_MS):
                 loaded.touched = True
             counted, alive = added.total(), 0 if loaded is None else len(loaded.producers)
             if alive >= counted:

@@ -26,6 +26,10 @@ _RETRIED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.NOT_ENOUGH_REPLICAS, Err
 _SEQUENCE_MASK = 0x7FFF_FFFF
 
 
+def _loop_ms() -> int:
+    return round(1000 * asyncio.get_running_loop().time())
+
+
 class SequenceGaps:
     """Tracks the batches that were refused with a retriable error, and when each gap was first seen."""
 
@@ -49,7 +53,7 @@ class SequenceGaps:
                 if len(self._refused) > REMEMBERED:
                     del self._refused[next(iter(self._refused))]
 
-    def check_first(self, partition: Partition, header: BatchHeader, now_ms: int) -> None:
+    def check_first(self, partition: Partition, header: BatchHeader) -> None:
         """Raises an error that every producer retries, if this batch may overtake the producer's first.
 
         A log takes any sequence from an unknown producer, because its state may have expired. But its first
@@ -62,24 +66,23 @@ class SequenceGaps:
         if partition.log.usable().producers.get(header.producer_id) is not None:
             return
         key = partition.log.key, partition.leader_epoch, header.producer_id, header.producer_epoch
+        steady_ms = _loop_ms()
         if key in self._unknown:
             since_ms, lowest = self._unknown[key]
-            if sequence == lowest or abs(now_ms - since_ms) >= PATIENCE_MS:
+            if sequence == lowest or steady_ms - since_ms >= PATIENCE_MS:
                 del self._unknown[key]
                 return
             self._unknown[key] = since_ms, min(sequence, lowest)
         else:
             if len(self._unknown) >= REMEMBERED:
                 oldest, (since_ms, _) = next(iter(self._unknown.items()))
-                if abs(now_ms - since_ms) < PATIENCE_MS:
+                if steady_ms - since_ms < PATIENCE_MS:
                     return  # If refusals were forgotten before their retries, nobody would get through.
                 del self._unknown[oldest]
-            self._unknown[key] = now_ms, sequence
+            self._unknown[key] = steady_ms, sequence
         raise RivvenError("the producer's oldest batch must come first", ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
-    def answer(
-        self, error: RivvenError, partition: Partition, header: BatchHeader, now_ms: int
-    ) -> RivvenError:
+    def answer(self, error: RivvenError, partition: Partition, header: BatchHeader) -> RivvenError:
         """Returns the error for a batch that the log refused: a retriable one if the gap is excusable."""
         if error.code != ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
             return error
@@ -94,9 +97,10 @@ class SequenceGaps:
         if missing not in self._refused and not inherited:
             return error
         gap = partition.topic_id, partition.index, partition.leader_epoch, known.last_offset
-        since_ms = self._since_ms.setdefault(gap, now_ms)
+        steady_ms = _loop_ms()
+        since_ms = self._since_ms.setdefault(gap, steady_ms)
         if len(self._since_ms) > REMEMBERED:
             del self._since_ms[next(iter(self._since_ms))]
-        if abs(now_ms - since_ms) >= PATIENCE_MS:
+        if steady_ms - since_ms >= PATIENCE_MS:
             return error
         return RivvenError(error.message, ErrorCode.NOT_LEADER_OR_FOLLOWER)

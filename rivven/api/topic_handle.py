@@ -329,10 +329,10 @@ class TopicHandle:
                 if header.producer_id >= 0:
                     loaded = partition.log.loaded
                     if loaded is None or loaded.producers.get(header.producer_id) is None:
-                        self._admit(partition, header, now_ms)
+                        self._admit(partition, header)
                 appended = partition.append(records, header, now_ms)
             except RivvenError as error:
-                told = shared.gaps.answer(error, partition, header, now_ms) if clustered else error
+                told = shared.gaps.answer(error, partition, header) if clustered else error
                 if clustered:
                     shared.gaps.refused(partition.topic_name, partition.index, header, told)
                 wait.settle(position, detached(told))
@@ -354,14 +354,14 @@ class TopicHandle:
                 meter.produced.total += size
                 meter.records.total += count
 
-    def _admit(self, partition: Partition, header: BatchHeader, now_ms: int) -> None:
+    def _admit(self, partition: Partition, header: BatchHeader) -> None:
         """Raises RivvenError if the log does not know the batch's producer, and may not learn of it now."""
         shared = self._shared
         if partition.log.usable().producers.get(header.producer_id) is None:
             # A busy rule engine may have refused the producer's first batch. Transactions check separately.
             if shared.clustered or (self._ruled and not header.is_transactional):
-                shared.gaps.check_first(partition, header, now_ms)
-            shared.producers.admit(self.subject.principal, partition, now_ms)
+                shared.gaps.check_first(partition, header)
+            shared.producers.admit(self.subject.principal, partition)
 
     # -- reading ---------------------------------------------------------------------------------------------
 

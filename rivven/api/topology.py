@@ -9,6 +9,7 @@ leader. Clients keep asking the node that they are connected to, so it disconnec
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
@@ -203,12 +204,12 @@ class Topology:
         close: bool = True,
     ) -> None:
         """Count a request that other nodes could answer better. Throttle and drop a client that persists."""
-        session, now_ms = context.session, context.now_ms
+        session, steady_ms = context.session, round(1000 * asyncio.get_running_loop().time())
         since_ms, count = session.asked_in_vain
-        if not 0 <= now_ms - since_ms < FORGET_MS:
-            since_ms, count = now_ms, 0
+        if not count or steady_ms - since_ms >= FORGET_MS:
+            since_ms, count = steady_ms, 0
         session.asked_in_vain = since_ms, count + 1
-        if count + 1 >= STAY_REQUESTS and now_ms - since_ms >= STAY_MS:
+        if count + 1 >= STAY_REQUESTS and steady_ms - since_ms >= STAY_MS:
             session.asked_in_vain, response.throttle_time_ms = (0, 0), AWAY_MS
             if close:
                 session.closing = session.closing or "this node is cut off, and others may know the leaders"

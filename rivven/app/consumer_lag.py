@@ -75,8 +75,11 @@ class ConsumerLag:
                     yield group, topic, offsets
                     if turn.over():
                         await turn.next()
-            for shared in list(machine.share_groups.values()):
-                for topic, windows in shared.windows_by_topic(self._s.metadata.image, self._s.clock.now_ms()):
+        for groups in self._s.groups.share_groups():
+            for shared in list(groups.values()):
+                for topic, windows in shared.windows_by_topic(
+                    self._s.metadata.image, self._s.groups.steady_ms()
+                ):
                     yield shared.group_id, topic, windows
                     if turn.over():
                         await turn.next()

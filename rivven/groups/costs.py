@@ -122,6 +122,8 @@ def share_record(event: ShareStored) -> Cost:
         size += _texts(value.names) + ENTRY * len(value.assigned)
     elif event.key is not None:
         size += TABLE + ENTRY * max(FREE_RUNS, len(value.runs))
+        locks = sum(bool(run.holder) for run in value.runs)  # Each has a copy on the monotonic clock.
+        size += ENTRY * max(0, locks - FREE_RUNS)
     return Cost(size)
 
 

@@ -152,6 +152,32 @@ class ShareMemberSeen(Struct, frozen=True):
     assigned_ms: int | None = None
 
 
+class LocksTimed(Struct, frozen=True):
+    """Volatile: a share partition's stored window, with the ends of its locks on the monotonic clock."""
+
+    group_id: str
+    place: tuple[UUID, int]
+    window: Any
+
+
+class LocksResumed(Struct, frozen=True):
+    """Volatile: the locks that were read from the log begin anew at this time."""
+
+    steady_ms: int
+
+
+FutureStamps = dict[tuple[str, int], tuple[tuple[int, int | None], int]]
+"""By topic and partition: the dates of the commit and of the group's emptying, and the time of the monotonic
+clock at which one of them was found to lie in the future."""
+
+
+class StampsSeen(Struct, frozen=True):
+    """Volatile: these are the group's offsets whose dates were in the future."""
+
+    group_id: str
+    stamps: FutureStamps
+
+
 class MemberCharged(Struct, frozen=True):
     """Volatile: this principal pays for a member, or for the group itself if the member id is empty."""
 
@@ -160,4 +186,14 @@ class MemberCharged(Struct, frozen=True):
     principal: str
 
 
-VolatileEvent = MemberCharged | ShareMemberSeen | GroupMoved | GroupRested | SessionRenewed | DeadlineSeen
+VolatileEvent = (
+    MemberCharged
+    | ShareMemberSeen
+    | LocksTimed
+    | LocksResumed
+    | StampsSeen
+    | GroupMoved
+    | GroupRested
+    | SessionRenewed
+    | DeadlineSeen
+)

@@ -200,9 +200,9 @@ class Group:
             self.leader = next(iter(self.members), None)
         return member
 
-    def elect(self, now_ms: int) -> None:
+    def elect(self, steady_ms: int) -> None:
         """Begin the first rebalance of a group that was of type `consumer`, and so has no leader."""
-        self.state, self.join_deadline = GroupState.PREPARING, now_ms + self.rebalance_timeout_ms()
+        self.state, self.join_deadline = GroupState.PREPARING, steady_ms + self.rebalance_timeout_ms()
 
     def _discount(self, member: Member) -> None:
         for name in {name for name, _ in member.protocols}:
@@ -225,7 +225,7 @@ class Group:
         )
 
 
-def restored(stored: GroupStored, now_ms: int) -> Group:
+def restored(stored: GroupStored, steady_ms: int) -> Group:
     """Rebuild a group from its stored record, as after a restart. Every member begins a full session."""
     group = Group(
         group_id=stored.group_id,
@@ -238,9 +238,9 @@ def restored(stored: GroupStored, now_ms: int) -> Group:
     )
     for member in _from_stored(stored.members, stored.protocol):
         group.put(member)
-        group.deadlines[member.member_id] = now_ms + member.session_timeout_ms
+        group.deadlines[member.member_id] = steady_ms + member.session_timeout_ms
     if stored.members and stored.leader is None:
-        group.elect(now_ms)
+        group.elect(steady_ms)
     return group
 
 

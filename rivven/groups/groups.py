@@ -50,9 +50,12 @@ from rivven.groups.events import (
     ConsumerStored,
     DeadlineSeen,
     DurableEvent,
+    FutureStamps,
     GroupMoved,
     GroupRemoved,
     GroupRested,
+    LocksResumed,
+    LocksTimed,
     MemberCharged,
     OffsetRemoved,
     OffsetStaged,
@@ -60,6 +63,7 @@ from rivven.groups.events import (
     SessionRenewed,
     ShareMemberSeen,
     ShareStored,
+    StampsSeen,
     VolatileEvent,
 )
 from rivven.groups.group import Group, GroupState, GroupStored, restored
@@ -67,7 +71,7 @@ from rivven.groups.offset_charges import Allowance, OffsetTables
 from rivven.groups.pending import PendingOffsets
 from rivven.groups.settings import GroupSettings
 from rivven.groups.transition import Transition
-from rivven.machine.state_machine import JournalRecord, Outcome, Wake
+from rivven.machine.state_machine import JournalRecord, Moment, Outcome, Wake
 from rivven.machine.timers import Timers
 from rivven.shards.pools import room_on_node
 from rivven.shards.transactional import TransactionEnded
@@ -109,6 +113,7 @@ class GroupMachine:
         self.offsets = self._tables.by_group
         self.pending = PendingOffsets(self.charges.ledgers[Pool.PENDING])
         self._timers = Timers[str]()
+        self._future_stamps: dict[str, FutureStamps] = {}
         self.consumer_groups: dict[str, ConsumerGroup] = {}
         """The groups of type `consumer` and `streams`, by id."""
         self.share_groups: dict[str, ShareGroup] = {}
@@ -145,7 +150,7 @@ class GroupMachine:
         classic = self.offsets, self._groups, self.stored, self.pending.by_group
         return any(group_id in each for each in (*classic, self.consumer_groups, self.share_groups))
 
-    def group(self, group_id: str, now_ms: int) -> Group | None:
+    def group(self, group_id: str, steady_ms: int) -> Group | None:
         """Returns the classic group, or None if there is none. The caller must not change it."""
         group = self._groups.get(group_id)
         if group is not None:
@@ -154,13 +159,13 @@ class GroupMachine:
             return None
         stored = self.stored.get(group_id)
         if stored is not None:
-            return restored(stored, now_ms)
+            return restored(stored, steady_ms)
         return Group(group_id) if group_id in self.offsets or group_id in self.pending.by_group else None
 
     # -- the machine's protocol ------------------------------------------------------------------------------
 
-    def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
-        outcome = self._decide(command, ticket, now_ms)
+    def decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
+        outcome = self._decide(command, ticket, now)
         if isinstance(command, CommitOffsets):  # `_commit` has charged the offsets one by one.
             return outcome
         if isinstance(command, MemberRequest | ShareRequest):
@@ -185,10 +190,10 @@ class GroupMachine:
         ledgers = (machine.charges.ledgers[pool] for machine in {self, *self._neighbours()})
         return room_on_node(ledgers, principal, bound if new else bound + bound // 4)
 
-    def _decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
+    def _decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
         if decision := _DECISIONS.get(type(command)):
-            return decision(self, command, ticket, now_ms)
-        return self._consumers.decide(command, ticket, now_ms)
+            return decision(self, command, ticket, now)
+        return self._consumers.decide(command, ticket, now)
 
     def apply(self, event: DurableEvent | VolatileEvent) -> None:
         if not isinstance(event, OffsetStored | SessionRenewed):
@@ -220,6 +225,8 @@ class GroupMachine:
             case OffsetRemoved(group_id, topic, partition):
                 self._tables.put(group_id, topic, partition, None)
                 self.pending.overtake(group_id, topic, partition)
+                if group_id not in self.offsets:
+                    self._future_stamps.pop(group_id, None)
             case OffsetStaged():
                 self.pending.stage(event)
             case TransactionEnded(producer, marker):
@@ -227,7 +234,11 @@ class GroupMachine:
                     self._tables.put(offset.group_id, offset.topic, offset.partition, offset.committed)
             case MemberCharged():
                 pass
-            case ShareStored() | ShareMemberSeen():
+            case StampsSeen(group_id, stamps):
+                self._future_stamps.pop(group_id, None)
+                if stamps:
+                    self._future_stamps[group_id] = stamps
+            case ShareStored() | ShareMemberSeen() | LocksTimed() | LocksResumed():
                 self._shares.apply(event)
             case _:
                 self._consumers.apply(event)
@@ -265,12 +276,15 @@ class GroupMachine:
 
     # -- members ---------------------------------------------------------------------------------------------
 
-    def _share(self, request: ShareRequest, ticket: int | None, now_ms: int) -> Outcome:
+    def _share(self, request: ShareRequest, ticket: int | None, now: Moment) -> Outcome:
         assert ticket is not None
-        taken = request.group_id in self.consumer_groups or self.group(request.group_id, now_ms) is not None
-        return self._shares.decide(request, taken, ticket, now_ms)
+        taken = (
+            request.group_id in self.consumer_groups
+            or self.group(request.group_id, now.steady_ms) is not None
+        )
+        return self._shares.decide(request, taken, ticket, now)
 
-    def _request(self, request: MemberRequest, ticket: int | None, now_ms: int) -> Outcome:
+    def _request(self, request: MemberRequest, ticket: int | None, now: Moment) -> Outcome:
         command = request.command
         if command.group_id in self.share_groups and isinstance(command, JoinGroup | ConsumerHeartbeat):
             classic = isinstance(command, JoinGroup)
@@ -279,7 +293,7 @@ class GroupMachine:
         if command.group_id in self.consumer_groups or isinstance(command, ConsumerHeartbeat):
             try:
                 outcome = self._consumers.request(
-                    request, self.group(command.group_id, now_ms), ticket, now_ms
+                    request, self.group(command.group_id, now.steady_ms), ticket, now
                 )
             except RivvenError as error:
                 return _answer(ticket, MemberRefused(error.message, error.code))
@@ -288,55 +302,55 @@ class GroupMachine:
                     ticket, MemberRefused("the coordinator cannot write", ErrorCode.COORDINATOR_NOT_AVAILABLE)
                 )
             return outcome
-        return self._decide(command, ticket, now_ms)
+        return self._decide(command, ticket, now)
 
-    def _join(self, command: JoinGroup, ticket: int | None, now_ms: int) -> Outcome:
-        group = self.group(command.group_id, now_ms)
+    def _join(self, command: JoinGroup, ticket: int | None, now: Moment) -> Outcome:
+        group = self.group(command.group_id, now.steady_ms)
         error = joining.check(command, group, self._settings)
         if error is not ErrorCode.NONE:
             return _answer(ticket, JoinReply(error, command.member_id))
-        transition = Transition(group or Group(command.group_id), self._settings, now_ms)
+        transition = Transition(group or Group(command.group_id), self._settings, now)
         joining.join(transition, command, ticket)
         return _outcome(transition)
 
-    def _sync(self, command: SyncGroup, ticket: int | None, now_ms: int) -> Outcome:
-        group = self.group(command.group_id, now_ms)
+    def _sync(self, command: SyncGroup, ticket: int | None, now: Moment) -> Outcome:
+        group = self.group(command.group_id, now.steady_ms)
         error = membership.check_sync(command, group)
         if error is not ErrorCode.NONE or group is None:
             return _answer(ticket, SyncReply(error))
-        transition = Transition(group, self._settings, now_ms)
+        transition = Transition(group, self._settings, now)
         membership.sync(transition, command, ticket)
         return _outcome(transition)
 
-    def _heartbeat(self, command: Heartbeat, ticket: int | None, now_ms: int) -> Outcome:
-        group = self.group(command.group_id, now_ms)
+    def _heartbeat(self, command: Heartbeat, ticket: int | None, now: Moment) -> Outcome:
+        group = self.group(command.group_id, now.steady_ms)
         error = membership.heartbeat(command, group)
         renewed: tuple[VolatileEvent, ...] = ()
         if group is not None and error in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
-            renewed = (_renewal(group, command.member_id, now_ms),)
+            renewed = (_renewal(group, command.member_id, now),)
         return _answer(ticket, error, volatile=renewed)
 
-    def _leave(self, command: LeaveGroup, ticket: int | None, now_ms: int) -> Outcome:
+    def _leave(self, command: LeaveGroup, ticket: int | None, now: Moment) -> Outcome:
         if command.group_id in self.consumer_groups:
-            return self._consumers.decide(command, ticket, now_ms)
-        group = self.group(command.group_id, now_ms)
+            return self._consumers.decide(command, ticket, now)
+        group = self.group(command.group_id, now.steady_ms)
         if group is None:
             return _answer(ticket, (ErrorCode.UNKNOWN_MEMBER_ID,) * len(command.members))
-        transition = Transition(group, self._settings, now_ms)
+        transition = Transition(group, self._settings, now)
         transition.answer(ticket, membership.leave(transition, command))
         return _outcome(transition)
 
-    def _wake(self, _command: Wake, _ticket: int | None, now_ms: int) -> Outcome:
-        due, again = self._timers.due(now_ms, GROUPS_PER_WAKE)
-        others = self._consumers.wake(now_ms) if self.consumer_groups else Outcome()
-        shares = self._shares.wake(now_ms) if self.share_groups else Outcome()
+    def _wake(self, _command: Wake, _ticket: int | None, now: Moment) -> Outcome:
+        due, again = self._timers.due(now.steady_ms, GROUPS_PER_WAKE)
+        others = self._consumers.wake(now) if self.consumer_groups else Outcome()
+        shares = self._shares.wake(now.steady_ms) if self.share_groups else Outcome()
         events, volatile = [*others.events, *shares.events], [*others.volatile, *shares.volatile]
         replies = list(others.replies)
         wakes = [at for at in (again, others.wake_at, shares.wake_at) if at is not None]
         for group_id in due:
-            group = self.group(group_id, now_ms)
+            group = self.group(group_id, now.steady_ms)
             assert group is not None, "a timer outlived its group"
-            transition = Transition(group, self._settings, now_ms)
+            transition = Transition(group, self._settings, now)
             if membership.deadlines_passed(transition) or group_id not in self._groups:
                 volatile += transition.volatile
             else:
@@ -350,8 +364,8 @@ class GroupMachine:
 
     # -- offsets ---------------------------------------------------------------------------------------------
 
-    def _commit(self, command: CommitOffsets, ticket: int | None, now_ms: int) -> Outcome:
-        group = self.group(command.group_id, now_ms)
+    def _commit(self, command: CommitOffsets, ticket: int | None, now: Moment) -> Outcome:
+        group = self.group(command.group_id, now.steady_ms)
         if command.group_id in self.consumer_groups:
             error = self._consumers.check_commit(command)
         elif command.group_id in self.share_groups:
@@ -363,7 +377,7 @@ class GroupMachine:
             error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
         if error is not ErrorCode.NONE:
             return _answer(ticket, (error,) * len(command.offsets))
-        expire_ms = min(now_ms + command.retention_ms, INT64_MAX) if command.retention_ms >= 0 else -1
+        expire_ms = min(now.date_ms + command.retention_ms, INT64_MAX) if command.retention_ms >= 0 else -1
         events, codes, topics = [], [], image.topics
         allowance = Allowance(self.offsets_of(command.group_id), self._room, command.producer is not None)
         for offset in command.offsets:
@@ -374,7 +388,7 @@ class GroupMachine:
             epoch = offset.leader_epoch if expire_ms < 0 else -1
             topic_id = topics[offset.topic].topic_id if offset.topic in topics else None
             committed = CommittedOffset(
-                offset.offset, epoch, offset.metadata, now_ms, expire_ms, command.principal, topic_id
+                offset.offset, epoch, offset.metadata, now.date_ms, expire_ms, command.principal, topic_id
             )
             if topic_id is None and offset.topic in image.former_names:  # The topic was just deleted.
                 codes.append(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
@@ -387,7 +401,7 @@ class GroupMachine:
             events.append(stored if command.producer is None else OffsetStaged(command.producer, stored))
         renewed: tuple[VolatileEvent, ...] = ()
         if group is not None and command.member_id in group.members and command.producer is None:
-            renewed = (_renewal(group, command.member_id, now_ms),)
+            renewed = (_renewal(group, command.member_id, now),)
         return _answer(ticket, tuple(codes), events=tuple(events), volatile=renewed)
 
     def _awaits_move(self, command: CommitOffsets) -> bool:
@@ -396,7 +410,7 @@ class GroupMachine:
         names = unsettled(self._image(), self.offsets_of(command.group_id), self.pending.of(command.group_id))
         return any(offset.topic in names for offset in command.offsets)
 
-    def _move_offsets(self, command: MoveOffsets, ticket: int | None, _now_ms: int) -> Outcome:
+    def _move_offsets(self, command: MoveOffsets, ticket: int | None, _now: Moment) -> Outcome:
         from rivven.groups.renaming import moves
 
         found = [
@@ -407,11 +421,11 @@ class GroupMachine:
         events = (*self._matched(command.group_ids), *(each for some in found for each in some or ()))
         return _answer(ticket, None not in found, events=events)
 
-    def _end_transaction(self, command: TransactionEnded, ticket: int | None, _now_ms: int) -> Outcome:
+    def _end_transaction(self, command: TransactionEnded, ticket: int | None, _now: Moment) -> Outcome:
         return _answer(ticket, None, events=(command,))
 
-    def _delete_offsets(self, command: DeleteOffsets, ticket: int | None, now_ms: int) -> Outcome:
-        group = self.group(command.group_id, now_ms)
+    def _delete_offsets(self, command: DeleteOffsets, ticket: int | None, now: Moment) -> Outcome:
+        group = self.group(command.group_id, now.steady_ms)
         if not command.group_id:
             return _answer(ticket, ErrorCode.INVALID_GROUP_ID)
         in_use: frozenset[str] | None = frozenset()
@@ -434,8 +448,9 @@ class GroupMachine:
                 events.append(OffsetRemoved(command.group_id, topic, partition))
         return _answer(ticket, tuple(codes), events=tuple(events))
 
-    def _expire(self, command: ExpireOffsets, ticket: int | None, now_ms: int) -> Outcome:
+    def _expire(self, command: ExpireOffsets, ticket: int | None, now: Moment) -> Outcome:
         events: list[DurableEvent] = []
+        seen: list[StampsSeen] = []
         count = 0
         for group_id in command.group_ids:
             if share := self.share_groups.get(group_id):
@@ -443,15 +458,15 @@ class GroupMachine:
             table = self.offsets_of(group_id)
             if consumers := self.consumer_groups.get(group_id):
                 idle = not consumers.members
-                since = consumers.target.since_ms if idle else None
-                expired = offsets.unused(table, consumers.subscribed_topics(), since, self._settings, now_ms)
-            elif group := self.group(group_id, now_ms):
-                idle, expired = (
-                    group.idle,
-                    offsets.expired(group, table, self._settings, now_ms, self._image()),
-                )
+                keep, since = consumers.subscribed_topics(), consumers.target.since_ms if idle else None
+            elif group := self.group(group_id, now.steady_ms):
+                idle, (keep, since) = group.idle, offsets.retained(group, self._image())
             else:
                 continue
+            noted = self._future_stamps.get(group_id, {})
+            expired, future = offsets.expired(table, keep, since, self._settings.retention_ms, noted, now)
+            if future != noted:
+                seen.append(StampsSeen(group_id, future))
             pending = self.pending.partitions(group_id)
             gone = [key for key in expired if key not in pending]
             events += [OffsetRemoved(group_id, topic, partition) for topic, partition in gone]
@@ -459,9 +474,9 @@ class GroupMachine:
             nothing_left = not pending and len(gone) == sum(map(len, table.values()))
             if nothing_left and idle:
                 events += self._tombstones(group_id)
-        return _answer(ticket, count, events=tuple(events))
+        return _answer(ticket, count, events=tuple(events), volatile=tuple(seen))
 
-    def _match_topic_ids(self, command: MatchTopicIds, ticket: int | None, _now_ms: int) -> Outcome:
+    def _match_topic_ids(self, command: MatchTopicIds, ticket: int | None, _now: Moment) -> Outcome:
         return _answer(ticket, None, events=tuple(self._matched(command.group_ids)))
 
     def _matched(self, group_ids: tuple[str, ...]) -> Iterator[DurableEvent]:
@@ -469,7 +484,7 @@ class GroupMachine:
             pending = self.pending.by_group.get(group_id, {})
             yield from offsets.matched(group_id, self.offsets_of(group_id), pending, self._image())
 
-    def _forget_topics(self, command: ForgetTopics, ticket: int | None, _now_ms: int) -> Outcome:
+    def _forget_topics(self, command: ForgetTopics, ticket: int | None, _now: Moment) -> Outcome:
         events: list[DurableEvent] = []
         for group_id, topics in self.offsets.items():
             for topic in command.topics & topics.keys():
@@ -483,19 +498,19 @@ class GroupMachine:
 
     # -- groups as a whole -----------------------------------------------------------------------------------
 
-    def _delete_group(self, command: DeleteGroup, ticket: int | None, now_ms: int) -> Outcome:
+    def _delete_group(self, command: DeleteGroup, ticket: int | None, now: Moment) -> Outcome:
         group_id = command.group_id
         group = (
             self.consumer_groups.get(group_id)
             or self.share_groups.get(group_id)
-            or self.group(group_id, now_ms)
+            or self.group(group_id, now.steady_ms)
         )
         if group is None:
             return _answer(ticket, ErrorCode.GROUP_ID_NOT_FOUND)
         if group.state is not GroupState.EMPTY and not command.with_members:
             return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
         if share := self.share_groups.get(group_id):
-            if not command.with_members and share.owes_letters(self._image(), share.windows, now_ms):
+            if not command.with_members and share.owes_letters(self._image(), share.windows, now.steady_ms):
                 return _answer(ticket, ErrorCode.NON_EMPTY_GROUP)
             if surplus := share.surplus():
                 return _answer(ticket, None, events=tuple(surplus))
@@ -506,7 +521,7 @@ class GroupMachine:
         ]
         events += [OffsetRemoved(group_id, *key) for key in self.pending.partitions(group_id)]
         events += self._tombstones(group_id)
-        transition = Transition(self._groups.get(group_id) or Group(group_id), self._settings, now_ms)
+        transition = Transition(self._groups.get(group_id) or Group(group_id), self._settings, now)
         for member_id in transition.group.members:
             transition.refuse_waiting(member_id, ErrorCode.UNKNOWN_MEMBER_ID)
         transition.answer(ticket, ErrorCode.NONE)
@@ -519,11 +534,11 @@ class GroupMachine:
             return self.consumer_groups[group_id].tombstones()
         return [GroupRemoved(group_id)] if group_id in self.stored else []
 
-    def _describe(self, command: DescribeGroup, ticket: int | None, now_ms: int) -> Outcome:
-        group = self.group(command.group_id, now_ms)
+    def _describe(self, command: DescribeGroup, ticket: int | None, now: Moment) -> Outcome:
+        group = self.group(command.group_id, now.steady_ms)
         return _answer(ticket, None if group is None else _description(group))
 
-    def _list(self, command: ListGroups, ticket: int | None, _now_ms: int) -> Outcome:
+    def _list(self, command: ListGroups, ticket: int | None, _now: Moment) -> Outcome:
         listed = []
         for group_id in self.group_ids():
             if not group_id.startswith(command.prefix):
@@ -543,7 +558,7 @@ class GroupMachine:
         return _answer(ticket, tuple(listed))
 
 
-_DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, int], Outcome]] = {
+_DECISIONS: dict[type, Callable[[GroupMachine, Any, int | None, Moment], Outcome]] = {
     MemberRequest: GroupMachine._request,
     ShareRequest: GroupMachine._share,
     JoinGroup: GroupMachine._join,
@@ -583,8 +598,8 @@ def _outcome(transition: Transition) -> Outcome:
     )
 
 
-def _renewal(group: Group, member_id: str, now_ms: int) -> SessionRenewed:
-    deadline = now_ms + group.members[member_id].session_timeout_ms
+def _renewal(group: Group, member_id: str, now: Moment) -> SessionRenewed:
+    deadline = now.steady_ms + group.members[member_id].session_timeout_ms
     return SessionRenewed(group.group_id, member_id, deadline)
 
 

@@ -74,7 +74,7 @@ def join(transition: Transition, command: JoinGroup, ticket: int | None) -> None
     else:
         member_id = f"{command.client_id}-{command.fresh_id}"
         if command.require_member_id:
-            group.pending[member_id] = transition.now_ms + command.session_timeout_ms
+            group.pending[member_id] = transition.now.steady_ms + command.session_timeout_ms
             transition.answer(ticket, JoinReply(ErrorCode.MEMBER_ID_REQUIRED, member_id))
         else:
             _add(transition, command, member_id, ticket)

@@ -115,7 +115,7 @@ def after_removal(transition: Transition, members_changed: bool) -> None:
 
 def deadlines_passed(transition: Transition) -> bool:
     """Expire the sessions and the join and sync deadlines that are due. Returns False if none was."""
-    group, now = transition.group, transition.now_ms
+    group, now = transition.group, transition.now.steady_ms
     late_pending = [member_id for member_id, deadline in group.pending.items() if deadline <= now]
     late_members = [member_id for member_id, deadline in group.deadlines.items() if deadline <= now]
     for member_id in late_pending:

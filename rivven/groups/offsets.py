@@ -11,11 +11,12 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import is_kept
 from rivven.errors import ErrorCode
 from rivven.groups.commands import CommitOffsets, OffsetTable
-from rivven.groups.events import CommittedOffset, OffsetRemoved, OffsetStaged, OffsetStored
+from rivven.groups.events import CommittedOffset, FutureStamps, OffsetRemoved, OffsetStaged, OffsetStored
 from rivven.groups.group import Group, GroupState
 from rivven.groups.joining import check_member
 from rivven.groups.settings import GroupSettings, group_id_fits
 from rivven.groups.subscription import topics_of
+from rivven.machine.state_machine import Moment
 
 CONSUMER = "consumer"
 """The protocol type whose member metadata names topics."""
@@ -107,46 +108,49 @@ def renamed_owner(image: MetadataImage, name: str, committed: CommittedOffset) -
     return None if owner is None or owner.name == name else owner.name
 
 
-def expired(
-    group: Group, offsets: OffsetTable, settings: GroupSettings, now_ms: int, image: MetadataImage
-) -> list[tuple[str, int]]:
-    """Returns the (topic, partition) of each offset that was unused for the retention time.
+def retained(group: Group, image: MetadataImage) -> tuple[frozenset[str] | None, int | None]:
+    """Returns `keep` and `since` of a classic group, for `expired`.
 
     The time counts from when the group became empty. It counts from the commit for groups that never had
     members, and for topics that a stable consumer group no longer subscribes to. Other groups with members
     keep all offsets (KIP-211).
     """
-    keep: frozenset[str] = frozenset()
-    since: int | None = None
     if group.protocol_type is None:
-        pass
-    elif group.state is GroupState.EMPTY:
-        since = group.state_since_ms if group.state_since_ms >= 0 else None
-    elif group.state is GroupState.STABLE:
-        subscribed = subscribed_topics(group, image)
-        if subscribed is None:
-            return []
-        keep = subscribed
-    else:
-        return []
-    return unused(offsets, keep, since, settings, now_ms)
+        return frozenset(), None
+    if group.state is GroupState.EMPTY:
+        return frozenset(), group.state_since_ms
+    return subscribed_topics(group, image) if group.state is GroupState.STABLE else None, None
 
 
-def unused(
-    offsets: OffsetTable, keep: frozenset[str] | None, since: int | None, settings: GroupSettings, now_ms: int
-) -> list[tuple[str, int]]:
-    """Returns the expired offsets, except in `keep` (None means all) and in deleted topics that are kept."""
-    return [
-        (topic, partition)
-        for topic, partitions in offsets.items()
-        if keep is not None and topic not in keep and not is_kept(topic)
-        for partition, committed in partitions.items()
-        if _is_expired(committed, since, settings.retention_ms, now_ms)
-    ]
+def expired(
+    offsets: OffsetTable,
+    keep: frozenset[str] | None,
+    since: int | None,
+    retention_ms: int,
+    noted: FutureStamps,
+    now: Moment,
+) -> tuple[list[tuple[str, int]], FutureStamps]:
+    """Returns the expired offsets, except in `keep` (None means all) and in deleted topics that are kept,
+    and what is `noted` for the next sweep.
 
-
-def _is_expired(committed: CommittedOffset, since: int | None, retention_ms: int, now_ms: int) -> bool:
-    if committed.expire_ms >= 0:
-        return now_ms >= committed.expire_ms
-    base = committed.commit_ms if since is None else max(since, committed.commit_ms)
-    return now_ms - base >= retention_ms
+    An offset whose date lies in the future expires one retention time after a sweep has noticed that. Its
+    date is not corrected, because this node's clock may be the wrong one.
+    """
+    found, future = [], FutureStamps()
+    for topic, partitions in offsets.items():
+        if keep is None or topic in keep or is_kept(topic):
+            continue
+        for partition, committed in partitions.items():
+            key, begin, duration = (topic, partition), committed.commit_ms, retention_ms
+            if committed.expire_ms >= 0:
+                duration = committed.expire_ms - begin
+            elif since is not None:
+                begin = max(begin, since)
+            note, dates = noted.get(key), (committed.commit_ms, since)
+            if note is None or note[0] != dates:
+                note = (dates, now.steady_ms) if begin > now.date_ms else None
+            if now.expiry_ms - begin >= duration or (note and now.steady_ms - note[1] >= duration):
+                found.append(key)
+            elif note:
+                future[key] = note
+    return found, future

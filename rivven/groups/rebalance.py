@@ -18,7 +18,7 @@ from rivven.groups.transition import Transition
 
 def prepare(transition: Transition) -> None:
     """Start a rebalance; a group that was empty first waits for more members to come."""
-    group, now = transition.group, transition.now_ms
+    group, now = transition.group, transition.now.steady_ms
     for member_id in list(group.syncing):
         transition.refuse_waiting(member_id, ErrorCode.REBALANCE_IN_PROGRESS)
         transition.renew_session(member_id)
@@ -61,7 +61,7 @@ def join_deadline_passed(transition: Transition) -> None:
         delay = min(transition.settings.initial_delay_ms, left)
         group.newcomer = False
         group.initial_delay_left_ms = left - delay
-        group.join_deadline = transition.now_ms + delay
+        group.join_deadline = transition.now.steady_ms + delay
         return
     complete(transition)
 
@@ -85,7 +85,7 @@ def complete(transition: Transition) -> None:
             transition.remove(member_id)
     if group.members and not _leader_has_joined(transition):
         # Only absent static members are left: wait until they come back or their sessions expire.
-        group.join_deadline = transition.now_ms + group.rebalance_timeout_ms()
+        group.join_deadline = transition.now.steady_ms + group.rebalance_timeout_ms()
         group.initial_delay_left_ms = None
         return
     group.generation += 1
@@ -99,7 +99,7 @@ def complete(transition: Transition) -> None:
     group.protocol = group.select_protocol()
     transition.become(GroupState.COMPLETING)
     group.unsynced = set(group.joining)
-    group.sync_deadline = transition.now_ms + group.rebalance_timeout_ms()
+    group.sync_deadline = transition.now.steady_ms + group.rebalance_timeout_ms()
     joining, group.joining = group.joining, {}
     for member_id, ticket in joining.items():
         transition.renew_session(member_id)

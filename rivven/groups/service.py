@@ -48,6 +48,7 @@ from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
     from rivven.groups.consumer.group import ConsumerGroup
+    from rivven.groups.share.groups import ShareGroup
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -182,6 +183,11 @@ class GroupCoordinator(Coordinator[GroupMachine]):
     def consumer_group(self, group_id: str) -> ConsumerGroup | None:
         """Returns a broker-assigned group's durable state, or None. Raises coordinator errors (14-16)."""
         return self._shard(self.shard_of(group_id)).check().committed.consumer_groups.get(group_id)
+
+    def share_groups(self) -> list[dict[str, ShareGroup]]:
+        """Each served shard's share groups, as they are being decided: only there do locks expire."""
+        shards = self._shards.values()
+        return [shard.runner.deciding.share_groups for shard in shards if shard.loaded and not shard.failed]
 
     def not_found(self, group_id: str, wanted: str) -> RivvenError:
         """The refusal for a group that is missing, or not of the wanted type. Raises coordinator errors."""

@@ -15,6 +15,7 @@ from rivven.groups.commands import JoinedMember, JoinReply, SyncReply
 from rivven.groups.events import DurableEvent, GroupMoved, GroupRested, VolatileEvent
 from rivven.groups.group import Group, GroupState, Member
 from rivven.groups.settings import GroupSettings
+from rivven.machine.state_machine import Moment
 
 FIRST_JOIN_TIMEOUT_MS = 300_000
 """A member that joins for the first time cannot send heartbeats and its client may be gone, so its request is
@@ -24,12 +25,12 @@ given up after five minutes however long the rebalance takes (Kafka's value)."""
 class Transition:
     """One decision about a classic group. It changes a copy, and collects `events`, `volatile`, `replies`."""
 
-    __slots__ = ("events", "group", "now_ms", "replies", "settings")
+    __slots__ = ("events", "group", "now", "replies", "settings")
 
-    def __init__(self, group: Group, settings: GroupSettings, now_ms: int) -> None:
+    def __init__(self, group: Group, settings: GroupSettings, now: Moment) -> None:
         self.group = group.copy()
         self.settings = settings
-        self.now_ms = now_ms
+        self.now = now
         self.events: list[DurableEvent] = []
         self.replies: list[tuple[int, Any]] = []
 
@@ -47,7 +48,7 @@ class Transition:
     def become(self, state: GroupState) -> None:
         """Change the state and remember since when."""
         self.group.state = state
-        self.group.state_since_ms = self.now_ms
+        self.group.state_since_ms = self.now.date_ms
 
     def store(self) -> None:
         """Make the group as it stands now durable."""
@@ -57,7 +58,9 @@ class Transition:
 
     def renew_session(self, member_id: str) -> None:
         """Restart the member's session timeout."""
-        self.group.deadlines[member_id] = self.now_ms + self.group.members[member_id].session_timeout_ms
+        self.group.deadlines[member_id] = (
+            self.now.steady_ms + self.group.members[member_id].session_timeout_ms
+        )
 
     # -- answers to members ----------------------------------------------------------------------------------
 
@@ -114,7 +117,7 @@ class Transition:
         group.put(member)
         group.newcomer = True
         group.joining[member.member_id] = ticket
-        group.deadlines[member.member_id] = self.now_ms + FIRST_JOIN_TIMEOUT_MS
+        group.deadlines[member.member_id] = self.now.steady_ms + FIRST_JOIN_TIMEOUT_MS
 
     def rejoin(self, member: Member, ticket: int | None) -> None:
         """Hold an existing member's JoinGroup, possibly with new metadata, until the next generation.

@@ -25,7 +25,7 @@ from rivven.core.tasks import Tasks
 from rivven.core.turns import whose_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.journal import Entry, EntryRefused, Journal, JournalCorrupt
-from rivven.machine.state_machine import JournalRecord, MachineStopped, Outcome, StateMachine, Wake
+from rivven.machine.state_machine import JournalRecord, MachineStopped, Moment, Outcome, StateMachine, Wake
 
 _log = logging.getLogger("rivven.machine")
 
@@ -43,6 +43,14 @@ LOAD_SLICE = 2_000
 """Records replayed per turn of the event loop at start (about 10 ms)."""
 
 
+def steady_ms(clock: Clock) -> int:
+    return round(clock.monotonic() * 1000)
+
+
+def moment_of(clock: Clock) -> Moment:
+    return Moment(steady_ms(clock), clock.now_ms(), clock.expiry_ms())
+
+
 class _Decision:
     """One decided command on its way to commit."""
 
@@ -55,14 +63,21 @@ class _Decision:
 
 
 class Runner(Generic[M]):
-    """Owns a machine and its journal; belongs to the event loop."""
+    """Owns a machine and its journal; belongs to the event loop. A `timed` machine gets `Moment`s."""
 
     def __init__(
-        self, machine_factory: Callable[[], M], journal: Journal, clock: Clock, tasks: Tasks
+        self,
+        machine_factory: Callable[[], M],
+        journal: Journal,
+        clock: Clock,
+        tasks: Tasks,
+        *,
+        timed: bool = False,
     ) -> None:
         self._factory = machine_factory
         self._journal = journal
         self._clock = clock
+        self._timed = timed
         self._tasks = tasks
         self.committed: M = machine_factory()
         """The state machine with all durable events applied. Read it freely, but never change it."""
@@ -150,7 +165,7 @@ class Runner(Generic[M]):
             decided = True
         finally:
             if not decided:  # a bug in the machine must not stop its clock as well
-                self._schedule(self._clock.now_ms() + RETRY_WAKE_MS)
+                self._schedule(steady_ms(self._clock) + RETRY_WAKE_MS)
 
     async def close(self) -> None:
         """Refuse new commands, wait for those in flight, fail the open tickets and close the journal."""
@@ -166,8 +181,9 @@ class Runner(Generic[M]):
     # -- deciding --------------------------------------------------------------------------------------------
 
     def _decide(self, command: Any, ticket: int | None) -> None:
+        now = moment_of(self._clock) if self._timed else self._clock.now_ms()
         try:
-            outcome = self._speculative.decide(command, ticket, self._clock.now_ms())
+            outcome = self._speculative.decide(command, ticket, now)
         except RivvenError as error:
             if ticket is None:
                 raise
@@ -325,7 +341,7 @@ class Runner(Generic[M]):
         self._fail_waiting(error)
         self._cancel_timer()
         if self._running:
-            self._schedule(self._clock.now_ms() + RETRY_WAKE_MS)
+            self._schedule(steady_ms(self._clock) + RETRY_WAKE_MS)
 
     def _fail_waiting(self, error: BaseException) -> None:
         waiting, self._waiting, self._shares = self._waiting, {}, Ledger()
@@ -339,7 +355,7 @@ class Runner(Generic[M]):
         if not self._running or (self._timer is not None and self._timer_at <= wake_at):
             return
         self._cancel_timer()
-        delay_ms = max(1, wake_at - self._clock.now_ms())
+        delay_ms = max(1, wake_at - steady_ms(self._clock))
         self._timer_at = wake_at
         self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self.wake)
 

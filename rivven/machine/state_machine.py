@@ -25,12 +25,21 @@ class JournalRecord(NamedTuple):
     value: bytes | None
 
 
+class Moment(Struct, frozen=True, gc=False):
+    """The present, for a machine that has deadlines. `rivven.clock` says what each reading is for."""
+
+    steady_ms: int
+    """The monotonic clock. It means nothing on another node or after a restart, so it is never stored."""
+    date_ms: int
+    expiry_ms: int
+
+
 class Outcome(Struct, frozen=True):
     """The result of deciding a command: its events, its replies and the next wake-up time.
 
     `events` are applied before `volatile`. `replies` are (ticket, value) pairs: one command may answer any
     number of waiting tickets, each exactly once; a value that is an exception fails its ticket. `wake_at`
-    asks for a `Wake` command no later than that moment (wall ms); an early wake is harmless, None asks for
+    asks for a `Wake` command no later than that `Moment.steady_ms`; an early wake is harmless, None asks for
     none.
     """
 
@@ -50,9 +59,10 @@ class Wake(Struct, frozen=True):
 class StateMachine(Protocol):
     """A deterministic state machine. It must not await, log, read clocks or touch files."""
 
-    def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
+    def decide(self, command: Any, ticket: int | None, now: Any, /) -> Outcome:
         """Judge a command against the present state without changing it.
 
+        `now` is a `Moment` for a machine that has deadlines, and the date in milliseconds for any other.
         A raised RivvenError is the reply to `ticket`. Unknown commands are programming errors.
         """
         ...

@@ -99,7 +99,10 @@ class Shadow:
         if self._candidate.version != self._candidate_version:
             self._candidate_version = self._candidate.version
             self._known.clear()
-        end = clock.monotonic() + SLICE_S
+        began = clock.monotonic()
+        end, minute = began + SLICE_S, int(began // 60)
+        if minute != self._minute:
+            self._minute, self._records = minute, 0
         while queue:
             self._compare(*queue.popleft())
             if clock.monotonic() >= end:
@@ -123,9 +126,6 @@ class Shadow:
         if key in self._known:
             self._known.move_to_end(key)
             return
-        minute = self._clock.now_ms() // 60_000
-        if minute != self._minute:
-            self._minute, self._records = minute, 0
         if self._records >= RECORDS_PER_MINUTE:
             return
         self._records += 1

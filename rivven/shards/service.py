@@ -18,7 +18,7 @@ from rivven.cluster.partition import Partition
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.machine.journal import EntryRefused
-from rivven.machine.runner import M, Runner
+from rivven.machine.runner import M, Runner, steady_ms
 from rivven.shards.journal import PartitionJournal, PartitionStore
 from rivven.shards.sharding import shard_of
 from rivven.shards.term import Term
@@ -122,7 +122,9 @@ class Coordinator(ABC, Generic[M]):
                 self._shards[index] = Shard(store, self._runner(store))
 
     def _runner(self, store: PartitionStore) -> Runner[M]:
-        return Runner(self._machine, PartitionJournal(store, self._clock), self._clock, self._tasks)
+        return Runner(
+            self._machine, PartitionJournal(store, self._clock), self._clock, self._tasks, timed=True
+        )
 
     @abstractmethod
     async def _resume(self, shard: Shard[M]) -> None:
@@ -214,6 +216,10 @@ class Coordinator(ABC, Generic[M]):
     def moment(self) -> float:
         """The present time, for `confirm`."""
         return self._clock.monotonic()
+
+    def steady_ms(self) -> int:
+        """The present time, as the machines' deadlines count it."""
+        return steady_ms(self._clock)
 
     async def confirm(self, index: int, since: float | None = None) -> None:
         """Confirm leadership before a shard is read without a command. Raises error 14, 15 or 16."""

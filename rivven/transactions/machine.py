@@ -3,19 +3,22 @@
     Empty or Complete -> Ongoing -> PrepareCommit or PrepareAbort -> (markers) -> Complete
 
 A durable Prepare state is the result of the transaction, and nothing changes it afterwards.
+
+Timeouts run on the monotonic clock. A transaction that was read from the log gets its full timeout again,
+because its dates may come from another clock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Callable, Iterable, Iterator
+from itertools import filterfalse, islice
 from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from rivven.errors import ErrorCode, RivvenError
-from rivven.machine.state_machine import JournalRecord, Outcome, Wake
+from rivven.machine.state_machine import JournalRecord, Moment, Outcome, Wake
 from rivven.machine.timers import Timers
 from rivven.protocol.namespaces import local
 from rivven.shards.pools import ShardLedger, room_on_node, text_bytes
@@ -70,6 +73,13 @@ million.
 IDS_PER_WAKE = 100
 """The most transaction timeouts and id expiries that are handled in one iteration of the event loop."""
 
+LOOK_MS_MIN, LOOK_MS_MAX = 100, 60_000
+"""The machine looks for expired ids ten times in the expiration time, within these bounds. No timer can wait
+for an expiry, because `Moment.expiry_ms` may leap or stand still."""
+
+_LOADED = 0
+"""The timeout of a transaction that was read from the log. It begins at the first wake."""
+
 
 class TransactionSettings(Struct, frozen=True):
     timeout_max_ms: int
@@ -92,6 +102,19 @@ class NeedsProducerId(TransactionRefused):
     """The command must be repeated with a `fresh_id`."""
 
 
+class _Timed(Struct, frozen=True):
+    """Volatile: an id has changed at this time of the monotonic clock, or its timeout begins."""
+
+    transactional_id: str
+    steady_ms: int
+
+
+class _Resumed(Struct, frozen=True):
+    """Volatile: the ids that were read from the log have been unchanged at least since this time."""
+
+    steady_ms: int
+
+
 _Decided = tuple[StoredTransaction | None, Any]
 """The changed transaction, if any, and the reply."""
 
@@ -110,24 +133,39 @@ class TransactionMachine:
         self.by_id: dict[str, StoredTransaction] = {}
         self.open: dict[str, StoredTransaction] = {}
         self.id_bytes, self.open_bytes = ShardLedger(), ShardLedger()
-        self._by_age: dict[str, dict[str, None]] = {}
-        """The ids of each principal, beginning with the one that has not changed for the longest time."""
-        self._timers = Timers[str]()
+        self._by_age: dict[str, dict[str, int | None]] = {}
+        """The ids of each principal, beginning with the one that has not changed for the longest time. Each
+        has the monotonic time of that change, or None if it was read from the log."""
+        self._resumed_ms: int | None = None
+        self._timeouts, self._expiries = Timers[str](), Timers[str]()
 
-    def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
+    def decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
         if isinstance(command, Wake):
-            return self._wake(now_ms)
+            return self._wake(now)
         if isinstance(command, DeleteId):
-            return Outcome((self._delete(command, now_ms),), (), () if ticket is None else ((ticket, None),))
-        replaced = self._make_room(command, now_ms) if isinstance(command, InitProducer) else ()
-        changed, reply = self._decide(command, now_ms)
+            return Outcome((self._delete(command, now),), (), () if ticket is None else ((ticket, None),))
+        replaced = self._make_room(command, now) if isinstance(command, InitProducer) else ()
+        changed, reply = self._decide(command, now.date_ms)
         replies = () if ticket is None else ((ticket, reply),)
         if changed is None:
             return Outcome(replies=replies)
-        changed = replace(changed, updated_ms=now_ms)
-        return Outcome((*replaced, changed), (), replies, self._deadline(changed))
+        changed = replace(changed, updated_ms=now.date_ms)
+        wait_ms = min(self._look_ms, changed.timeout_ms) if changed.state is State.ONGOING else self._look_ms
+        timed = _Timed(changed.transactional_id, now.steady_ms)
+        return Outcome((*replaced, changed), (timed,), replies, now.steady_ms + wait_ms)
 
-    def apply(self, event: StoredTransaction | IdExpired) -> None:
+    def apply(self, event: StoredTransaction | IdExpired | _Timed | _Resumed) -> None:
+        if isinstance(event, _Resumed):
+            self._resumed_ms = event.steady_ms
+        elif isinstance(event, _Timed):
+            key, known = event.transactional_id, self.by_id[event.transactional_id]
+            self._by_age[known.principal][key] = event.steady_ms
+            if self._timeouts.get(key) == _LOADED:
+                self._timeouts.set(key, event.steady_ms + known.timeout_ms)
+        else:
+            self._store(event)
+
+    def _store(self, event: StoredTransaction | IdExpired) -> None:
         key = event.transactional_id
         self.open.pop(key, None)
         if old := self.by_id.get(key):
@@ -137,14 +175,18 @@ class TransactionMachine:
                 del self._by_age[old.principal]
         if isinstance(event, IdExpired):
             self.by_id.pop(key, None)
-            self._timers.set(key, None)
+            self._timeouts.set(key, None)
+            self._expiries.set(key, None)
             return
         self.by_id[key] = event
         if event.open:
             self.open[key] = event
         self._count(event, 1)
         self._by_age.setdefault(event.principal, {})[key] = None
-        self._timers.set(key, self._deadline(event))
+        self._timeouts.set(
+            key, (self._timeouts.get(key) or _LOADED) if event.state is State.ONGOING else None
+        )
+        self._expiries.set(key, None if event.open else event.updated_ms + self._settings.expiration_ms)
 
     def _count(self, known: StoredTransaction, step: int) -> None:
         self.id_bytes.add(known.principal, step * _id_bytes(known.transactional_id))
@@ -160,7 +202,7 @@ class TransactionMachine:
     def decode(self, record: JournalRecord) -> StoredTransaction | IdExpired:
         return stored_records.decode(record)
 
-    def _decide(self, command: Any, now_ms: int) -> _Decided:
+    def _decide(self, command: Any, date_ms: int) -> _Decided:
         if isinstance(command, ListTransactions):
             return None, [known for key, known in self.by_id.items() if key.startswith(command.prefix)]
         if isinstance(command, MarkersWritten):
@@ -172,7 +214,7 @@ class TransactionMachine:
         if isinstance(command, InitProducer):
             if not 0 < command.timeout_ms <= self._settings.timeout_max_ms:
                 raise TransactionRefused("the timeout is out of range", ErrorCode.INVALID_TRANSACTION_TIMEOUT)
-            return self._create(command, now_ms) if known is None else _init(command, known)
+            return self._create(command, date_ms) if known is None else _init(command, known)
         if isinstance(command, DescribeTransaction | AbortTransaction):
             if known is None:
                 raise _unknown()
@@ -188,22 +230,22 @@ class TransactionMachine:
                 ErrorCode.INVALID_PRODUCER_ID_MAPPING,
             )
         if isinstance(command, AddPartitions):
-            return _add(command, known, self._open_room, now_ms)
+            return _add(command, known, self._open_room, date_ms)
         return (
-            _end_again(command, known) if command.producer == known.former else _end(command, known, now_ms)
+            _end_again(command, known) if command.producer == known.former else _end(command, known, date_ms)
         )
 
-    def _create(self, command: InitProducer, now_ms: int) -> _Decided:
+    def _create(self, command: InitProducer, date_ms: int) -> _Decided:
         if len(local(command.transactional_id).encode()) > ID_BYTES_MAX:
             raise TransactionRefused(
                 f"a transactional id has at most {ID_BYTES_MAX} bytes", ErrorCode.INVALID_REQUEST
             )
         name, producer = command.transactional_id, _fresh(command)
         return StoredTransaction(
-            name, producer, command.timeout_ms, now_ms, principal=command.principal
+            name, producer, command.timeout_ms, date_ms, principal=command.principal
         ), producer
 
-    def _make_room(self, command: InitProducer, now_ms: int) -> list[IdExpired]:
+    def _make_room(self, command: InitProducer, now: Moment) -> list[IdExpired]:
         """Returns the expiry events that make the new id fit its principal's memory share. Raises
         TransactionRefused if the id cannot fit.
         """
@@ -212,11 +254,11 @@ class TransactionMachine:
         ledgers = (machine.id_bytes for machine in {self, *self._neighbours()})
         room = room_on_node(ledgers, command.principal, self._settings.ids_bytes_max)
         missing, replaced = _id_bytes(command.transactional_id) - room, []
-        unused_since = now_ms - max(REPLACEABLE_MS, self._settings.timeout_max_ms)
+        unused_ms = max(REPLACEABLE_MS, self._settings.timeout_max_ms)
         # Ids without a principal are never evicted, because they may belong to any user.
         own = self._by_age.get(command.principal, ()) if command.principal else ()
         for key in islice(own, IDS_TO_REPLACE if missing > 0 else 0):
-            if missing > 0 and key not in self.open and self.by_id[key].updated_ms <= unused_since:
+            if missing > 0 and key not in self.open and self._unused_ms(self.by_id[key], now) >= unused_ms:
                 replaced.append(IdExpired(key))
                 missing -= _id_bytes(key)
         if missing > 0:
@@ -229,7 +271,7 @@ class TransactionMachine:
         ledgers = (machine.open_bytes for machine in {self, *self._neighbours()})
         return room_on_node(ledgers, principal, self._settings.open_bytes_max)
 
-    def _delete(self, command: DeleteId, now_ms: int) -> IdExpired:
+    def _delete(self, command: DeleteId, now: Moment) -> IdExpired:
         known = self.by_id.get(command.transactional_id)
         if known is None:
             raise _unknown()
@@ -238,24 +280,45 @@ class TransactionMachine:
             raise TransactionRefused(
                 "the id has an open transaction: abort that first", ErrorCode.INVALID_TXN_STATE
             )
-        if command.unused_ms and now_ms - known.updated_ms < command.unused_ms:
+        if command.unused_ms and self._unused_ms(known, now) < command.unused_ms:
             raise TransactionRefused("the id is in use", ErrorCode.INVALID_TXN_STATE)
         return IdExpired(known.transactional_id)
 
-    def _deadline(self, known: StoredTransaction) -> int | None:
-        if known.state is State.ONGOING:
-            return known.started_ms + known.timeout_ms
-        return None if known.ending else known.updated_ms + self._settings.expiration_ms
+    def _unused_ms(self, known: StoredTransaction, now: Moment) -> int:
+        """How long the id has certainly not changed. The monotonic clock limits a date in the future."""
+        changed_ms = self._by_age[known.principal][known.transactional_id]
+        since_ms = self._resumed_ms if changed_ms is None else changed_ms
+        return max(now.expiry_ms - known.updated_ms, 0 if since_ms is None else now.steady_ms - since_ms)
 
-    def _wake(self, now_ms: int) -> Outcome:
-        due, again = self._timers.due(now_ms, IDS_PER_WAKE)
-        events = tuple(
-            replace(_fenced(known, known.producer), updated_ms=now_ms)
-            if (known := self.open.get(key))
-            else IdExpired(key)
-            for key in due
-        )
-        return Outcome(events, wake_at=again)
+    @property
+    def _look_ms(self) -> int:
+        return min(max(self._settings.expiration_ms // 10, LOOK_MS_MIN), LOOK_MS_MAX)
+
+    def _expired(self, now: Moment) -> Iterator[str]:
+        """Yield expired ids, some of them twice."""
+        yield from self._expiries.due(now.expiry_ms, IDS_PER_WAKE)[0]
+        for keys in self._by_age.values():
+            for key in filterfalse(self.open.__contains__, keys):
+                if self._unused_ms(self.by_id[key], now) < self._settings.expiration_ms:
+                    break
+                yield key
+
+    def _wake(self, now: Moment) -> Outcome:
+        due, again = self._timeouts.due(now.steady_ms, IDS_PER_WAKE)
+        expired = list(islice(self._expired(now), IDS_PER_WAKE))
+        events: list[StoredTransaction | IdExpired] = [IdExpired(key) for key in dict.fromkeys(expired)]
+        wakes = [] if again is None else [again]
+        if self.by_id:
+            wakes.append(now.steady_ms + (0 if len(expired) == IDS_PER_WAKE else self._look_ms))
+        for key in due:
+            known = self.open[key]
+            if self._timeouts.get(key) == _LOADED:
+                wakes.append(now.steady_ms + known.timeout_ms)
+            else:
+                events.append(replace(_fenced(known, known.producer), updated_ms=now.date_ms))
+        resumed = (_Resumed(now.steady_ms),) if self._resumed_ms is None else ()
+        timed = (_Timed(key, now.steady_ms) for key in due)
+        return Outcome(tuple(events), (*resumed, *timed), (), min(wakes, default=None))
 
 
 def _id_bytes(transactional_id: str) -> int:
@@ -284,7 +347,7 @@ def _init(command: InitProducer, known: StoredTransaction) -> _Decided:
 
 
 def _add(
-    command: AddPartitions, known: StoredTransaction, room: Callable[[str], int], now_ms: int
+    command: AddPartitions, known: StoredTransaction, room: Callable[[str], int], date_ms: int
 ) -> _Decided:
     _check_owner(command.producer, known)
     _check_ended(known)
@@ -300,11 +363,11 @@ def _add(
             f"a transaction has at most {PARTITIONS_MAX} partitions", ErrorCode.POLICY_VIOLATION
         )
     if known.state is not State.ONGOING:
-        known = replace(known, state=State.ONGOING, started_ms=now_ms, former=NOBODY, version=1)
+        known = replace(known, state=State.ONGOING, started_ms=date_ms, former=NOBODY, version=1)
     return replace(known, partitions=known.partitions | missing), frozenset()
 
 
-def _end(command: EndTransaction, known: StoredTransaction, now_ms: int) -> _Decided:
+def _end(command: EndTransaction, known: StoredTransaction, date_ms: int) -> _Decided:
     _check_owner(command.producer, known)
     state = State.PREPARE_COMMIT if command.commit else State.PREPARE_ABORT
     if command.version < 2:
@@ -318,7 +381,7 @@ def _end(command: EndTransaction, known: StoredTransaction, now_ms: int) -> _Dec
         # A producer cannot know whether a failed Produce has begun a transaction, so it may always abort.
         if command.commit:
             raise _wrong_state(known)
-        known = replace(known, started_ms=now_ms)
+        known = replace(known, started_ms=date_ms)
     ending = replace(_fenced(known, command.producer), state=state)
     if ending.producer.epoch == FINAL_EPOCH:
         ending = replace(ending, next_id=_fresh(command).id)

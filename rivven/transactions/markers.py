@@ -91,6 +91,8 @@ class Markers:
     ) -> None:
         """Try until each partition has committed the marker or is deleted, or until `wanted` is false."""
         codes: dict[_Place, ErrorCode] = {}
+        if started_ms > self._clock.now_ms() + CLOCK_MARGIN_MS:
+            started_ms = 0  # A wrong clock has dated the start, so it says nothing about deleted topics.
 
         async def send(node_id: int, targets: list[tuple[_Target, UUID]]) -> None:
             for start in range(0, len(targets), MARKERS_AT_ONCE):

@@ -183,7 +183,7 @@ class Transactions:
     def _oldest_seconds(self) -> float:
         now_ms = self._clock.now_ms()
         starts = (each.started_ms for machine in self._machines() for each in machine.open.values())
-        return (now_ms - min(starts, default=now_ms)) / 1000
+        return max(0, now_ms - min(starts, default=now_ms)) / 1000
 
     # -- before a partition is written -----------------------------------------------------------------------
 

@@ -10,8 +10,8 @@ from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.settings import GROUP_BYTES_MAX, group_id_fits
 from rivven.groups.share.commands import Describe, Place, SetWindows
-from rivven.groups.share.delivery import Window, current
-from rivven.groups.share.groups import terms_of, windows_at_once
+from rivven.groups.share.delivery import Window
+from rivven.groups.share.groups import ShareGroup, terms_of, windows_at_once
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 
@@ -31,15 +31,15 @@ async def describe(
         if asked.group_id in seen:
             continue
         seen.add(asked.group_id)
-        entry, windows = _Described.Group(group_id=asked.group_id), {}
+        entry, group = _Described.Group(group_id=asked.group_id), ShareGroup(asked.group_id)
         response.groups.append(entry)
         try:
-            windows = (await relay.ask_here(asked.group_id, Describe())).windows
+            group = await relay.ask_here(asked.group_id, Describe())
         except RivvenError as error:
             if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
                 entry.error_code, entry.error_message = error.code, error.message
                 continue
-        entry.topics = await _topics(relay, context, asked, windows)
+        entry.topics = await _topics(relay, context, asked, group)
     return response
 
 
@@ -47,10 +47,11 @@ async def _topics(
     relay: Relay,
     context: RequestContext,
     asked: m.DescribeShareGroupOffsetsRequest.Group,
-    windows: dict[Place, Window],
+    group: ShareGroup,
 ) -> list[_Described.Topic]:
-    image, ends, entries = relay.image(), await relay.ends(windows), []
-    terms = terms_of(image, asked.group_id, "", context.now_ms)
+    image, windows = relay.image(), group.windows
+    terms = terms_of(image, asked.group_id, "", relay.steady_ms())
+    ends, entries = await relay.ends(windows), []
     wanted: dict[str, _Asked] = {}
     async for each in pausing(asked.topics or ()):
         wanted.setdefault(each.topic_name, _Asked(topic_name=each.topic_name)).partitions += each.partitions
@@ -74,7 +75,7 @@ async def _topics(
             if not allowed:
                 part.error_code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             elif (place := (entry.topic_id, index)) in windows and index < image.topics[name].partitions:
-                window = current(windows[place], terms)
+                window = group.current(place, terms)
                 part.start_offset, part.leader_epoch = window.start, window.leader_epoch
                 part.lag = window.lag(*ends[place]) if place in ends else -1
     return entries

@@ -57,7 +57,7 @@ class Relay:
     def __init__(
         self, node_id: int, groups: GroupCoordinator, replicas: Replicas, links: Links | None
     ) -> None:
-        self.image = groups.image
+        self.image, self.steady_ms = groups.image, groups.steady_ms
         self._node_id = node_id
         self._groups = groups
         self._replicas = replicas

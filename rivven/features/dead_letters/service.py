@@ -76,9 +76,9 @@ class DeadLetterService:
         """The number of archiving records, by group and partition."""
         s, found = self._s, dict[str, dict[Place, int]]()
         turn, writers = self._turns.begin(), s.metadata.image.of(GroupConfigs).writers
-        shares = [machine.share_groups for machine in s.groups.committed()]
+        shares = s.groups.share_groups()
         async for group in pausing([each[name] for each in shares for name in each.keys() & writers.keys()]):
-            terms = terms_of(s.metadata.image, group.group_id, "", s.clock.now_ms())
+            terms = terms_of(s.metadata.image, group.group_id, "", s.groups.steady_ms())
             for place in [place for place, window in group.windows.items() if window.runs]:
                 if runs := group.archiving(s.metadata.image, place, terms).runs:
                     found.setdefault(group.group_id, {})[place] = size(runs)
@@ -111,7 +111,7 @@ class DeadLetterService:
 
     async def _send(self, group_id: str, place: Place) -> int:
         """Send one batch, and return the number of its letters. Raises RivvenError."""
-        # The committed state may lack an acknowledgement that came just in time, so the machine decides.
+        # The machine answers only once the state that it has read is durable.
         window = await self._coordinator.ask_here(group_id, FindArchiving(place))
         s, image = self._s, self._s.metadata.image
         source = image.topics_by_id.get(place[0])

@@ -52,7 +52,7 @@ def join(transition: ConsumerTransition, request: MemberRequest) -> JoinReply | 
         return first
     # A new member owns nothing, whatever it owned before it was removed.
     epoch = transition.reconcile(member_id, owned if group.assignments[member_id].epoch else {}).epoch
-    transition.renew(member_id, member, transition.now_ms + member.rebalance_timeout_ms)
+    transition.renew(member_id, member, transition.now.steady_ms + member.rebalance_timeout_ms)
     return JoinReply(ErrorCode.NONE, member_id, epoch, CONSUMER, command.protocols[0][0])
 
 
@@ -83,7 +83,7 @@ def heartbeat(
         return first
     duty, rejoin = transition.group.duties.get(member_id), _must_rejoin(transition.group, member_id)
     if rejoin and duty is None:
-        duty = transition.now_ms + member.rebalance_timeout_ms
+        duty = transition.now.steady_ms + member.rebalance_timeout_ms
     transition.renew(member_id, member, duty)
     return ErrorCode.REBALANCE_IN_PROGRESS if rejoin else ErrorCode.NONE
 

@@ -119,6 +119,8 @@ class ConsumerGroup:
             Key.TARGET_EPOCH: {},
             Key.ASSIGNMENT: self.assignments,
         }
+        self.planned_ms: int | None = None
+        """When this coordinator last made a new target assignment, on the monotonic clock."""
         self.instances: dict[str, set[str]] = {}
         """Instance id -> member ids. Only a replay can see more than one."""
         self.holders: Counter[tuple[object, int]] = Counter()

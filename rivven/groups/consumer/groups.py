@@ -29,7 +29,7 @@ from rivven.groups.commands import (
 )
 from rivven.groups.consumer import classic_members, heartbeats, migration
 from rivven.groups.consumer.group import ConsumerGroup, TargetEpoch
-from rivven.groups.consumer.planning import Plan, SetTargets, outdated, too_soon
+from rivven.groups.consumer.planning import Plan, SetTargets, TargetsPlanned, outdated, too_soon
 from rivven.groups.consumer.reconciling import held_since
 from rivven.groups.consumer.transition import ConsumerTransition, MemberSeen, unknown_member
 from rivven.groups.events import ConsumerStored, Key, StreamsStored
@@ -37,9 +37,9 @@ from rivven.groups.group import Group
 from rivven.groups.settings import GroupSettings
 from rivven.groups.streams import heartbeats as streams_heartbeats
 from rivven.groups.streams.commands import StreamsHeartbeat
-from rivven.groups.streams.group import StreamsGroup
+from rivven.groups.streams.group import DelayTimed, StreamsGroup
 from rivven.groups.streams.planning import TaskPlan
-from rivven.machine.state_machine import Outcome
+from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers
 
 MEMBERS_PER_WAKE = 64
@@ -87,6 +87,11 @@ class ConsumerGroups:
             case SetTargets(group_id):
                 group = self._groups[group_id]
                 group.basis, group.revision = event.basis, event.revision
+            case TargetsPlanned(group_id, steady_ms):
+                self._groups[group_id].planned_ms = steady_ms
+            case DelayTimed(group_id, ends_ms):
+                if isinstance(streams := self._groups.get(group_id), StreamsGroup):
+                    streams.delay_ends_ms = ends_ms
 
     def _store(self, event: ConsumerStored) -> None:
         group_id, group = event.group_id, self._groups.get(event.group_id)
@@ -105,13 +110,13 @@ class ConsumerGroups:
             del self._groups[group_id]
 
     def request(
-        self, request: MemberRequest, classic: Group | None, ticket: int | None, now_ms: int
+        self, request: MemberRequest, classic: Group | None, ticket: int | None, now: Moment
     ) -> Outcome:
         """Decide a member's request. `classic` is the classic group of that name, if there is one."""
         command = request.command
         group = self._groups.get(command.group_id)
         kind = StreamsGroup if isinstance(command, StreamsHeartbeat) else ConsumerGroup
-        transition = self._transition(group or kind(command.group_id), now_ms)
+        transition = self._transition(group or kind(command.group_id), now)
         if isinstance(command, ConsumerHeartbeat):
             heartbeats.check(command, self._settings)
             if group is None:
@@ -143,31 +148,31 @@ class ConsumerGroups:
         self,
         command: DescribeStreams | LeaveGroup | PlanTargets | Reshuffle | SetTargets,
         ticket: int | None,
-        now_ms: int,
+        now: Moment,
     ) -> Outcome:
         group, image = self._groups.get(command.group_id), self._image()
         if isinstance(command, DescribeStreams):
             return _outcome([], ticket, group.describe() if isinstance(group, StreamsGroup) else None)
         if isinstance(command, SetTargets):
             current = group is not None and group.revision is command.follows
-            return _outcome([self._set_targets(command, now_ms)] if current else [], ticket, None)
+            return _outcome([self._set_targets(command, now)] if current else [], ticket, None)
         if isinstance(command, LeaveGroup):
-            transition = self._transition(self._groups[command.group_id], now_ms)
+            transition = self._transition(self._groups[command.group_id], now)
             return _outcome([transition], ticket, classic_members.leave(transition, command))
         if isinstance(command, Reshuffle) and group is not None:
-            transition = self._transition(group, now_ms)
+            transition = self._transition(group, now)
             transition.store(Key.EPOCH, group.epoch + 1)
             transition.volatile.append(command)
             return _outcome([transition], ticket, None)
-        if group is None or not outdated(group, image) or too_soon(group, image, now_ms):
+        if group is None or not outdated(group, image) or too_soon(group, image, now.steady_ms):
             return _outcome([], ticket, None)
         if isinstance(group, StreamsGroup):
             return _outcome([], ticket, TaskPlan(group, image))
         return _outcome([], ticket, Plan(group, image, group.assignor(self._settings.assignors)))
 
-    def _set_targets(self, command: SetTargets, now_ms: int) -> ConsumerTransition:
+    def _set_targets(self, command: SetTargets, now: Moment) -> ConsumerTransition:
         group = self._groups[command.group_id]
-        transition = self._transition(group, now_ms)
+        transition = self._transition(group, now)
         if command.epoch > group.target.epoch:
             # After a crash between a plan's parts, the group epoch shows that the targets are incomplete.
             transition.store(Key.EPOCH, max(group.epoch, command.epoch))
@@ -175,13 +180,14 @@ class ConsumerGroups:
                 if member_id in group.members:
                     transition.store(Key.TARGET, target, member_id)
             if command.basis is not None:
-                transition.store(Key.TARGET_EPOCH, TargetEpoch(command.epoch, now_ms))
+                transition.store(Key.TARGET_EPOCH, TargetEpoch(command.epoch, now.date_ms))
+                transition.volatile.append(TargetsPlanned(group.group_id, now.steady_ms))
         transition.volatile.append(command)
         return transition
 
-    def wake(self, now_ms: int) -> Outcome:
-        due, again = self._timers.due(now_ms, MEMBERS_PER_WAKE)
-        transitions = {group_id: self._transition(self._groups[group_id], now_ms) for group_id, _ in due}
+    def wake(self, now: Moment) -> Outcome:
+        due, again = self._timers.due(now.steady_ms, MEMBERS_PER_WAKE)
+        transitions = {group_id: self._transition(self._groups[group_id], now) for group_id, _ in due}
         late: dict[str, list[str]] = {}
         for group_id, member_id in due:
             if self._timers.get((group_id, member_id)) == _LOADED:
@@ -212,8 +218,8 @@ class ConsumerGroups:
             return ErrorCode.NONE
         return ErrorCode.STALE_MEMBER_EPOCH if plain and not member.classic else ErrorCode.ILLEGAL_GENERATION
 
-    def _transition(self, group: ConsumerGroup, now_ms: int) -> ConsumerTransition:
-        return ConsumerTransition(group, self._settings, self._image(), now_ms)
+    def _transition(self, group: ConsumerGroup, now: Moment) -> ConsumerTransition:
+        return ConsumerTransition(group, self._settings, self._image(), now)
 
 
 def _outcome(

@@ -79,7 +79,7 @@ def advance(
     duty = None
     if after.revoking:
         running = group.duties.get(member_id) if after is before else None
-        duty = running or transition.now_ms + member.rebalance_timeout_ms
+        duty = running or transition.now.steady_ms + member.rebalance_timeout_ms
     transition.renew(member_id, member, duty)
     changed = after is not before and after.assigned != before.assigned
     tell = changed or _is_full(command) or request.resolved or command.epoch != before.epoch

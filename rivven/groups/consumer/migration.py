@@ -77,7 +77,7 @@ def upgrade(transition: ConsumerTransition, old: classic.Group, prepared: Any) -
     epoch = max(old.generation, 1)
     # A rebalance may have been under way, so every member must reach a new epoch.
     transition.store(Key.EPOCH, epoch + bool(old.members))
-    transition.store(Key.TARGET_EPOCH, TargetEpoch(epoch, transition.now_ms))
+    transition.store(Key.TARGET_EPOCH, TargetEpoch(epoch, transition.now.date_ms))
     fits = isinstance(prepared, _Converted) and prepared.basis == _basis(old, transition.image)
     converted = prepared if fits else finish(convert(old, transition.image))
     transition.events += converted.events
@@ -126,16 +126,16 @@ def downgrade(transition: ConsumerTransition) -> bool:
         )
         who = member_id, member.instance_id, member.client_id, member.client_host
         new.put(classic.Member(*who, member.rebalance_timeout_ms, *member.classic, assignment))
-        new.deadlines[member_id] = transition.now_ms + member.classic.session_timeout_ms
+        new.deadlines[member_id] = transition.now.steady_ms + member.classic.session_timeout_ms
     new.protocol, new.leader = new.select_protocol() if new.members else None, None
     stored = new.stored()
     if sum(len(member.subscription) + len(member.assignment) for member in stored.members) > GROUP_BYTES_MAX:
         return False
     transition.events += [*group.tombstones(), stored]
     if new.members:
-        new.elect(transition.now_ms)
+        new.elect(transition.now.steady_ms)
         transition.volatile.append(GroupMoved(new))
-        transition.wakes.append(transition.now_ms)
+        transition.wakes.append(transition.now.steady_ms)
     return True
 
 

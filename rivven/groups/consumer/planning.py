@@ -32,17 +32,25 @@ class SetTargets(Struct, frozen=True):
     """Set in the last part, which starts the new epoch."""
 
 
+class TargetsPlanned(Struct, frozen=True):
+    """A volatile event: the group has got a new target assignment, so its assignment interval begins."""
+
+    group_id: str
+    steady_ms: int
+
+
 def outdated(group: ConsumerGroup, image: MetadataImage) -> bool:
     return group.basis is None or group.basis[:2] != (group.changes, group.metadata_version(image))
 
 
-def too_soon(group: ConsumerGroup, image: MetadataImage, now_ms: int) -> bool:
+def too_soon(group: ConsumerGroup, image: MetadataImage, steady_ms: int) -> bool:
     """Whether the assignment interval defers a plan to a later heartbeat. An idle group never waits."""
     name, broker = f"{group.kind}.assignment.interval.ms", image.broker.values(image.broker_configs)
     interval_ms = image.of(GroupConfigs).value(group.group_id, name, broker)
     return (
         group.basis is not None
-        and 0 <= now_ms - group.target.since_ms < interval_ms
+        and group.planned_ms is not None
+        and steady_ms - group.planned_ms < interval_ms
         and any(group.targets.values())
     )
 

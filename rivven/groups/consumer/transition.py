@@ -24,6 +24,7 @@ from rivven.groups.consumer.planning import outdated
 from rivven.groups.consumer.reconciling import Available, free, reconcile, settled
 from rivven.groups.events import Key
 from rivven.groups.settings import GroupSettings
+from rivven.machine.state_machine import Moment
 
 
 class MemberSeen(Struct, frozen=True):
@@ -50,12 +51,12 @@ class ConsumerTransition:
     """Collects one decision's events and replies. A refusal raises RivvenError and changes nothing."""
 
     def __init__(
-        self, group: ConsumerGroup, settings: GroupSettings, image: MetadataImage, now_ms: int
+        self, group: ConsumerGroup, settings: GroupSettings, image: MetadataImage, now: Moment
     ) -> None:
         self.group = group
         self.settings = settings
         self.image = image
-        self.now_ms = now_ms
+        self.now = now
         self.events: list[Any] = []
         self.volatile: list[Any] = []
         self.replies: list[tuple[int, Any]] = []
@@ -172,7 +173,8 @@ class ConsumerTransition:
     def renew(self, member_id: str, member: ConsumerMember, duty: int | None) -> None:
         classic = member.classic
         session_ms = classic.session_timeout_ms if classic else self.setting("session.timeout.ms")
-        deadline = self.now_ms + session_ms if duty is None else min(self.now_ms + session_ms, duty)
+        session_end = self.now.steady_ms + session_ms
+        deadline = session_end if duty is None else min(session_end, duty)
         self.volatile.append(
             MemberSeen(self.group.group_id, member_id, deadline, duty, self._resolved, self.report)
         )
@@ -186,7 +188,7 @@ class ConsumerTransition:
         self.store(Key.EPOCH, self.group.epoch + 1)
         if len(member_ids) == len(self.group.members):
             # The retention of the group's offsets counts from this time.
-            self.store(Key.TARGET_EPOCH, TargetEpoch(self.group.epoch + 1, self.now_ms))
+            self.store(Key.TARGET_EPOCH, TargetEpoch(self.group.epoch + 1, self.now.date_ms))
 
     def _drop(self, member_id: str) -> None:
         for key in (Key.ASSIGNMENT, Key.TARGET, Key.MEMBER):

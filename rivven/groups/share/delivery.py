@@ -5,7 +5,7 @@ Every range of offsets here includes its `first` and excludes its `end`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -40,7 +40,8 @@ class Run(NamedTuple):
     deliveries: int
     holder: str = ""
     until_ms: int = 0
-    """The end of the lock. It is REJECTED or GIVEN_UP while the records wait for their dead letters."""
+    """The end of the lock: a date in a stored window, and a time of the monotonic clock for the functions
+    here. It is REJECTED or GIVEN_UP while the records wait for their dead letters."""
 
 
 class Window(NamedTuple):
@@ -74,10 +75,10 @@ class Offer(Struct, frozen=True):
 
 
 class Terms(NamedTuple):
-    """The requesting member, the current time, and the lock and delivery limits of its share group."""
+    """The requesting member, the monotonic time, and the lock and delivery limits of its share group."""
 
     member_id: str
-    now_ms: int
+    steady_ms: int
     lock_ms: int
     deliveries_max: int
     unfinished_max: int
@@ -86,9 +87,15 @@ class Terms(NamedTuple):
 
 def current(window: Window, terms: Terms) -> Window:
     """Returns the window without expired locks. Failed records stay only to await their dead letters."""
-    runs = (run if not run.holder or run.until_ms > terms.now_ms else Run(*run[:3]) for run in window.runs)
+    runs = (run if not run.holder or run.until_ms > terms.steady_ms else Run(*run[:3]) for run in window.runs)
     runs = (run._replace(until_ms=GIVEN_UP) if exhausted(run, terms) else run for run in runs)
     return window._replace(runs=_joined(run for run in runs if terms.dead_letters or not archiving(run)))
+
+
+def retimed(window: Window, end_of: Callable[[int], int]) -> Window:
+    """Returns the window with the end of each lock translated."""
+    runs = (Run(*run[:4], end_of(run.until_ms)) if run.holder else run for run in window.runs)
+    return Window(window.end, window.leader_epoch, tuple(runs))
 
 
 def exhausted(run: Run, terms: Terms) -> bool:
@@ -142,7 +149,9 @@ def acquire(
         nonlocal wanted
         stop = min(run.end, run.first + max(wanted, 0)) if exact or wanted <= 0 else run.end
         wanted -= stop - run.first
-        taken.append(Run(run.first, stop, run.deliveries + 1, terms.member_id, terms.now_ms + terms.lock_ms))
+        taken.append(
+            Run(run.first, stop, run.deliveries + 1, terms.member_id, terms.steady_ms + terms.lock_ms)
+        )
         return stop
 
     inside: list[Run] = []
@@ -193,7 +202,7 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> Window |
             elif span.verdict is AcknowledgeType.REJECT:
                 runs.append(Run(*run[:3], until_ms=REJECTED))
             elif span.verdict is AcknowledgeType.RENEW:
-                runs.append(Run(*run[:4], terms.now_ms + terms.lock_ms))
+                runs.append(Run(*run[:4], terms.steady_ms + terms.lock_ms))
     return None if missing else current(window._replace(runs=tuple(runs)), terms)
 
 

@@ -1,4 +1,4 @@
-"""The share groups of one group machine. Everything but the deadlines of members is durable. Pure."""
+"""The share groups of one group machine. Everything but the deadlines is durable. Pure."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from typing import Any
 from uuid import UUID
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.groups.commands import MemberRefused, ShareRequest
-from rivven.groups.events import ShareMemberSeen, ShareStored
+from rivven.groups.events import LocksResumed, LocksTimed, ShareMemberSeen, ShareStored
 from rivven.groups.group import GroupState
 from rivven.groups.share import delivery, growth
 from rivven.groups.share.commands import (
@@ -33,7 +34,7 @@ from rivven.groups.share.commands import (
     SharePosition,
 )
 from rivven.groups.share.delivery import Offer, Run, Terms, Window
-from rivven.machine.state_machine import Outcome
+from rivven.machine.state_machine import Moment, Outcome
 from rivven.machine.timers import Timers
 
 MEMBERS_PER_WAKE = 64
@@ -56,29 +57,54 @@ class ShareGroup(Struct):
     epoch: int = 0
     members: dict[str, ShareMember] = {}
     windows: dict[Place, Window] = {}
+    """As they are stored. The dates at which their locks end decide nothing: see `window`."""
+    timed: dict[Place, Window] = {}
+    """Volatile: the windows with locks that this coordinator has written, on its monotonic clock."""
+    resumed_ms: int | None = None
+    """Volatile: when this coordinator took the group over."""
 
     @property
     def state(self) -> GroupState:
         return GroupState.STABLE if self.members else GroupState.EMPTY
 
-    def windows_by_topic(self, image: MetadataImage, now_ms: int) -> Iterator[tuple[str, dict[int, Window]]]:
-        """Yield each topic's windows as of `now_ms`. The group may change between two topics."""
-        terms, topics = terms_of(image, self.group_id, "", now_ms), dict[UUID, dict[int, Window]]()
-        for (topic_id, index), window in self.windows.items():
-            topics.setdefault(topic_id, {})[index] = window
-        for topic_id, windows in topics.items():
+    def window(self, place: Place, terms: Terms) -> Window | None:
+        """A partition's window on the monotonic clock. A lock that was read from the log gets its full time
+        again, because its date may come from another clock."""
+        stored = self.windows.get(place)
+        if stored is None or not stored.runs:
+            return stored
+        began_ms = terms.steady_ms if self.resumed_ms is None else self.resumed_ms
+        return self.timed.get(place) or delivery.retimed(stored, lambda _: began_ms + terms.lock_ms)
+
+    def current(self, place: Place, terms: Terms) -> Window:
+        """A partition's window without the expired locks."""
+        return delivery.current(self.window(place, terms) or Window(0), terms)
+
+    def copy(self) -> ShareGroup:
+        return replace(
+            self, members=self.members.copy(), windows=self.windows.copy(), timed=self.timed.copy()
+        )
+
+    def windows_by_topic(
+        self, image: MetadataImage, steady_ms: int
+    ) -> Iterator[tuple[str, dict[int, Window]]]:
+        """Yield each topic's windows as of `steady_ms`. The group may change between two topics."""
+        terms, topics = terms_of(image, self.group_id, "", steady_ms), dict[UUID, list[Place]]()
+        for place in self.windows:
+            topics.setdefault(place[0], []).append(place)
+        for topic_id, places in topics.items():
             if (topic := image.topics_by_id.get(topic_id)) and not topic.kept:
-                yield topic.name, {index: delivery.current(each, terms) for index, each in windows.items()}
+                yield topic.name, {at[1]: self.current(at, terms) for at in places if at in self.windows}
 
     def archiving(self, image: MetadataImage, place: Place, terms: Terms) -> Window:
         """The window with only the runs that wait for dead letters. A deleted topic has none."""
         window, topic = self.windows.get(place), image.topics_by_id.get(place[0])
         if window is None or not window.runs or topic is None or topic.kept:
             return Window(0)
-        return window._replace(runs=tuple(filter(delivery.archiving, delivery.current(window, terms).runs)))
+        return window._replace(runs=tuple(filter(delivery.archiving, self.current(place, terms).runs)))
 
-    def owes_letters(self, image: MetadataImage, places: Iterable[Place], now_ms: int) -> bool:
-        terms = terms_of(image, self.group_id, "", now_ms)
+    def owes_letters(self, image: MetadataImage, places: Iterable[Place], steady_ms: int) -> bool:
+        terms = terms_of(image, self.group_id, "", steady_ms)
         return terms.dead_letters and any(self.archiving(image, place, terms).runs for place in places)
 
     def events(self) -> list[ShareStored]:
@@ -112,10 +138,10 @@ def setting(image: MetadataImage, group_id: str, name: str) -> int:
     return image.of(GroupConfigs).value(group_id, name, image.broker.values(image.broker_configs))
 
 
-def terms_of(image: MetadataImage, group_id: str, member_id: str, now_ms: int) -> Terms:
+def terms_of(image: MetadataImage, group_id: str, member_id: str, steady_ms: int) -> Terms:
     names = "share.record.lock.duration.ms", "share.delivery.count.limit", "share.partition.max.record.locks"
     lock_ms, deliveries, locks = (setting(image, group_id, name) for name in names)
-    return Terms(member_id, now_ms, lock_ms, deliveries, locks, group_id in image.of(GroupConfigs).writers)
+    return Terms(member_id, steady_ms, lock_ms, deliveries, locks, group_id in image.of(GroupConfigs).writers)
 
 
 class ShareGroups:
@@ -127,8 +153,17 @@ class ShareGroups:
         self._image = image
         self._timers = Timers[tuple[str, str]]()
         self._assigned_ms: dict[tuple[str, str], int] = {}
+        self._resumed = False
 
-    def apply(self, event: ShareStored | ShareMemberSeen) -> None:
+    def apply(self, event: ShareStored | ShareMemberSeen | LocksTimed | LocksResumed) -> None:
+        if isinstance(event, LocksTimed):
+            self._groups[event.group_id].timed[event.place] = event.window
+            return
+        if isinstance(event, LocksResumed):
+            self._resumed = True
+            for each in self._groups.values():
+                each.resumed_ms = event.steady_ms
+            return
         if isinstance(event, ShareMemberSeen):
             self._timers.set((event.group_id, event.member_id), event.deadline)
             if event.assigned_ms is not None:
@@ -140,6 +175,8 @@ class ShareGroups:
             table = group.members
             self._assigned_ms.pop((event.group_id, event.key), None)
             self._timers.set((event.group_id, event.key), None if event.value is None else _LOADED)
+        elif event.key is not None:
+            group.timed.pop(event.key, None)
         if event.key is None:
             group.epoch = event.value or 0
         elif event.value is None:
@@ -149,9 +186,9 @@ class ShareGroups:
         if not (group.epoch or group.members or group.windows):
             del self._groups[event.group_id]
 
-    def wake(self, now_ms: int) -> Outcome:
-        due, again = self._timers.due(now_ms, MEMBERS_PER_WAKE)
-        seen = tuple(self._seen(*key, now_ms) for key in due if self._timers.get(key) == _LOADED)
+    def wake(self, steady_ms: int) -> Outcome:
+        due, again = self._timers.due(steady_ms, MEMBERS_PER_WAKE)
+        seen = tuple(self._seen(*key, steady_ms) for key in due if self._timers.get(key) == _LOADED)
         late = tuple(ShareStored(*key, None) for key in due if self._timers.get(key) != _LOADED)
         marks = tuple(
             ShareStored(each.group_id, *change)
@@ -160,47 +197,59 @@ class ShareGroups:
             for change in _boundaries(group, group.members[str(each.key)].assigned, MEMBERS_PER_WAKE).items()
         )
         wakes = [each.deadline for each in seen] + ([] if again is None else [again])
-        return Outcome(marks + late, seen, (), min(wakes, default=None))
+        resumed = () if self._resumed else (LocksResumed(steady_ms),)
+        return Outcome(marks + late, (*seen, *resumed), (), min(wakes, default=None))
 
-    def decide(self, request: ShareRequest, name_taken: bool, ticket: int, now_ms: int) -> Outcome:
-        group_id, command = request.group_id, request.command
+    def decide(self, request: ShareRequest, name_taken: bool, ticket: int, now: Moment) -> Outcome:
+        group_id, command, steady_ms = request.group_id, request.command, now.steady_ms
         changes: _Changes = {}
         try:
             if name_taken:
                 raise wrong_group_type(group_id, "share")
-            reply = self._reply(self._groups.get(group_id) or ShareGroup(group_id), command, changes, now_ms)
+            reply = self._reply(
+                self._groups.get(group_id) or ShareGroup(group_id), command, changes, steady_ms
+            )
             if changes and not request.writable:
                 raise RivvenError("the coordinator cannot write", ErrorCode.COORDINATOR_NOT_AVAILABLE)
         except RivvenError as error:
             return Outcome(replies=((ticket, MemberRefused(error.message, error.code)),))
+        timed = tuple(
+            LocksTimed(group_id, place, window)
+            for place, window in changes.items()
+            if isinstance(place, tuple) and window and any(run.holder for run in window.runs)
+        )
+        for each in timed:
+            changes[each.place] = delivery.retimed(each.window, lambda end: now.date_ms + end - steady_ms)
         events = tuple(ShareStored(group_id, *change) for change in changes.items())
         if isinstance(reply, ShareMember):
-            seen = self._seen(group_id, command.member_id, now_ms, assigned=command.member_id in changes)
+            seen = self._seen(group_id, command.member_id, steady_ms, assigned=command.member_id in changes)
             return Outcome(events, (seen,), ((ticket, reply),), seen.deadline)
-        return Outcome(events, (), ((ticket, reply),))
+        return Outcome(events, timed, ((ticket, reply),))
 
-    def _seen(self, group_id: str, member_id: str, now_ms: int, *, assigned: bool = False) -> ShareMemberSeen:
+    def _seen(
+        self, group_id: str, member_id: str, steady_ms: int, *, assigned: bool = False
+    ) -> ShareMemberSeen:
         timeout_ms = setting(self._image(), group_id, "share.session.timeout.ms")
-        return ShareMemberSeen(group_id, member_id, now_ms + timeout_ms, now_ms if assigned else None)
+        return ShareMemberSeen(group_id, member_id, steady_ms + timeout_ms, steady_ms if assigned else None)
 
-    def _too_soon(self, group_id: str, member_id: str, now_ms: int) -> bool:
+    def _too_soon(self, group_id: str, member_id: str, steady_ms: int) -> bool:
         """Whether new topics and partitions wait for the end of the member's assignment interval."""
         last_ms = self._assigned_ms.get((group_id, member_id))
         interval_ms = setting(self._image(), group_id, "share.assignment.interval.ms")
-        return last_ms is not None and 0 <= now_ms - last_ms < interval_ms
+        return last_ms is not None and steady_ms - last_ms < interval_ms
 
-    def _reply(self, group: ShareGroup, command: Any, changes: _Changes, now_ms: int) -> Any:
+    def _reply(self, group: ShareGroup, command: Any, changes: _Changes, steady_ms: int) -> Any:
         match command:
             case Beat():
-                return self._beat(group, command, changes, now_ms)
+                return self._beat(group, command, changes, steady_ms)
             case Describe():
                 if not group.epoch:
                     raise group_not_found(group.group_id)
-                return ShareGroup(group.group_id, group.epoch, group.members.copy(), group.windows.copy())
+                return group.copy()
             case SetWindows(windows):
                 if group.members:
                     raise RivvenError("the group has members", ErrorCode.NON_EMPTY_GROUP)
-                if group.owes_letters(self._image(), windows, now_ms):
+                if group.owes_letters(self._image(), windows, steady_ms):
                     raise RivvenError("the group has unwritten dead letters", ErrorCode.NON_EMPTY_GROUP)
                 if windows:
                     changes[None] = group.epoch + 1
@@ -208,14 +257,18 @@ class ShareGroups:
                     changes.update(windows.items())
                 return None
             case FindArchiving(place):
-                image = self._image()
-                return group.archiving(image, place, terms_of(image, group.group_id, "", now_ms))
+                terms = terms_of(self._image(), group.group_id, "", steady_ms)
+                found = group.archiving(self._image(), place, terms)
+                # The end of a lock is stored before its letter, or the next coordinator would revive it.
+                if found.runs and (window := group.current(place, terms)) != group.window(place, terms):
+                    changes[place] = window
+                return found
             case FinishArchiving(place, leader_epoch, spans):
-                if old := group.windows.get(place):
-                    window = delivery.current(old, terms_of(self._image(), group.group_id, "", now_ms))
+                if place in group.windows:
+                    window = group.current(place, terms_of(self._image(), group.group_id, "", steady_ms))
                     changes[place] = delivery.archive(window, leader_epoch, spans)
                 return None
-        terms = terms_of(self._image(), group.group_id, command.member_id, now_ms)
+        terms = terms_of(self._image(), group.group_id, command.member_id, steady_ms)
         if isinstance(command, Acknowledge):  # A member that has just left may still finish its records.
             return _acknowledge(group, command, changes, terms)
         member = _member(group, command.member_id)
@@ -235,7 +288,7 @@ class ShareGroups:
         new = [(topic_id, topics[topic_id].partitions) for topic_id in sizes.keys() - known]
         return added | dict.fromkeys(growth.boundaries(new, after), growth.ADDED)
 
-    def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes, now_ms: int) -> ShareMember | None:
+    def _beat(self, group: ShareGroup, beat: Beat, changes: _Changes, steady_ms: int) -> ShareMember | None:
         names, rack_id, old = beat.names or (), beat.rack_id, None
         if beat.epoch != JOIN:
             old = _member(group, beat.member_id)
@@ -255,7 +308,7 @@ class ShareGroups:
         if (
             old is not None
             and (old.names, old.rack_id) == (names, rack_id)
-            and (old.assigned == assigned or self._too_soon(group.group_id, beat.member_id, now_ms))
+            and (old.assigned == assigned or self._too_soon(group.group_id, beat.member_id, steady_ms))
         ):
             return old
         assigned = _reassign(group, beat.member_id, dict(assigned), changes)
@@ -270,7 +323,7 @@ class ShareGroups:
     ) -> list[tuple[Run, ...]]:
         granted, wanted = [], command.records_max
         for place, offer in _first(group, command.offers):
-            old = group.windows.get(place)
+            old = group.window(place, terms)
             window = old or Window(offer.first)
             outdated = (
                 offer.known_epoch != (old and old.leader_epoch) or offer.leader_epoch < window.leader_epoch
@@ -325,7 +378,7 @@ def _look(
     return [
         _position(window, terms) if window or place[1] < reached[place[0]] else _NOT_YET
         for place in places
-        for window in [group.windows.get(place) or added.get(place)]
+        for window in [group.window(place, terms) or added.get(place)]
     ]
 
 
@@ -356,7 +409,7 @@ def _position(window: Window | None, terms: Terms) -> SharePosition:
 def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, terms: Terms) -> list[ErrorCode]:
     codes = []
     for place, spans in _first(group, command.spans):
-        old = group.windows.get(place, Window(0))
+        old = group.window(place, terms) or Window(0)
         done = delivery.acknowledge(delivery.current(old, terms), spans, terms)
         codes.append(ErrorCode.NONE if done else ErrorCode.INVALID_RECORD_STATE)
         window = delivery.release_all(done or old, terms) if command.closing else done or old

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from rivven.cluster.metadata.group_configs import STANDBYS, GroupConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.groups.commands import Partitions, Subscription
@@ -37,7 +39,15 @@ class ApplicationRun(NamedTuple):
     """The state of one run of a streams application, from its first member's join until its last leaves."""
 
     assign_from_ms: int = 0
+    """The date at which the initial delay ends, or 0 without one. `StreamsGroup.delay_ends_ms` decides."""
     shutdown_by: str = ""
+
+
+class DelayTimed(Struct, frozen=True):
+    """A volatile event: the group's initial delay ends at this time of the monotonic clock."""
+
+    group_id: str
+    ends_ms: int
 
 
 class Description(NamedTuple):
@@ -57,6 +67,7 @@ class StreamsGroup(ConsumerGroup):
         super().__init__(group_id)
         self.stored |= {Key.TOPOLOGY: {}, Key.RUN: {}}
         self.topology = StreamsTopology(0, {})
+        self.delay_ends_ms: int | None = None
         self._readers: dict[str, str] = {}
         self._subscription = Subscription()
 

@@ -15,7 +15,7 @@ from rivven.groups.consumer.reconciling import Available, free
 from rivven.groups.consumer.transition import ConsumerTransition
 from rivven.groups.events import Key
 from rivven.groups.streams.commands import StreamsHeartbeat, StreamsReply, TaskOffsets, TaskRole
-from rivven.groups.streams.group import ApplicationRun, StreamsGroup, StreamsMember
+from rivven.groups.streams.group import ApplicationRun, DelayTimed, StreamsGroup, StreamsMember
 from rivven.groups.streams.topology import StreamsStatus
 
 
@@ -28,13 +28,14 @@ def heartbeat(
     if request.resolved and request.resolved.topics != request.resolved.subscription.names:
         raise RivvenError("not authorised for one of the topics", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     running, run = any(epoch != AWAY for epoch, _ in group.stages), group.run
+    now, delay_ends_ms = transition.now, _delay_end(transition, group)
     if command.epoch == JOIN and not running:
         if command.topology != group.topology:
             transition.remove(list(group.members))
             transition.store(Key.TOPOLOGY, command.topology)
             return Unassigned(command)
         delay_ms = 0 if group.members else transition.setting("initial.rebalance.delay.ms")
-        run = ApplicationRun(delay_ms and transition.now_ms + delay_ms)
+        run, delay_ends_ms = ApplicationRun(delay_ms and now.date_ms + delay_ms), now.steady_ms + delay_ms
     if command.shutdown and not run.shutdown_by:
         run = run._replace(shutdown_by=command.member_id)
     if command.epoch < JOIN:
@@ -47,7 +48,18 @@ def heartbeat(
     first = transition.admit(request, command.member_id, member)
     if not isinstance(first, Subscription):
         transition.store(Key.RUN, run)
-    return first or _answer(transition, group, request, run)
+        if delay_ends_ms != group.delay_ends_ms:
+            transition.volatile.append(DelayTimed(group.group_id, delay_ends_ms))
+    return first or _answer(transition, group, request, run, delayed=now.steady_ms < delay_ends_ms)
+
+
+def _delay_end(transition: ConsumerTransition, group: StreamsGroup) -> int:
+    """The end of the initial delay. A new coordinator repeats it if no member has got a task yet."""
+    if group.delay_ends_ms is not None:
+        return group.delay_ends_ms
+    if not group.run.assign_from_ms or any(each.assigned for each in group.assignments.values()):
+        return 0
+    return transition.now.steady_ms + transition.setting("initial.rebalance.delay.ms")
 
 
 def _updated(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | None) -> StreamsMember:
@@ -77,7 +89,12 @@ def _updated(group: StreamsGroup, command: StreamsHeartbeat, instance_id: str | 
 
 
 def _answer(
-    transition: ConsumerTransition, group: StreamsGroup, request: MemberRequest, run: ApplicationRun
+    transition: ConsumerTransition,
+    group: StreamsGroup,
+    request: MemberRequest,
+    run: ApplicationRun,
+    *,
+    delayed: bool,
 ) -> StreamsReply | Unassigned:
     if group.basis is None:
         return Unassigned(request.command)
@@ -86,7 +103,7 @@ def _answer(
     if stale := member.topology_epoch < group.topology.epoch:
         # A member with a stale topology did not ask for these topics, so none is created on its behalf.
         statuses[StreamsStatus.STALE_TOPOLOGY], missing = f"the topology has epoch {group.topology.epoch}", ()
-    if delayed := transition.now_ms < run.assign_from_ms:
+    if delayed:
         statuses[StreamsStatus.ASSIGNMENT_DELAYED] = "the group waits for more members"
     if run.shutdown_by:
         statuses[StreamsStatus.SHUTDOWN_APPLICATION] = (

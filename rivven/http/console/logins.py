@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 
 from rivven.api.session import ListenerFacts, Session
-from rivven.clock import Clock
+from rivven.clock import Clock, counted_from_now
 from rivven.core.shares import Ledger
 from rivven.http.admin.authentication import trust
 from rivven.http.admin.dispatch import LISTENER
@@ -66,12 +66,13 @@ class Logins:
             own[0].session.end("replaced by a newer login to the console")
         if not self._has_room(identity.principal):
             raise Problem(503, "too many people are logged in to this console")
-        now, now_ms = self._clock.monotonic(), self._clock.now_ms()
+        steady_date = counted_from_now(self._clock)
+        now, now_ms = self._clock.monotonic(), steady_date()
         end_ms = now_ms + LIFETIME_SECONDS * 1000
         end_ms = min(end_ms, identity.expires_at_ms or end_ms)
         listener = ListenerFacts(LISTENER, peer.tls, False, "", 0)
         session = Session(listener, peer.host, None, self._sessions, now_ms, client_software=CLIENT_ID)
-        session.now_ms, session.still_trusted = self._clock.now_ms, peer.still_trusted
+        session.now_ms, session.still_trusted = steady_date, peer.still_trusted
         session.become(replace(identity, expires_at_ms=end_ms), mechanism)
         if session.ended:
             self._sessions.remove(session)

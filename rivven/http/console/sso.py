@@ -23,7 +23,7 @@ from urllib.parse import urlencode
 
 from msgspec import Struct
 
-from rivven.clock import Clock
+from rivven.clock import Clock, counted_from_now
 from rivven.config.admin import SsoConfig
 from rivven.http.admin.authentication import RequestAuthentication
 from rivven.http.admin.problems import Problem
@@ -72,6 +72,7 @@ class SingleSignOn:
         self._oidc = oidc
         self._authentication = authentication
         self._clock = clock
+        self._ticket_ms = counted_from_now(clock)
         self._entropy = entropy
         self._used: dict[str, None] = {}
         self._calls = Counter[str]()
@@ -83,7 +84,7 @@ class SingleSignOn:
         """Begin a login. Returns the ticket, its state, and the provider's URL for the browser."""
         with self._place(peer):
             provider = await self._provider()
-        ticket = f"{self._clock.now_ms()}.{self._entropy(32).hex()}"
+        ticket = f"{self._ticket_ms()}.{self._entropy(32).hex()}"
         state = _derived("state", ticket)
         url = _with_query(
             provider.authorization_endpoint,
@@ -136,7 +137,7 @@ class SingleSignOn:
         state, begun = _derived("state", returned.ticket), returned.ticket.partition(".")[0][:20]
         if not hmac.compare_digest(state.encode(), returned.state.encode()):
             return "this login was not begun in this browser"
-        if not begun.isdecimal() or abs(self._clock.now_ms() - int(begun)) > TICKET_SECONDS * 1000:
+        if not begun.isdecimal() or abs(self._ticket_ms() - int(begun)) > TICKET_SECONDS * 1000:
             return "this login has taken too long; begin again"
         if state in self._used:
             return "this login has been used already; begin again"

@@ -27,6 +27,7 @@ from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import Wake
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.messages.consumer_records import ConsumerProtocolSubscription
+from tests.unit.moments import RestlessClock, at
 
 NAMES = {UUID(int=number): name for number, name in enumerate(("a", "b", "c", "secret"), 1)}
 PUBLIC = frozenset("abc")
@@ -58,6 +59,7 @@ class World:
     def __init__(self, seed):
         self.random, self.image, self.numbers = random.Random(seed), new_image(), itertools.count()
         self.cooperative, self.faults, self.now = seed % 3 > 0, True, 1
+        self.clock = RestlessClock(lambda: self.now, seed)
         self.log, self.unsettled, self.answers, self.clients = [], deque(), {}, []
         self.seen, self.classic_share = Counter(), 0.7 if seed % 2 else 0.4
         for _ in range(5):
@@ -74,6 +76,7 @@ class World:
         self.unsettled.clear()
         self.answers.update(dict.fromkeys(self.answers, c.MemberRefused("lost", E.NOT_COORDINATOR)))
         self.machine, self.wake_at = self.replayed(), 0
+        self.clock.wander()
 
     def compact(self):
         """Remove some superseded records, and some tombstones that hide nothing any more."""
@@ -92,9 +95,12 @@ class World:
         else:
             self.image.apply(TopicCreated(NAMES[topic_id], topic_id, 3, {}, False))
 
+    def moment(self):
+        return self.clock.moment()
+
     def decide(self, command, ticket):
         was = self.consumers
-        outcome = self.machine.decide(command, ticket, self.now)
+        outcome = self.machine.decide(command, ticket, self.moment())
         for event in outcome.events + outcome.volatile:
             self.machine.apply(event)
         self.unsettled.append((list(map(self.machine.encode, outcome.events)), outcome.replies))
@@ -321,7 +327,7 @@ class Client:
             ):
                 offsets = (c.OffsetToCommit(self.topic(pair[0]), pair[1], 0, 0, ""),)
                 commit = c.CommitOffsets("g", offsets, epoch, self.id, knows_missing_groups=True)
-                assert not self.world.machine.decide(commit, 0, self.world.now).events, "a late commit"
+                assert not self.world.machine.decide(commit, 0, self.world.moment()).events, "a late commit"
 
     def classic_round(self):
         world = self.world
@@ -390,6 +396,18 @@ def run(seeds, kind=World):
         world.check_replay()
         seen += world.seen
     return seen
+
+
+def check_that_the_date_decides_nothing(seed, kind=World):
+    """A history has the same members and owners at every step as its twin, whose clock is true."""
+    world, twin = kind(seed), kind(seed)
+    twin.moment = lambda: at(twin.now)
+    for step in range(1_200):
+        states = []
+        for each in world, twin:
+            each.step()
+            states.append((set(each.members), [(client.epoch, client.owned) for client in each.clients]))
+        assert states[0] == states[1], f"seed {seed}: the wall clock has decided step {step}"
 
 
 def _check(code):

@@ -6,7 +6,7 @@ from rivven.groups.consumer import groups, heartbeats, migration, planning, reco
 from rivven.groups.consumer.transition import ConsumerTransition
 from rivven.groups.group import Group
 from tests.seeds import seeds
-from tests.simulation.groups.consumer_world import run
+from tests.simulation.groups.consumer_world import check_that_the_date_decides_nothing, run
 
 SEEDS = seeds(30)
 
@@ -21,6 +21,11 @@ def _plans_have_several_parts(monkeypatch):
 def test_histories(first):
     seen = run(range(first, first + 30))
     assert min(seen["upgrades"], seen["downgrades"]) >= 3 and seen["partitions"] > 1_000, seen
+
+
+@pytest.mark.parametrize("seed", SEEDS[::10])
+def test_the_date_decides_nothing(seed):
+    check_that_the_date_decides_nothing(seed)
 
 
 RULES = {

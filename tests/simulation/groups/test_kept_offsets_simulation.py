@@ -19,6 +19,7 @@ from rivven.groups.settings import GroupSettings
 from rivven.records.control import Marker
 from rivven.shards.transactional import ProducerEpoch, TransactionEnded
 from tests.unit.cluster.metadata.controller import do
+from tests.unit.moments import RestlessClock
 
 NAMES = ("a", "b", "c")
 PRODUCER = ProducerEpoch(1, 0)
@@ -27,6 +28,7 @@ PRODUCER = ProducerEpoch(1, 0)
 class World:
     def __init__(self, seed):
         self.random, self.now = random.Random(seed), 0
+        self.clock = RestlessClock(lambda: self.now, seed)
         self.metadata = MetadataMachine(BrokerValues(1, broker_defaults()))
         self.image, self.log = self.metadata.image, []
         self.committed, self.staged = {}, {}
@@ -38,7 +40,7 @@ class World:
             self.groups.apply(self.groups.decode(record))
 
     def ask(self, command):
-        outcome = self.groups.decide(command, 1, self.now)
+        outcome = self.groups.decide(command, 1, self.clock.moment())
         for event in outcome.events:
             self.log.append(self.groups.encode(event))
             self.groups.apply(event)

@@ -28,6 +28,7 @@ from rivven.groups.share.delivery import AcknowledgeType, Offer, Span
 from rivven.machine.state_machine import Wake
 from tests.seeds import seeds
 from tests.simulation.groups.consumer_world import new_image
+from tests.unit.moments import RestlessClock
 
 SEEDS = seeds(60)
 PLACE, LOCK_MS, DELIVERIES, UNFINISHED = (UUID(int=1), 0), 30_000, 3, 12
@@ -36,6 +37,9 @@ PLACE, LOCK_MS, DELIVERIES, UNFINISHED = (UUID(int=1), 0), 30_000, 3, 12
 class World:
     def __init__(self, seed):
         self.random, self.image, self.now = random.Random(seed), new_image(), 1
+        self.origin = 0
+        """Where the monotonic clock of the present coordinator began."""
+        self.clock = RestlessClock(lambda: self.now + self.origin, seed)
         self.image.apply(TopicCreated("t", PLACE[0], 1, {}, False))
         settings = {"share.delivery.count.limit": DELIVERIES, "share.partition.max.record.locks": UNFINISHED}
         self.writer = DeadLetterWriter("User:a") if seed % 2 else None
@@ -54,7 +58,7 @@ class World:
             self.machine.apply(event)
 
     def ask(self, command, may_crash=False):
-        outcome = self.machine.decide(ShareRequest("g", command), 0, self.now)
+        outcome = self.machine.decide(ShareRequest("g", command), 0, self.clock.moment())
         if may_crash and self.random.random() < 0.05:
             return self.crash()
         self.commit(outcome)
@@ -70,14 +74,26 @@ class World:
         self.machine = GroupMachine(GroupSettings(), lambda: self.image)
         for event in self.random.choice([map(before.decode, self.journal), before.snapshot()]):
             self.machine.apply(event)
-        assert self.machine.share_groups == before.share_groups
+        group = self.machine.share_groups["g"]
+        assert set(group.events()) == set(before.share_groups["g"].events())
+        self.origin = self.random.randrange(10 * LOCK_MS)
+        self.clock.wander()
+        self.commit(self.machine.decide(Wake(), None, self.clock.moment()))
+        # Each lock begins anew, and so does one whose end nobody has noticed.
+        held = {offset for offset in self.locks if self.holder(offset)}
+        for run in group.windows.get(PLACE, delivery.Window(0)).runs:
+            for offset in range(run.first, run.end) if run.holder else ():
+                assert offset not in self.letters, "locked again after its letter"
+                assert self.locks[offset][0] == run.holder
+                held.add(offset)
+        self.locks |= {offset: (self.locks[offset][0], self.now + LOCK_MS) for offset in held}
 
     def join(self, member):
         self.ask(Beat(member, 0, ("t",)))
 
     def wait(self, _member):
         self.now += self.random.randrange(LOCK_MS)
-        self.commit(self.machine.decide(Wake(), None, self.now))
+        self.commit(self.machine.decide(Wake(), None, self.clock.moment()))
 
     def produce(self, _member):
         first, self.end = self.end, self.end + self.random.randint(1, 6)

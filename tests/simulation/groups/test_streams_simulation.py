@@ -20,6 +20,7 @@ from tests.simulation.groups.consumer_world import (
     TIMEOUT_MS,
     Client,
     World,
+    check_that_the_date_decides_nothing,
     finish,
     flat,
     nested,
@@ -91,6 +92,11 @@ def _plans_have_several_parts(monkeypatch):
 def test_histories(first):
     seen = run(range(first, first + 15), Application)
     assert min(seen["standbys"], seen["partitions"]) > 1_000, seen
+
+
+@pytest.mark.parametrize("seed", SEEDS[::10])
+def test_the_date_decides_nothing(seed):
+    check_that_the_date_decides_nothing(seed, Application)
 
 
 RULES = {

@@ -29,6 +29,7 @@ from rivven.groups.group import Group, GroupState
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import JournalRecord, Outcome, Wake
+from tests.unit.moments import RestlessClock
 
 SETTINGS = GroupSettings(
     session_min_ms=1_000, initial_delay_ms=500, max_size=6, retention_ms=20_000, offset_metadata_bytes_max=8
@@ -79,6 +80,9 @@ class World:
 
     def __post_init__(self) -> None:
         self.random = random.Random(self.seed)
+        self.clock = RestlessClock(lambda: self.now_ms, self.seed)
+        self.heard_ms: dict[str, int] = {}
+        """When each member last had a heartbeat accepted."""
         self.machine = GroupMachine(SETTINGS)
         self.committed = GroupMachine(SETTINGS)
         self.wake_at: int | None = None
@@ -113,9 +117,14 @@ class World:
         self._decide(command, ticket)
 
     def _decide(self, command: Any, ticket: int | None) -> None:
-        outcome = self.machine.decide(command, ticket, self.now_ms)
+        before = self.machine.group(GROUP, self.now_ms)
+        outcome = self.machine.decide(command, ticket, self.clock.moment())
         for event in (*outcome.events, *outcome.volatile):
             self.machine.apply(event)
+        if isinstance(command, Heartbeat) and outcome.replies[0][1] is ErrorCode.NONE:
+            self.heard_ms[command.member_id] = self.now_ms
+        if isinstance(command, Wake) and before is not None:
+            self.check_sessions(before)
         if outcome.wake_at is not None:
             self.wake_at = outcome.wake_at if self.wake_at is None else min(self.wake_at, outcome.wake_at)
         self.in_flight.append((self.life, outcome))
@@ -157,6 +166,7 @@ class World:
         for event in self.committed.snapshot():
             self.machine.apply(event)
         self.wake_at = self.now_ms
+        self.clock.wander()
 
     def pass_time(self, until_ms: int) -> None:
         while self.wake_at is not None and self.wake_at <= until_ms:
@@ -276,6 +286,19 @@ class World:
         if live is not None and live.next_deadline() is not None:
             timer = self.machine._timers.get(GROUP)
             assert timer is not None and timer <= live.next_deadline(), "a deadline nobody watches"
+
+    def check_sessions(self, before: Group) -> None:
+        """Whatever the wall clock does, a session lasts as long as its member has asked for."""
+        after = self.machine.group(GROUP, self.now_ms) or Group(GROUP)
+        if before.state is not GroupState.STABLE or before.unsynced:
+            return
+        for member_id, member in before.members.items():
+            if member_id in after.members:
+                left_ms = after.deadlines[member_id] - self.now_ms
+                assert 0 < left_ms <= member.session_timeout_ms, "a dead member stays"
+            else:
+                silent_ms = self.now_ms - self.heard_ms.get(member_id, 0)
+                assert silent_ms >= member.session_timeout_ms, "a live member is removed"
 
     def check_durable(self) -> None:
         """The committed machine, its replayed journal and its compacted journal are the same."""

@@ -10,9 +10,13 @@ from itertools import count
 import pytest
 from msgspec import msgpack
 
+from rivven.api.throttling import Throttling
 from rivven.rights.meters import SUMS, Meters
 from rivven.rights.quota_allocator import QuotaAllocator, UsageGrant, UsageReport
+from rivven.rights.quotas import FETCH_BYTES, Quotas, RequestRates
 from tests.seeds import seeds
+from tests.unit.api.test_throttling import Heard
+from tests.unit.moments import RestlessClock
 
 SEEDS = seeds(10)
 QUOTA = 1000.0
@@ -27,6 +31,7 @@ class Sharing:
         self.nodes, self.meters, self.wants = {}, {}, dict.fromkeys(range(nodes), 0.0)
         self.served = {node: Counter() for node in self.wants}
         self.books, self.order, self.due, self.reports = count(), count(), [], []
+        self.clocks = {node: RestlessClock(lambda: 1000 * self.now, f"{seed} {node}") for node in self.wants}
         self.elect()
         for node in self.wants:
             self.start(node)
@@ -34,7 +39,7 @@ class Sharing:
             self.later(self.chance.random(), self.request, node)
 
     def start(self, node):
-        meters = self.nodes[node] = Meters(lambda: self.now, lambda *_: None, lambda _: None)
+        meters = self.nodes[node] = Meters(self.clocks[node].monotonic, lambda *_: None, lambda _: None)
         meters.even_share = 1 / len(self.wants)
         tenant = meters.open("acme", TENANT, {"consumer_byte_rate": QUOTA, "connections": 5}, None)
         self.meters[node] = meters.open("acme/prod", NAMESPACE, {}, tenant)
@@ -61,6 +66,7 @@ class Sharing:
 
     def report(self, node):
         self.later(1.0, self.report, node)
+        self.clocks[node].wander(0.2)
         report = self.nodes[node].report()
         self.reports.append(report)
         if self.book is not None and self.chance.random() >= self.loss:
@@ -117,6 +123,19 @@ def test_whatever_happens_the_tenant_never_gets_much_more_than_its_quota(seed):
     for meter in sharing.meters.values():
         assert meter.tenant.here.get("connections", 0) + meter.tenant.elsewhere.get("connections", 0) == total
         assert (meter.refusal("connections") is not None) == (total >= 5)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_client_gets_its_quota_whatever_the_wall_clock_does(seed):
+    now_ms, served = 0, Counter()
+    clock = RestlessClock(lambda: now_ms, seed)
+    quotas = Quotas(lambda: (1, {(("user", "alice"),): {FETCH_BYTES: QUOTA}}), RequestRates())
+    throttling = Throttling(quotas, clock, Heard(), len)
+    while now_ms < 100_000:
+        clock.wander(0.1)
+        served[now_ms // 20_000] += 500
+        now_ms += max(10, throttling.take(quotas.of_client(FETCH_BYTES, "alice", ""), {"t": 500}))
+    assert [round(served[period] / 20 / QUOTA, 1) for period in range(1, 5)] == [1.0] * 4
 
 
 def test_without_a_controller_the_last_shares_stay():

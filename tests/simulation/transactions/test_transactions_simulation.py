@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 
 from rivven.log.producers import Producers
+from rivven.machine import runner
 from rivven.transactions import machine
 from rivven.transactions.coordinator import TransactionCoordinator
 from rivven.transactions.markers import Markers
@@ -51,6 +52,7 @@ WITHOUT = {
     "resuming": (TransactionCoordinator, "_resume", resume_nothing, 0),
     "waiting for markers": (machine, "_check_ended", lambda _: None, 0),
     "raised epochs": (machine, "_raised", lambda producer: producer, 0),
+    "the monotonic clock": (runner, "steady_ms", lambda clock: clock.now_ms(), 0),
     "fenced markers": (Producers, "check_marker", lambda *_: None, 55),
 }
 """For each rule what replaces it, and a seed that fails then. The search goes on from there if need be."""

@@ -27,6 +27,7 @@ from tests.durability.history import Attempt, History
 from tests.seeds import seeds
 from tests.simulation.replication.nodes import World
 from tests.unit.log.transactional import read_committed
+from tests.unit.moments import RestlessClock
 
 SEEDS = seeds(6)
 TOPICS = ("a", "b")
@@ -106,6 +107,9 @@ class Nodes(World):
     def __init__(self, seed):
         super().__init__(seed, size=(1, 3)[seed % 2])
         self.sealed, self.history = seed % 4 >= 2, History()
+        self.clocks = {
+            node: RestlessClock(lambda: 1000 * self.monotonic(), f"{seed} {node}") for node in self.ids
+        }
         self.thread_write_bytes = (1, 20_000)
         for disk in self.disks.values():
             disk.syncfs = self.random.random() < 0.5
@@ -121,9 +125,10 @@ class Nodes(World):
     async def coordinate(self, node):
         await self.until(lambda: TRANSACTION_TOPIC in node.metadata.image.topics)
         parts = node.metadata, node.replicas
-        node.groups = await open_groups(*parts, self, node.tasks)
-        markers = Markers(*parts, node.groups.submit_to, node, node, self, node.metrics)
-        node.transactions = service.Transactions(*parts, markers, node, self, node.tasks, node.metrics)
+        clock = self.clocks[node.node_id]
+        node.groups = await open_groups(*parts, clock, node.tasks)
+        markers = Markers(*parts, node.groups.submit_to, node, node, clock, node.metrics)
+        node.transactions = service.Transactions(*parts, markers, node, clock, node.tasks, node.metrics)
         node.transactions.start()
 
     async def ask(self, topic, work):
@@ -146,6 +151,8 @@ class Nodes(World):
     async def storm(self):
         while True:
             await asyncio.sleep(self.random.uniform(0, 0.08))
+            for clock in self.clocks.values():
+                clock.wander(0.5)
             victims = self.random.choice((self.ids, [self.random.choice(self.ids)]))
             for node in victims:
                 self.up[node].power_left = self.random.randint(1, 12)

@@ -2,13 +2,14 @@
 
 Replication is a model: a leader commits its batches late, and its successor keeps any part of the rest. A
 replaced leader goes on for a while, but commits nothing. Calls between nodes are lost, or arrive after their
-caller has given up. Producers of both protocols commit, abort, vanish and fence each other.
+caller has given up. Producers of both protocols commit, abort, vanish and fence each other. The wall
+clock of each node drifts and leaps.
 """
 
 import asyncio
 import itertools
 import random
-from collections import defaultdict
+from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -33,6 +34,7 @@ from rivven.transactions.service import Transactions
 from rivven.transactions.state import NOBODY, AddPartitions, EndTransaction, InitProducer
 from tests.conformance.transactional import PASSING
 from tests.simulation.membership.machines import Loop
+from tests.unit.moments import RestlessClock
 
 WRITTEN = ("a", "b", GROUP_TOPIC)
 TOPICS = (*WRITTEN, TRANSACTION_TOPIC)
@@ -108,9 +110,11 @@ class Node:
             realms=SimpleNamespace(last_number=0),
         )
         self.static_broker_values = defaultdict(lambda: 10**9)
-        self.groups = GroupCoordinator(1, None, GroupSettings(), world, self.tasks, bool)
-        markers = Markers(self, self, self.groups.submit_to, self, self, world, METRICS)
-        self.transactions = Transactions(self, self, markers, self, world, self.tasks, METRICS)
+        clock = self.clock = RestlessClock(lambda: 1000 * world.loop.time(), f"{world.seed} {self.epoch}")
+        clock.wander()
+        self.groups = GroupCoordinator(1, None, GroupSettings(), clock, self.tasks, bool)
+        markers = Markers(self, self, self.groups.submit_to, self, self, clock, METRICS)
+        self.transactions = Transactions(self, self, markers, self, clock, self.tasks, METRICS)
         self.transactions.start()
         self.learn()
 
@@ -183,6 +187,7 @@ class World:
     def __init__(self, seed):
         self.seed, self.random, self.numbers = seed, random.Random(seed), itertools.count(1)
         self.attempts, self.stormy, self.tasks = {}, True, Tasks()
+        self.users, self.cut_short = Counter(), []
 
     def run(self):
         """Returns the number of acknowledged commits. Raises Broken."""
@@ -190,15 +195,6 @@ class World:
             self.loop = runner.get_loop()
             runner.run(self.history())
         return sum(attempt.committed for attempt in self.attempts.values())
-
-    def expiry_ms(self):
-        return self.now_ms()
-
-    def monotonic(self):
-        return self.loop.time()
-
-    def now_ms(self):
-        return int(self.loop.time() * 1000)
 
     def delay(self, chance=0.08):
         slow = self.stormy and self.random.random() < chance
@@ -267,10 +263,12 @@ class World:
                 await submit(AddPartitions(name, producer, frozenset({(topic, 0)})))
             await self.ask(topic, lambda node: node.write(name, producer, topic, value, protocol), 1)
 
-        with suppress(RivvenError):
+        self.users[name] += 1
+        began = self.loop.time()
+        try:
             producer = await submit(InitProducer(name, TIMEOUT_MS, NOBODY))
             for _ in range(self.random.randint(1, 4)):
-                value = f"{name}-{next(self.numbers)}"
+                value, began = f"{name}-{next(self.numbers)}", self.loop.time()
                 attempt = self.attempts[value] = Attempt()
                 for topic in self.random.sample(WRITTEN, self.random.randint(1, 3)):
                     await write(producer, topic, value)
@@ -282,6 +280,11 @@ class World:
                 if protocol == 1 and not attempt.committed:
                     # Clients raise their epoch when they abort with requests that were never answered.
                     producer = await submit(InitProducer(name, TIMEOUT_MS, producer))
+        except RivvenError as error:
+            # Only a timeout fences a producer that is alone with its id, and whose calls never come late.
+            alone = protocol == 1 and self.users[name] == 1
+            if alone and error.code is E.PRODUCER_FENCED and self.loop.time() - began < TIMEOUT_MS / 1000:
+                self.cut_short.append(name)
 
     async def history(self):
         self.leaders = {name: Leader(self, name, self.random.randrange(3), 0, []) for name in TOPICS}
@@ -291,6 +294,8 @@ class World:
                 self.produce(f"id{self.random.randrange(12)}", self.random.choice([1, 1, 2])), "producer"
             )
             await asyncio.sleep(self.random.uniform(0, 5))
+            for node in self.nodes:
+                node.clock.wander(0.5)
             if (luck := self.random.random()) < 0.15:
                 await self.crash(self.random.choice(self.nodes))
             elif luck < 0.7:
@@ -325,6 +330,8 @@ class World:
             whole = attempt.commit_asked and found == attempt.topics
             if not whole and (found or attempt.committed):
                 raise Broken(f"seed {self.seed}: {value} is visible in {found}, but was {attempt}")
+        if self.cut_short:
+            raise Broken(f"seed {self.seed}: young transactions were aborted: {self.cut_short}")
         if self.tasks:
             raise Broken(f"seed {self.seed}: a producer still waits")
 

@@ -19,11 +19,14 @@ async def send(monkeypatch):
     made = Produced(DataPlane())
     for user in "greedy", "other":
         await made.plane.topic(user)
+    clock = made.plane.clock
+    began_ms = clock.ms
 
-    async def send(user, producer_id, sequence=0, later_ms=0, topic=None):
+    async def send(user, producer_id, sequence=0, later_ms=0, topic=None, ahead_ms=0):
         asked = context()
         asked.session.become(Authenticated(Principal("User", user)), "PLAIN")
-        asked.access.subject, asked.now_ms = asked.session.subject, asked.now_ms + later_ms
+        clock.ms = began_ms + later_ms
+        asked.access.subject, asked.now_ms = asked.session.subject, clock.ms + ahead_ms
         batch = batch_of(b"v", producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
         made.answers.clear()
         made.handler.start(asked, produce(topic or user, batch), made.answers.append)
@@ -44,6 +47,11 @@ async def test_at_the_share_idle_producers_make_room(send):
     assert await send("greedy", 0, sequence=1, later_ms=IDLE_MS) == 0
     assert [await send("greedy", number, later_ms=IDLE_MS + 1) for number in range(20, 37)] == [0] * 17
     assert await send("greedy", 0, sequence=5, later_ms=IDLE_MS + 1) == E.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
+async def test_a_date_that_is_in_doubt_makes_no_producer_idle(send):
+    assert [await send("greedy", number) for number in range(18)] == [0] * 18
+    assert await send("greedy", 20, ahead_ms=2 * IDLE_MS) == E.POLICY_VIOLATION
 
 
 async def test_idle_producers_make_room_also_just_after_a_recount_for_somebody_else(send):

@@ -20,6 +20,7 @@ from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import Wake
 from tests.simulation.groups.consumer_world import World, finish, flat, new_image, subscription
 from tests.unit.groups.store import MemoryStore
+from tests.unit.moments import at
 
 A, B = UUID(int=1), UUID(int=2)
 NAMES = frozenset("a")
@@ -93,6 +94,9 @@ class Calm(World):
         self.faults = False
         self.machine = GroupMachine(GroupSettings(initial_delay_ms=0, **settings), lambda: self.image)
 
+    def moment(self):
+        return at(self.now)
+
     def decide(self, command, ticket):
         super().decide(command, ticket)
         self.settle(1)
@@ -119,7 +123,7 @@ def test_a_static_member_that_upgrades_its_group_leaves_no_deadline_behind():
     world.classic_join()
     finish(world.ask(c.SyncGroup("g", 1, "i-1", assignments=(("i-1", b""),))))
     finish(world.ask(replace(join("m"), instance_id="i")))
-    much_later = 2**50
+    much_later = at(2**50)
     for event in world.machine.decide(Wake(), None, much_later).events:
         world.machine.apply(event)
     assert not world.consumers.members

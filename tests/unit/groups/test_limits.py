@@ -17,6 +17,7 @@ from rivven.groups.settings import (
     GroupSettings,
     group_settings,
 )
+from tests.unit.moments import at
 
 SETTINGS = GroupSettings(initial_delay_ms=0)
 LONG = "é" * (NAME_BYTES_MAX // 2 + 1)
@@ -44,7 +45,7 @@ class Machine:
 
     def ask(self, command: Any) -> Any:
         self.tickets += 1
-        outcome = self.machine.decide(command, self.tickets, 1_000)
+        outcome = self.machine.decide(command, self.tickets, at(1_000))
         for event in outcome.events:
             assert self.machine.decode(self.machine.encode(event)) == event
         for event in (*outcome.events, *outcome.volatile):

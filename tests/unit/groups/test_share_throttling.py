@@ -12,6 +12,7 @@ from rivven.groups.settings import GroupSettings
 from rivven.groups.share.commands import Acknowledge, Acquire, Beat
 from rivven.groups.share.delivery import AcknowledgeType, Offer, Span
 from tests.simulation.groups.consumer_world import new_image
+from tests.unit.moments import at
 
 TOPIC = UUID(int=1)
 
@@ -24,8 +25,8 @@ def work_through(limit, partitions, batch, bad, *, exact=False, crashes=False):
     machine = GroupMachine(GroupSettings(), lambda: image)
 
     def ask(command):
-        outcome = machine.decide(ShareRequest("g", command), 0, now)
-        for event in outcome.events:
+        outcome = machine.decide(ShareRequest("g", command), 0, at(now))
+        for event in outcome.events + outcome.volatile:
             machine.apply(event)
         return outcome.replies[0][1]
 

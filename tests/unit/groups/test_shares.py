@@ -23,6 +23,7 @@ from rivven.machine.state_machine import Wake
 from rivven.records.control import Marker
 from rivven.shards.transactional import ProducerEpoch, TransactionEnded
 from tests.simulation.groups.consumer_world import new_image
+from tests.unit.moments import at
 
 BOUND = 400_000
 WIDE = UUID(int=2)
@@ -56,7 +57,7 @@ class Node:
 
     def decide(self, shard, command, ticket):
         machine = self.deciding[shard]
-        outcome = machine.decide(command, ticket, self.now)
+        outcome = machine.decide(command, ticket, at(self.now))
         for event in outcome.events + outcome.volatile:
             machine.apply(event)
         for event in outcome.events:

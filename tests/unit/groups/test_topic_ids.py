@@ -15,6 +15,7 @@ from rivven.groups.settings import GroupSettings
 from rivven.records.control import Marker
 from rivven.records.record import Record
 from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+from tests.unit.moments import at
 
 OLD, NEW = UUID(int=1), UUID(int=2)
 PRODUCER = ProducerEpoch(7, 0)
@@ -31,7 +32,7 @@ class Shard:
         self.image = MetadataImage()
         if topic_id:
             self.image.apply(TopicCreated("orders", topic_id, 1, {}, False))
-        events = self.machine.decide(command, 1, 1000).events
+        events = self.machine.decide(command, 1, at(1000)).events
         for event in events:
             self.machine.apply(stored_records.decode(stored_records.encode(event)))
         return events
@@ -67,7 +68,7 @@ def test_a_load_moves_an_offset_that_is_ahead_of_a_restored_snapshot(namesake):
     shard.image.apply(TopicCreated("bills", OLD, 1, {}, False))
     if namesake:
         shard.image.apply(TopicCreated("orders", NEW, 1, {}, False))
-    for event in shard.machine.decide(MatchTopicIds(("billing",)), 1, 1000).events:
+    for event in shard.machine.decide(MatchTopicIds(("billing",)), 1, at(1000)).events:
         shard.machine.apply(event)
     assert shard.machine.offsets_of("billing") == {"bills": {0: stored.committed}}
 

@@ -32,6 +32,7 @@ from rivven.groups.group import GroupStored
 from rivven.groups.groups import GroupMachine
 from rivven.groups.settings import GroupSettings
 from rivven.machine.state_machine import JournalRecord, Wake
+from tests.unit.moments import at
 
 SETTINGS = GroupSettings(max_size=4, offset_metadata_bytes_max=10, retention_ms=100_000)
 
@@ -79,7 +80,7 @@ class Transcript:
         ticket = None if isinstance(command, Wake) else len(self._names)
         if ticket is not None:
             self._names[ticket] = name
-        outcome = self.machine.decide(command, ticket, now_ms)
+        outcome = self.machine.decide(command, ticket, at(now_ms))
         for event in outcome.events:
             self.journal.append(self.machine.encode(event))
             self.machine.apply(event)

@@ -14,7 +14,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.machine import runner as runner_module
 from rivven.machine.journal import JournalCorrupt, JournalFailed
 from rivven.machine.runner import Runner
-from rivven.machine.state_machine import JournalRecord, MachineStopped, Outcome, Wake
+from rivven.machine.state_machine import JournalRecord, MachineStopped, Moment, Outcome, Wake
 from rivven.testing.journal import MemoryJournal
 from tests.unit.clock import ManualClock
 
@@ -30,10 +30,10 @@ class Register:
         self.alarm: int | None = None
         self.woken = 0
 
-    def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:
+    def decide(self, command: Any, ticket: int | None, now: Moment) -> Outcome:
         if isinstance(command, Wake):
-            if self.alarm is not None and self.alarm <= now_ms:
-                return Outcome(events=(("set", f"alarm@{now_ms}"), ("alarm", None)))
+            if self.alarm is not None and self.alarm <= now.steady_ms:
+                return Outcome(events=(("set", f"alarm@{now.steady_ms}"), ("alarm", None)))
             return Outcome(volatile=(("woken",),), wake_at=self.alarm)
         assert ticket is not None
         match command:
@@ -89,7 +89,7 @@ class Register:
 
 
 async def started(journal: MemoryJournal, tasks: Tasks, clock: ManualClock | None = None) -> Runner[Register]:
-    runner = Runner(Register, journal, clock or ManualClock(1_000), tasks)
+    runner = Runner(Register, journal, clock or ManualClock(1_000), tasks, timed=True)
     await runner.start()
     return runner
 

@@ -115,7 +115,7 @@ def test_records_are_bounded_per_minute() -> None:
     world.shadow.compare_some()
     assert world.outcomes == {"would_deny": 200}
     assert len(world.records) == shadow_module.RECORDS_PER_MINUTE
-    world.clock.ms = 60_000
+    world.clock.at = 60.0
     world.access.allowed(READ, TOPIC, "t199")
     world.shadow.compare_some()
     assert len(world.records) == shadow_module.RECORDS_PER_MINUTE + 1

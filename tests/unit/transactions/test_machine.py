@@ -22,6 +22,7 @@ from rivven.transactions.state import (
     State,
     StoredTransaction,
 )
+from tests.unit.moments import at
 
 LAST = ProducerEpoch(1, FINAL_EPOCH - 1)
 ONGOING = StoredTransaction("x", LAST, 10, 0, State.ONGOING, frozenset({("t", 0)}), 0)
@@ -36,11 +37,13 @@ def machine():
 
 def ask(machine, command, now_ms=0):
     try:
-        outcome = machine.decide(command, 0, now_ms)
+        outcome = machine.decide(command, 0, at(now_ms))
     except TransactionRefused as error:
         return error.code
     for event in outcome.events:
         assert machine.decode(machine.encode(event)) == event
+        machine.apply(event)
+    for event in outcome.volatile:
         machine.apply(event)
     return dict(outcome.replies).get(0)
 

@@ -15,6 +15,7 @@ from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated
 from rivven.identity.sessions import Sessions
 from rivven.types import Principal
+from tests.unit.clock import ManualClock, WanderingClock
 
 PEER = HttpPeer("127.0.0.1", tls=True)
 
@@ -64,6 +65,14 @@ async def test_it_expires_without_a_request(monkeypatch):
     world.log_in()
     await ended.wait()
     assert len(world.sessions) == 0
+
+
+async def test_a_leap_of_the_wall_clock_does_not_end_it():
+    world, clock = World(), WanderingClock(ManualClock())
+    world.logins = Logins(world.sessions, clock, os.urandom)
+    secrets = world.log_in()
+    clock.leap(2000 * LIFETIME_SECONDS)
+    assert world.works(secrets)
 
 
 async def test_it_works_only_from_its_address():
