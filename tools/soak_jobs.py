@@ -72,6 +72,7 @@ SERIES = [
     ("simulation/log/test_reencryption_power_loss.py", KEYS, 500, 1_000),
     ("simulation/log/test_transactions_power_loss.py", LOG, 260, 10_000),
     ("simulation/machine/test_journal_power_loss.py", "machine", 2_500, 10_000),
+    ("simulation/machine/test_wakes.py", "machine", 500, 500),
     ("simulation/membership/test_histories.py", CLUSTER, 50, 400),
     ("simulation/membership/test_large_clusters.py", "cluster/membership machine", 1, 3),
     ("simulation/metadata/test_metadata_power_loss.py", CLUSTER, 1_000, 10_000),

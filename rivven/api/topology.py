@@ -9,12 +9,12 @@ leader. Clients keep asking the node that they are connected to, so it disconnec
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from rivven.api.context import RequestContext
 from rivven.api.session import ListenerFacts
+from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.topics import Topic
@@ -112,7 +112,9 @@ class Topology:
         image: Callable[[], MetadataImage],
         membership: Membership | None = None,
         replicas: Replicas | None = None,
+        monotonic: Callable[[], float] = SystemClock.monotonic,
     ) -> None:
+        self._monotonic = monotonic
         self.node_id = node_id
         self.membership = membership
         self._image = image
@@ -204,7 +206,7 @@ class Topology:
         close: bool = True,
     ) -> None:
         """Count a request that other nodes could answer better. Throttle and drop a client that persists."""
-        session, steady_ms = context.session, round(1000 * asyncio.get_running_loop().time())
+        session, steady_ms = context.session, round(1000 * self._monotonic())
         since_ms, count = session.asked_in_vain
         if not count or steady_ms - since_ms >= FORGET_MS:
             since_ms, count = steady_ms, 0

@@ -13,6 +13,7 @@ from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from tests.unit.api.requests import context
+from tests.unit.clock import ManualClock
 
 
 class CutOff:
@@ -23,11 +24,14 @@ class CutOff:
         self.replicas = SimpleNamespace(
             cut_off=True, version=0, partition=lambda name, _: SimpleNamespace(leads=name in self.served)
         )
-        self.topology = Topology(1, lambda: node.metadata.image, node.membership, self.replicas)
+        self.clock = ManualClock()
+        self.topology = Topology(
+            1, lambda: node.metadata.image, node.membership, self.replicas, self.clock.monotonic
+        )
         self._handler = MetadataHandler(self.topology, "c", self.replicas, None)
 
     async def metadata(self, *names, after_ms=1000):
-        self.context.now_ms += after_ms
+        self.clock.ms += after_ms
         topics = [m.MetadataRequest.MetadataRequestTopic(name=name) for name in names]
         return await self._handler.metadata(self.context, m.MetadataRequest(topics=topics or None))
 
@@ -84,7 +88,7 @@ async def test_it_is_no_coordinator_and_sends_away_those_who_look_for_one(cut_of
     handler, asking = FindCoordinatorHandler(cut_off.topology, None), context(3)
     for _ in range(3):
         assert not asking.session.closing
-        asking.now_ms += 1000
+        cut_off.clock.ms += 1000
         answer = await handler.find_coordinator(asking, m.FindCoordinatorRequest(key="g"))
         assert answer.error_code == E.COORDINATOR_NOT_AVAILABLE
     assert asking.session.closing
