@@ -69,6 +69,7 @@ nav:
       - cluster.md
       - operate/cluster-maintenance.md
       - operate/cluster-recovery.md
+      - operate/clocks.md
       - operate/kubernetes.md
       - operate/kustomize.md
       - operate/apply.md
@@ -183,3 +184,4 @@ nav:
           - adr/0029-bridges.md
           - adr/0030-remote-storage.md
           - adr/0031-kept-topics.md
+          - adr/0032-agreed-time.md

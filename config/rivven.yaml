@@ -476,6 +476,9 @@ security:
 broker:
   # Whether a Metadata request creates an unknown topic, if the client asks and is authorised.
   # auto.create.topics.enable: true
+  # How long one or two machines wait before they delete anything because the clock has leaped ahead.
+  # Accepts: 0 to 604800000.
+  # clock.leap.hold.ms: 3600000
   # Default of the topic setting compression.type. Accepts: one of uncompressed, zstd, lz4, snappy,
   # gzip, producer.
   # compression.type: producer

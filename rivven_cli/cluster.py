@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from rivven_cli.cluster_clocks import trust_clock
 from rivven_cli.cluster_local import dev, join, recover, secret
 from rivven_cli.cluster_rebalance import rebalance, throttle_option
 from rivven_cli.cluster_shrink import shrink
@@ -20,7 +21,7 @@ from rivven_cli.session import CliSession, pass_session
 _node = click.argument("node", type=click.IntRange(0))
 
 
-@click.group(commands=[dev, join, rebalance, recover, restore, secret, shrink, status])
+@click.group(commands=[dev, join, rebalance, recover, restore, secret, shrink, status, trust_clock])
 def cluster() -> None:
     """Show, grow, shrink and repair a cluster."""
 

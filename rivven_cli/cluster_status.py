@@ -10,6 +10,7 @@ import click
 
 from rivven.text import visible
 from rivven_cli.amounts import Time
+from rivven_cli.cluster_clocks import clock_advice
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
 Status = dict[str, Any]
 
 POLL_SECONDS = 0.25
-CLOCKS_APART_MS = 2_000
-"""The clock skew above which the status warns. The measured skew includes a heartbeat's travel time."""
 NAMES_SHOWN = 5
 
 _COLUMNS = ("id", "state", "role", "address", "rack", "version", "leads", "replicas", "secret_ids", "clients")
@@ -223,6 +222,7 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         if not found["whole"] and not hanging:
             yield "the data directory or a partition is offline", "see the broker's log"
         yield from full
+        yield from clock_advice(nodes, found["leader"])
         yield "this is a single node", "to grow it, add the section cluster to its configuration"
         return
     if not found["quorum"]:
@@ -231,6 +231,7 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
             yield from full
             return  # A node that is cut off has a stale view, so advise no repairs from it.
     yield from full
+    yield from clock_advice(nodes, found["leader"])
     for node in nodes:
         state = "excluded" if node["state"] == "waiting" and node["version"] else node["state"]
         if others is not None and state in ("silent", "down") and node["id"] in others.statuses:
@@ -299,13 +300,11 @@ def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]
     members = [node for node in nodes if node["version"]]
     machines = sum(node.get("beside") is None for node in members)
     for node in members:
-        number, offset = node["id"], node["clock_offset_ms"] or 0
+        number = node["id"]
         if node["draining"] and not node["copies"]:
             yield f"node {number} is drained", f"rivven cluster remove {number}"
         elif not node["copies"] and node["state"] == "up" and (machines >= 3 or machines < len(members)):
             yield f"node {number} has no partitions", "rivven cluster rebalance"
-        if abs(offset) > CLOCKS_APART_MS:
-            yield f"the clock of node {number} is {offset / 1000:+.0f} s from the leader's", "set all by NTP"
     if machines < 3:
         what = "nodes" if machines == len(members) else "machines"
         yield f"fewer than three {what} cannot bear the loss of one", "add nodes with: rivven cluster join"

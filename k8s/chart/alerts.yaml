@@ -26,6 +26,18 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: A node of the cluster does not serve.
+        - alert: RivvenClockWrong
+          expr: abs(rivven_clock_skew_seconds) > 10 or increase(rivven_clock_leaps_total[15m]) > 0
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: A node's clock has leaped, or is more than ten seconds from the others.
+        - alert: RivvenExpiryHeld
+          expr: rivven_clock_expiry_held > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Deletion by age is held back, because the time is in doubt.
         - alert: RivvenPartitionsWithoutLeader
           expr: rivven_cluster_partitions_without_leader > 0
           for: 1m

@@ -125,6 +125,7 @@ class Administration:
             endpoints=s.network.endpoints,
             disk_full=lambda: not s.replicas.directory.accepting,
             sync_delay=lambda: s.replicas.directory.committer.times.delay(),
+            clock_state=s.clock.state,
         )
         services = AdminServices(
             broker=view,

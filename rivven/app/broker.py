@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from rivven.app.administration import Administration
 from rivven.app.audit_signing import AuditSigning
 from rivven.app.authorization import build_chain
+from rivven.app.clock_watch import ClockWatch
 from rivven.app.engine import require_engine
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.groups import start_groups, start_transactions
@@ -61,6 +62,7 @@ class Broker:
         s.network.bind()
         self._bind_metrics()
         self._administration.bind()
+        ClockWatch(s).start()
         await self._open_metadata()
         await claim_region(s)
         node_keys = await self._open_partitions()

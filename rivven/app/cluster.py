@@ -23,7 +23,6 @@ from rivven.app.processes.role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, Storage
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
-from rivven.clock import Clock
 from rivven.cluster.links import Call, Peer
 from rivven.cluster.membership.disk_survey import DiskSurvey
 from rivven.cluster.membership.handshake import Handshaker, failure_of, raise_if_final
@@ -44,6 +43,7 @@ from rivven.cluster.replication.service import Replication
 from rivven.config.models import Config
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.config.values import Address
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
@@ -83,7 +83,7 @@ class Cluster:
         config_path: Path | None,
         storage: Storage,
         trail: AuditTrail,
-        clock: Clock,
+        clock: AgreedClock,
         failed: Callable[[StartFailed], None],
         role: ProcessRole | None = None,
     ) -> None:
@@ -260,9 +260,19 @@ class Cluster:
 
         self._roster.use(file.state)
         self._roster.committed = committed
+        self._clock.others = self._other_machines
         self.links.serve(Call.GREET, partial(self.handshaker.answer, self._enrol))
         self._listen()
         return log
+
+    def _other_machines(self) -> set[int] | None:
+        """The machines whose clocks count. Each counts once, by its first process."""
+        assert self._log is not None
+        nodes, own = self._log.committed.image.nodes.by_id, self._config.node.id
+        if own not in nodes:
+            return None
+        machine = own if self._role.beside is None else self._role.beside
+        return {node.machine for node in nodes.values() if node.software} - {machine}
 
     def _log_failed(self, reason: str) -> None:
         assert self._log is not None

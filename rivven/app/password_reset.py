@@ -26,6 +26,7 @@ from rivven.cluster.metadata.commands import StoreScram
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.development import DEV_PORT
 from rivven.config.models import Config
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.bootstrap import DEV_ADMIN, FirstAdmin, make_first_admin
@@ -72,7 +73,7 @@ async def _reset_as_member(config: Config, name: str, role: ProcessRole) -> Firs
     require_engine()
     from rivven.app.cluster import Cluster
 
-    clock, failures = SystemClock(), list[StartFailed]()
+    clock, failures = AgreedClock(clustered=True), list[StartFailed]()
     async with offline_storage(config) as (storage, _):
         auditing = Auditing(with_audit_file(config), OsFiles(), clock, Metrics())
         cluster = Cluster(config, None, storage, auditing.trail, clock, failures.append, role)

@@ -20,10 +20,10 @@ from rivven.app.network import Network
 from rivven.app.secrets import optional_secret
 from rivven.app.storage import Storage
 from rivven.app.tracing import Tracing
-from rivven.clock import SystemClock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.tasks import Tasks
 from rivven.groups.service import GroupCoordinator
 from rivven.identity.admission import Admission
@@ -98,7 +98,9 @@ class Services:
     def __init__(self, config: Config, config_path: Path | None) -> None:
         self.config = config
         self.config_path = config_path
-        self.clock = clock = SystemClock()
+        hold_ms = config.broker["clock.leap.hold.ms"]
+        assert isinstance(hold_ms, int)
+        self.clock = clock = AgreedClock(clustered=config.cluster is not None, hold_seconds=hold_ms / 1000)
         self.tasks = Tasks()
         self.metrics = metrics = Metrics({int(key): key.name for key in ApiKey})
         self.tracing = Tracing(config)

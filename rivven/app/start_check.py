@@ -16,9 +16,9 @@ from rivven.app.client_metrics import build_sink
 from rivven.app.engine import require_engine
 from rivven.app.network import asks_for_certificates
 from rivven.app.tracing import Tracing
-from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.policies import CedarConfig
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.extensions import UnknownExtension
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.identity.service import load_mechanisms
@@ -41,7 +41,7 @@ def start_problems(config: Config) -> list[StartFailed]:
 
 async def _problems(config: Config) -> list[StartFailed]:
     found = []
-    for look in _looks(config, Metrics(), SystemClock()):
+    for look in _looks(config, Metrics(), AgreedClock()):
         try:
             look()
         except StartFailed as failure:
@@ -49,7 +49,7 @@ async def _problems(config: Config) -> list[StartFailed]:
     return found
 
 
-def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Look]:
+def _looks(config: Config, metrics: Metrics, clock: AgreedClock) -> Iterator[_Look]:
     """The checks. They are independent, so that all problems are reported at once."""
     yield partial(Auditing, config, OsFiles(), clock, metrics)
     if not config.dev:  # A development start creates its own certificates.
@@ -90,7 +90,7 @@ def _looks(config: Config, metrics: Metrics, clock: SystemClock) -> Iterator[_Lo
         yield AclFile(shadow.acl.file, metrics).open
 
 
-def _processes(config: Config, clock: SystemClock) -> None:
+def _processes(config: Config, clock: AgreedClock) -> None:
     from rivven.app.processes.layout import wanted_configs
     from rivven.peers.network import PeerNetwork
 
@@ -138,7 +138,7 @@ def _certificates(config: Config, metrics: Metrics) -> None:
 
 
 def _authorizers(
-    names: Sequence[str], cedar: CedarConfig, section: str, metrics: Metrics, clock: SystemClock
+    names: Sequence[str], cedar: CedarConfig, section: str, metrics: Metrics, clock: AgreedClock
 ) -> None:
     policies = open_policies(cedar, f"{section}.cedar", None, metrics, clock)
     settings = AuthorizerSettings(

@@ -12,6 +12,7 @@ from typing import Protocol, TypeVar
 from msgspec import MsgspecError, Struct, msgpack
 
 from rivven.cluster.metadata.disks import BalanceState, Disks
+from rivven.core.agreed_clock import ClockState
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.log.sync_times import SyncDelay
 
@@ -161,9 +162,10 @@ class QuorumMember(Struct, frozen=True):
     """The time since the node's last heartbeat, or -1 if there was none."""
     secret_ids: tuple[str, ...]
     clock_offset_ms: int
-    """How far the node's clock is ahead of the controller's."""
+    """How far the node's clock is ahead of the majority's, or with two machines of the controller's."""
     disk_full: bool = False
     sync_delay: SyncDelay | None = None
+    clock: ClockState | None = None
 
 
 class Quorum(Struct, frozen=True):

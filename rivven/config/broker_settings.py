@@ -497,6 +497,14 @@ _TOPICS = (
     ),
     _fixed("delete.topic.enable", SettingKind.BOOLEAN, True, "Whether topics can be deleted."),
     _fixed(
+        "clock.leap.hold.ms",
+        SettingKind.LONG,
+        3_600_000,
+        "How long one or two machines wait before they delete anything because the clock has leaped ahead.",
+        minimum=0,
+        maximum=7 * 24 * 3600 * 1000,
+    ),
+    _fixed(
         "delete.topic.grace.ms",
         SettingKind.LONG,
         0,

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 from msgspec import DecodeError, Struct, msgpack
 
-from rivven.clock import Clock
 from rivven.cluster.links import Incompatible, Peer, Roster, Unreachable
+from rivven.core.agreed_clock import AgreedClock
 from rivven.peers.certificates import node_name, node_names
 from rivven.peers.credentials import PeerCredentials
 from rivven.peers.secret import Secret
@@ -28,7 +28,7 @@ VERSIONS = (1, 1)
 """The oldest and the newest version of the protocol that this node speaks."""
 
 CLOCK_OFFSET_SECONDS_MAX = 300
-"""Every node judges tokens and retention by its own clock, so the clocks must roughly agree."""
+"""A node judges credentials by its own clock until it hears a majority, so it must be roughly right."""
 
 NONCE_BYTES = MAC_BYTES = 32
 
@@ -46,6 +46,13 @@ class LoginHello(Struct, array_like=True):
     greeting: bool
     incompatible: str | None = None
     refusal: str | None = None
+    own_ms: int | None = None
+    """The machine's own clock, whereas `now_ms` is the agreed time. An older node sends only the former, as
+    `now_ms`."""
+
+    @property
+    def times(self) -> tuple[int, int]:
+        return self.now_ms, self.now_ms if self.own_ms is None else self.own_ms
 
 
 class Transcript:
@@ -92,7 +99,7 @@ class Transcript:
 class PeerLogin:
     """One end of a login. A refusal raises Unreachable or Incompatible, and a lost connection OSError."""
 
-    def __init__(self, wire: Wire, own: PeerCredentials, roster: Roster, clock: Clock) -> None:
+    def __init__(self, wire: Wire, own: PeerCredentials, roster: Roster, clock: AgreedClock) -> None:
         self.peer: Peer | None = None
         """The other node, once it has proved who it is."""
         self.greeting = False
@@ -187,6 +194,7 @@ class PeerLogin:
             self._own.public_key,
             self._roster.hello(),
             self.greeting,
+            own_ms=self._clock.own.now_ms(),
         )
 
     def _check(
@@ -198,6 +206,9 @@ class PeerLogin:
         self.relies_on.add(secret.id)
         key = fingerprint_of(hello.public_key)
         self.peer = Peer(hello.node_id, key, hello.cluster_id, hello.roster, self._wire.host)
+        skewed = hello.cluster_id == self._roster.cluster_id and _skew_seconds(hello, self._hello())
+        if skewed and self._roster.refusal(self.peer) is None:
+            self._clock.note_refused(hello.node_id, hello.times[1])
         return self.peer, hello
 
 
@@ -218,13 +229,19 @@ def _difference(one: LoginHello, other: LoginHello) -> str | None:
             f"node {one.node_id} belongs to another cluster ({one.cluster_id}) "
             f"than node {other.node_id} ({other.cluster_id})"
         )
-    seconds = (one.now_ms - other.now_ms) / 1000
-    if abs(seconds) > CLOCK_OFFSET_SECONDS_MAX:
+    if seconds := _skew_seconds(one, other):
         return (
             f"the clock of node {one.node_id} is {abs(seconds) / 60:.0f} minutes "
             f"{'ahead of' if seconds > 0 else 'behind'} that of node {other.node_id}"
         )
     return None
+
+
+def _skew_seconds(one: LoginHello, other: LoginHello) -> float:
+    """How far the first node is ahead, or 0 if that is tolerable. The own clocks count too, because a node
+    that was cut off while all clocks were set still has the former agreed time."""
+    seconds = min(((first - second) / 1000 for first in one.times for second in other.times), key=abs)
+    return seconds if abs(seconds) > CLOCK_OFFSET_SECONDS_MAX else 0
 
 
 def _digest(content: bytes) -> bytes:

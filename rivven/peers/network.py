@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from rivven.audit.trail import AuditTrail
-from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Handler, Peer, Roster, Unreachable
 from rivven.config.models import Config
 from rivven.config.values import Address, parse_address
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.failures import address_failure
 from rivven.core.tasks import Tasks
 from rivven.peers.calls import Answerer, PeerCaller
@@ -43,7 +43,7 @@ _log = logging.getLogger("rivven.peers")
 class PeerNetwork:
     """Implements `Links` over TLS. Raises StartFailed for an unusable secret or certificate."""
 
-    def __init__(self, config: Config, config_path: Path | None, clock: Clock) -> None:
+    def __init__(self, config: Config, config_path: Path | None, clock: AgreedClock) -> None:
         assert config.cluster is not None
         self._settings = config.cluster.listener
         self._config = config

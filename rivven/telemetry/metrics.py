@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from rivven.telemetry.bridge_metrics import BridgeMetrics
+from rivven.telemetry.clock_metrics import ClockMetrics
 from rivven.telemetry.control_metrics import ControlMetrics
 from rivven.telemetry.instruments import LABEL_VALUES_MAX, Histogram
 from rivven.telemetry.lag_metrics import LagMetrics
@@ -30,7 +31,13 @@ OTHER_RULES: Final = ("*", "*")
 
 
 class Metrics(
-    ControlMetrics, MembershipMetrics, SecurityMetrics, ReplicationMetrics, StorageMetrics, TransactionMetrics
+    ClockMetrics,
+    ControlMetrics,
+    MembershipMetrics,
+    SecurityMetrics,
+    ReplicationMetrics,
+    StorageMetrics,
+    TransactionMetrics,
 ):
     """The broker's metrics. Belongs to the event loop except `commit_round`, which the committer thread
     calls."""
@@ -59,6 +66,7 @@ class Metrics(
         self._define_loop()
         self._define_membership()
         self._define_control()
+        self._define_clock()
         for part in (self.topics, self.lag, self.bridges, self.sources):
             self._families.update((family.name, family) for family in part.families())
 

@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 from msgspec import Struct, msgpack
 
-from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Peer, decoded
 from rivven.cluster.membership.member_file import Seen
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.roster import NodeRoster, hello_of
 from rivven.cluster.metadata.nodes import node_of
+from rivven.core.agreed_clock import AgreedClock, ClockState
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidRequest, RivvenError
 from rivven.log.sync_times import SyncDelay
@@ -41,6 +41,7 @@ class NodeHeartbeat(Struct, frozen=True):
     counter: int
     applied: int
     now_ms: int
+    """The machine's own clock."""
     secret_ids: tuple[str, ...]
     proof: str = ""
     leaving: bool = False
@@ -48,6 +49,7 @@ class NodeHeartbeat(Struct, frozen=True):
     disk_full: bool = False
     sync_delay: SyncDelay | None = None
     """None from an older node."""
+    clock: ClockState = ClockState()
 
 
 class HeartbeatAnswer(Struct, frozen=True):
@@ -56,6 +58,8 @@ class HeartbeatAnswer(Struct, frozen=True):
     counter: int
     confirmed: bool
     term: int = 0
+    majority_ms: int = 0
+    """The time of the majority, or 0 if this voter hears none."""
 
 
 class ReceivedHeartbeat(Struct):
@@ -63,7 +67,6 @@ class ReceivedHeartbeat(Struct):
 
     heartbeat: NodeHeartbeat
     at: float = 0.0
-    clock_offset_ms: int = 0
     renewed: float = 0.0
     """When the node last showed that it keeps up with the metadata log. Its session counts from then."""
     target: int = 0
@@ -81,7 +84,7 @@ class Heartbeats:
     """Sends this node's heartbeats and notes those of others."""
 
     def __init__(
-        self, log: MetadataLog, roster: NodeRoster, links: Links, clock: Clock, tasks: Tasks
+        self, log: MetadataLog, roster: NodeRoster, links: Links, clock: AgreedClock, tasks: Tasks
     ) -> None:
         self._node_id = node_of(roster.state.member)
         self._log = log
@@ -115,7 +118,7 @@ class Heartbeats:
     @property
     def leased(self) -> bool:
         at, now_ms = self._lease
-        clock = self._clock
+        clock = self._clock.own
         return clock.monotonic() < at + LEASE_SECONDS and clock.now_ms() <= now_ms + LEASE_SECONDS * 1000
 
     def sync_delay(self, node_id: int) -> SyncDelay | None:
@@ -133,6 +136,7 @@ class Heartbeats:
         sync_delay: SyncDelay | None = None,
         renewing: bool = True,
     ) -> list[asyncio.Task[None]]:
+        self._clock.look()
         status = self._log.member.status()
         voters = set(map(node_of, status.voters))
         applied = -1 if self._deaf() or not renewing else self._log.applied_index
@@ -141,12 +145,13 @@ class Heartbeats:
             epoch,
             counter,
             applied,
-            self._clock.now_ms(),
+            self._clock.own.now_ms(),
             self._links.secret_ids,
             proof,
             leaving,
             disk_full,
             sync_delay,
+            self._clock.state(),
         )
         # A sole voter also sends to the learners, so that another node remembers its counter.
         nodes = voters.union(map(node_of, status.learners)) if voters == {self._node_id} else voters
@@ -181,6 +186,8 @@ class Heartbeats:
                 )
             except RivvenError:
                 return
+        if answer.majority_ms:
+            self._clock.note_majority(answer.majority_ms)
         self.highest_counter = max(self.highest_counter, answer.counter)
         self._answered[node] = sent, answer.term
         if answer.confirmed:
@@ -204,13 +211,12 @@ class Heartbeats:
         if refusal := self._roster.refusal(peer):  # Another process of this member may have a higher counter.
             self._links.recheck()
             raise InvalidRequest(refusal)
-        node = self._log.committed.image.nodes.by_id.get(peer.node_id)
-        if node is not None and node.software and node.beside is None:  # Count each machine's clock once.
-            self._log.agreed_clock.note(peer.node_id, heartbeat.now_ms)
+        self._clock.note(peer.node_id, heartbeat.now_ms)
         if hello.member not in seen or heartbeat.counter > seen[hello.member].counter:
             seen[hello.member] = Seen(hello.process, heartbeat.counter, heartbeat.proof)
         confirmed = self._note(peer.node_id, heartbeat)
-        return [msgpack.encode(HeartbeatAnswer(seen[hello.member].counter, confirmed, self._log.member.term))]
+        counter, term = seen[hello.member].counter, self._log.member.term
+        return [msgpack.encode(HeartbeatAnswer(counter, confirmed, term, self._clock.majority_ms()))]
 
     def _note(self, node_id: int, heartbeat: NodeHeartbeat) -> bool:
         node = self._log.committed.image.nodes.by_id.get(node_id)
@@ -219,7 +225,6 @@ class Heartbeats:
             return False
         heard = self.heard.setdefault(node_id, ReceivedHeartbeat(heartbeat))
         heard.heartbeat, heard.at = heartbeat, self._clock.monotonic()
-        heard.clock_offset_ms = heartbeat.now_ms - self._clock.now_ms()
         if heartbeat.applied < heard.target:
             return False
         heard.renewed, heard.target = heard.at, self._log.applied_index

@@ -15,9 +15,7 @@ from typing import Any
 
 from msgspec import msgpack
 
-from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Peer, Unreachable, decoded
-from rivven.cluster.membership.agreed_clock import AgreedClock
 from rivven.cluster.membership.roster import hello_of
 from rivven.cluster.membership.stalls import Stalls
 from rivven.cluster.metadata.controller import MetadataMachine
@@ -34,6 +32,7 @@ from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.placement import RemoveNode, ReplaceNode
 from rivven.cluster.metadata.topics import Topic, TopicDeleted
 from rivven.cluster.metadata.users import ScramCredentials
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.deadlines import request_deadline
 from rivven.core.shares import Ledger
 from rivven.core.tasks import Tasks
@@ -92,7 +91,7 @@ class MetadataLog:
         journal: LocalJournal,
         new_machine: Callable[[], MetadataMachine],
         links: Links,
-        clock: Clock,
+        clock: AgreedClock,
         failed: Callable[[str], None],
     ) -> None:
         self._links = links
@@ -100,8 +99,7 @@ class MetadataLog:
         self._tasks = Tasks()
         self._new_machine = new_machine
         self._version = 0
-        self.agreed_clock = AgreedClock(clock)
-        self.runner = ReplicatedRunner(self._machine, self.agreed_clock)
+        self.runner = ReplicatedRunner(self._machine, clock)
         self.on_commit = self.runner.on_commit
         self.on_commit.append(self._note_version)
         self.runner.on_restore.append(self._restored)

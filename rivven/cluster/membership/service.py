@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack, structs
 
-from rivven.clock import Clock
 from rivven.cluster.links import Buffers, Call, Links, Peer, Quorum, decoded
 from rivven.cluster.membership.disk_survey import DiskSurvey
 from rivven.cluster.membership.handshake import ANSWER_SECONDS, Handshaker, failure_of, raise_if_final
@@ -25,6 +24,7 @@ from rivven.cluster.metadata.disks import Disks
 from rivven.cluster.metadata.nodes import Node, NodeEvent, node_of
 from rivven.cluster.metadata.placement import FenceNode, RegisterNode
 from rivven.config.cluster import ClusterConfig
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
@@ -56,7 +56,7 @@ class NodeMembership:
         handshaker: Handshaker,
         log: MetadataLog,
         links: Links,
-        clock: Clock,
+        clock: AgreedClock,
         failed: Callable[[StartFailed], None],
     ) -> None:
         self.node_id = node_of(file.state.member)

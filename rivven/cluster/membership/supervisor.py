@@ -14,7 +14,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rivven.clock import Clock
 from rivven.cluster.links import Links, Quorum, QuorumMember
 from rivven.cluster.membership.handshake import Handshaker
 from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
@@ -26,6 +25,7 @@ from rivven.cluster.metadata.partition_state import PartitionRow, without
 from rivven.cluster.metadata.placement import ElectLeaders, FenceNode, PartitionId, Reassign, SettleRows
 from rivven.cluster.metadata.topics import BrokerConfigsChanged, Topic, TopicConfigsChanged, Topics
 from rivven.config.cluster import ClusterConfig
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.tasks import Tasks
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
@@ -63,7 +63,7 @@ class Supervisor:
         heartbeats: Heartbeats,
         handshaker: Handshaker,
         links: Links,
-        clock: Clock,
+        clock: AgreedClock,
         tasks: Tasks,
     ) -> None:
         self._config = config
@@ -103,6 +103,7 @@ class Supervisor:
         status, now, members = self._log.member.status(), self._clock.monotonic(), []
         for member in sorted(status.voters | status.learners, key=node_of):
             heard = self._heartbeats.heard.get(node_of(member))
+            own = node_of(member) == self._log.leader
             members.append(
                 QuorumMember(
                     node_of(member),
@@ -110,9 +111,10 @@ class Supervisor:
                     status.matched.get(member, 0),
                     round((now - heard.at) * 1000) if heard else -1,
                     heard.heartbeat.secret_ids if heard else (),
-                    heard.clock_offset_ms if heard else 0,
+                    self._clock.offset_ms(None if own else node_of(member)) or 0,
                     heard is not None and heard.heartbeat.disk_full,
                     self._heartbeats.sync_delay(node_of(member)),
+                    heard.heartbeat.clock if heard else None,
                 )
             )
         return Quorum(

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Literal
 
+from msgspec import structs
 from pydantic import BaseModel, Field
 
 from rivven.api.rules import Permission, Reach
@@ -18,6 +19,7 @@ from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, wit
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic, Topics
 from rivven.config.values import Address
+from rivven.core.agreed_clock import ClockState, Doubt
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import operators_topics
@@ -34,6 +36,15 @@ SILENT_MS = 1_500
 """A node that has missed three heartbeats is probably gone, though it is not fenced yet."""
 
 State = Literal["up", "silent", "down", "joining", "waiting", "replaced"]
+
+
+class ClockInfo(BaseModel):
+    """What a node says about its own clock."""
+
+    doubt: Doubt = Field(description="Why it holds deletion by age back; empty if it does not.")
+    hold_seconds: int = Field(description="With the doubt leap: the time until the leap is believed.")
+    leap_ms: int = Field(description="The newest leap of the last hour, or 0.")
+    leap_age_seconds: int
 
 
 class NodeInfo(BaseModel):
@@ -58,7 +69,8 @@ class NodeInfo(BaseModel):
     admin: str = Field(default="", description="The URL of its Admin API.")
     fingerprint: str = Field(default="", description="Identifies its public key.")
     secret_ids: list[str] | None = Field(default=None, description="Ids of its secrets; it uses the first.")
-    clock_offset_ms: int | None = Field(default=None, description="How far it is ahead of the leader.")
+    clock_offset_ms: int | None = Field(default=None, description="How far it is ahead of the majority.")
+    clock: ClockInfo | None = None
 
 
 class Affected(BaseModel):
@@ -140,6 +152,9 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             for node in info.nodes:
                 if node.id == info.node_id and node.disk_full is None:
                     node.disk_full = broker.disk_full()
+        for node in info.nodes:
+            if node.id == info.node_id and node.clock is None:
+                node.clock = _clock(broker.clock_state())
         return info
 
     summary = "This node, the others, and the partitions that need attention"
@@ -243,8 +258,14 @@ class _Survey:
             admin=node.admin,
             fingerprint=node.fingerprint,
             secret_ids=list(heard.secret_ids) if heard else None,
-            clock_offset_ms=heard.clock_offset_ms if heard else None,
+            # A node that was refused for its clock is down, and has an offset all the same.
+            clock_offset_ms=member.clock_offset_ms if member and (heard or member.clock_offset_ms) else None,
+            clock=_clock(heard.clock) if heard and heard.clock else None,
         )
+
+
+def _clock(state: ClockState) -> ClockInfo:
+    return ClockInfo(**structs.asdict(state))
 
 
 def _addresses(endpoints: Mapping[str, tuple[str, int]]) -> dict[str, str]:

@@ -11,6 +11,7 @@ from rivven.api.realms import LiveRealms
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
+from rivven.core.agreed_clock import ClockState
 from rivven.groups.service import GroupCoordinator
 from rivven.identity.authenticator import Entropy
 from rivven.identity.services import AuthenticationServices
@@ -65,6 +66,7 @@ class BrokerView(Struct, frozen=True):
     """Returns the advertised host and port by listener name."""
     disk_full: Callable[[], bool]
     sync_delay: Callable[[], SyncDelay]
+    clock_state: Callable[[], ClockState]
 
 
 class AuditServices(Struct, frozen=True):

@@ -162,8 +162,15 @@ class Diagnose(Struct, tag="diagnose"):
     levels_only: bool
 
 
+class TrustClock(Struct, tag="clock"):
+    """Reads the node's own clock. With `now_ms` it also gives the time that an operator vouches for."""
+
+    now_ms: int | None
+
+
 Question = (
     ListIdsLikeStoredNames
+    | TrustClock
     | Diagnose
     | ReadHistory
     | ReadPrinted

@@ -75,6 +75,11 @@ class History:
         await asyncio.gather(*clients)
 
     def fault(self, host):
+        # One clock is wrong throughout. Its leaps have their own dice, so that they change no other choice.
+        wrong, dice = self.world.hosts.get(1), self.world.clock_random
+        if wrong is not None and dice.random() < 0.5:
+            wrong.clock.mend()
+            wrong.clock.leap(dice.choice((-(10**9), -30_000, 0, 30_000, 10**9)))
         kinds = ("kill", "power", "fuse", "pause", "stop", "cut", "isolate", "full", "hang", "heal")
         kind = self.random.choice(kinds) if host.up else "start"
         self.world.note(f"{kind} {host.id}")
@@ -210,6 +215,10 @@ async def never_written(file):
         await SAVE(file)
 
 
+def own_time(clock):
+    return clock.own.now_ms()
+
+
 SAVE = MemberFile.save
 BROKEN = {
     "a backup serves": ("membership.service.NodeMembership._count", nothing, 4),
@@ -217,6 +226,7 @@ BROKEN = {
     "an old image": ("membership.service.NodeMembership.catch_up", nothing, 0),
     "fenced and has a lease": ("membership.heartbeats.LEASE_SECONDS", 10, 0),
     "never succeeds": ("membership.metadata_log.RETIRING_SECONDS", 0, 0),
+    "expires things .* early": ("membership.metadata_log.AgreedClock.expiry_ms", own_time, 0),
 }
 """What the checks must say when a rule is broken, with a seed that showed it. Later seeds are tried too."""
 

@@ -22,11 +22,13 @@ from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.placement import AlterSynced, SyncedChange
 from rivven.config.models import Config
+from rivven.core.agreed_clock import LEAP_MS, AgreedClock
 from rivven.core.failures import StartFailed
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log import reserve
 from rivven.telemetry import Metrics
 from tests.simulation.membership.machines import CURRENT, Disk, Links, Loop, Threads
+from tests.unit.clock import WanderingClock
 
 with suppress(ModuleNotFoundError):  # The mark `cluster` skips the tests then.
     from rivven.app import cluster, cluster_setup
@@ -50,6 +52,7 @@ class Process:
         self.host, self.world, self.disk = host, host.world, host.disk
         self.dead = self.paused = self.ready = self.disk_hangs = False
         self.tasks, self.held, self.cluster, self.failure = {}, [], None, None
+        self.clock = AgreedClock(host.clock, clustered=True)
         self.stopping = asyncio.Event()
         self.context = contextvars.Context()
         self.context.run(CURRENT.set, self)
@@ -67,8 +70,8 @@ class Process:
 
     async def serve(self):
         config, trail = self.host.config(), SimpleNamespace(event=lambda event: None)
-        self.storage = storage.Storage(config, self.world, self.world.metrics, None)
-        self.cluster = cluster.Cluster(config, None, self.storage, trail, self.world, self.fail)
+        self.storage = storage.Storage(config, self.clock, self.world.metrics, None)
+        self.cluster = cluster.Cluster(config, None, self.storage, trail, self.clock, self.fail)
         starting = self.spawn(self.start)
         await self.stopping.wait()
         starting.cancel()
@@ -121,6 +124,7 @@ class Host:
     def __init__(self, world, node_id, join):
         self.world, self.id, self.join = world, node_id, join
         self.disk, self.process = Disk(), None
+        self.clock = WanderingClock(world, world.clock_random.uniform(-0.0005, 0.0005))
         self.may_fail, self.opening_seconds, self.settings = False, 0, {}
         self.move()
 
@@ -178,6 +182,7 @@ class World(logging.Handler):
     def __init__(self, seed=0):
         super().__init__()
         self.random, self.loop = random.Random(seed), Loop()
+        self.clock_random = random.Random(seed)
         self.loop.set_exception_handler(self.unhandled)
         self.hosts, self.ports, self.settings, self.cuts = {}, {}, {}, set()
         self.counts, self.story, self.violations = Counter(), [], []
@@ -315,6 +320,10 @@ class World(logging.Handler):
             self.violations.append(violation)
 
     def check(self):
+        for host in self.hosts.values():
+            if host.up and host.process.ready:
+                early_ms = host.process.clock.expiry_ms() - self.now_ms()
+                self.require(early_ms <= LEAP_MS + 5000, f"node {host.id} expires things {early_ms} ms early")
         if leader := self.leader:
             for host in self.hosts.values():
                 node = leader.image.nodes.by_id.get(host.id)

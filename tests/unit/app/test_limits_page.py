@@ -60,7 +60,7 @@ REFUSES_NOBODY = {
     "cluster.metadata.*:*_ONCE_MAX": "how much one command clears away",
     "cluster.metadata.revocations:FORGOTTEN_PER_COMMAND_MAX": "the same",
     "cluster.metadata.key_orders:FINISHED_BYTES_MAX": "older certificates stay in the key stores",
-    "cluster.membership.agreed_clock:OFFSET_MS_MAX": "when the leader uses the time of the others",
+    "core.agreed_clock:OFFSET_MS_MAX": "when a node uses the time of the others",
     "cluster.replication.follower_reads:SHARED_BYTES_MAX": "how much copying is under way at once",
     "cluster.replication.leader:COLD_READS_MAX": "the same",
     "cluster.replication.service:TRUNCATIONS_MAX": "the same",

@@ -15,6 +15,7 @@ from rivven.clock import SystemClock
 from rivven.cluster.links import Buffers, Call, Links, Peer
 from rivven.config.load import load
 from rivven.config.values import parse_address
+from rivven.core.agreed_clock import AgreedClock
 from rivven.core.private_files import write_private
 from rivven.core.tasks import Tasks
 from rivven.peers.network import PeerNetwork
@@ -71,7 +72,8 @@ class Node(SystemClock):
         self.callers: list[Peer] = []
         self._addresses = nodes.addresses
         self.configure(secret)
-        self.network = PeerNetwork(load(self.path, {}), self.path, self)
+        self.clock = AgreedClock(self, clustered=True)
+        self.network = PeerNetwork(load(self.path, {}), self.path, self.clock)
         self.links: Links = self.network
         for call in set(Call) - {Call.QUORUM}:
             self.links.serve(call, self._echo)

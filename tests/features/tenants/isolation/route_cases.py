@@ -293,6 +293,7 @@ OPERATORS = {
     "POST /v1/cluster/nodes/{node}/remove",
     "POST /v1/cluster/nodes/{node}/replace",
     "POST /v1/cluster/upgrade",
+    "POST /v1/cluster/trust-clock",
     "GET /v1/cluster/rebalance",
     "POST /v1/cluster/rebalance",
     "POST /v1/cluster/elections",

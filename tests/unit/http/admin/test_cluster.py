@@ -12,6 +12,7 @@ from rivven.cluster.links import Quorum, QuorumMember
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.nodes import ClusterChanged
 from rivven.cluster.metadata.placement import RecoverCluster
+from rivven.core.agreed_clock import ClockState
 from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata
 from rivven.log.sync_times import SyncDelay
@@ -54,6 +55,7 @@ class World(Controller):
         broker = SimpleNamespace(
             cluster_id="c", node_id=1, version="1", started_at_ms=0, sync_delay=SyncDelay
         )
+        broker.clock_state = ClockState
         return (await cluster_status.routes(broker, self, self)[0].handler(CALL)).model_dump()
 
 
@@ -80,7 +82,7 @@ async def test_clocks_secrets_and_a_newer_level_are_named_and_the_level_is_raise
     world.topic()
     world.members[2] = QuorumMember(3, True, 10, 0, ("a", "b"), -90_000)
     assert [problem for problem, _ in advice(await world.status())] == [
-        "the clock of node 3 is -90 s from the leader's",
+        "the clock of node 3 is 1m30s behind the majority's",
         "all nodes know a newer level",
         "the nodes have different secrets",
     ]

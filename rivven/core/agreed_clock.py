@@ -1,0 +1,247 @@
+"""The clock of a running broker, which takes no single machine's word about the time (ADR 0032).
+
+Three or more machines go by the time of their majority. One or two machines have no majority, so they believe
+a leap ahead only after a hold. Every time is kept as an *offset* from the seconds that have elapsed on this
+machine: it then runs on by itself, and setting the wall clock does not move it.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from collections import deque
+from collections.abc import Callable, Collection
+from typing import Literal, NamedTuple
+
+from msgspec import Struct
+
+from rivven.clock import Clock, SystemClock
+
+OFFSET_MS_MAX = 60_000
+"""Clocks that are at most this far apart agree."""
+LEAP_MS = 10_000
+"""A wall clock that moves this much more, or less, than the elapsed time has leaped."""
+HEARD_SECONDS = 10.0
+"""How long another machine's report of its time counts."""
+BACKLOG_SECONDS = 2.0
+"""For this long after a pause of the process, reports may be as old as the pause, and are ignored."""
+HOLD_SECONDS = 3600.0
+
+Doubt = Literal["", "leap", "dispute"]
+
+
+class ClockState(Struct, frozen=True, omit_defaults=True):
+    """What a node reports about its own clock."""
+
+    doubt: Doubt = ""
+    """Why deletion by age is held back, if it is."""
+    hold_seconds: int = 0
+    """With the doubt `leap`: the time until the leap is believed."""
+    leap_ms: int = 0
+    """The newest leap of the last hour, or 0."""
+    leap_age_seconds: int = 0
+
+
+class _Reading(NamedTuple):
+    """A clock's offset in milliseconds, and the elapsed seconds at which it was read."""
+
+    offset: float
+    at: float
+
+
+_NEVER = _Reading(0, -math.inf)
+
+
+def seconds_with_sleep() -> float:
+    """A monotonic clock that runs on while the machine is suspended, so that waking up is no leap."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME if sys.platform == "linux" else time.CLOCK_MONOTONIC)
+
+
+class AgreedClock:
+    """Implements `Clock`, for any thread. Everything else is for the loop, which must `look` every second."""
+
+    def __init__(
+        self, own: Clock | None = None, *, clustered: bool = False, hold_seconds: float = HOLD_SECONDS
+    ) -> None:
+        self.own = own or SystemClock()
+        """The machine's clocks, as they are."""
+        self.monotonic = self.own.monotonic
+        self.others: Callable[[], Collection[int] | None] = lambda: None if clustered else ()
+        """Gives the ids of the cluster's other machines, or None until they are known."""
+        self.hold_seconds = hold_seconds
+        self.leaps = 0
+        self.skew_ms = 0
+        """How far the own clock is ahead of the majority's, or of the other of two machines."""
+        self.doubt: Doubt = ""
+        self._elapsed = own.monotonic if own else seconds_with_sleep
+        self._last = self._read()
+        self._lowest = deque([self._last])
+        """The own clock's readings during the hold that no later one undercuts, so the first is lowest."""
+        self._leap = _NEVER
+        self._heard: dict[int, _Reading] = {}
+        self._refused: dict[int, _Reading] = {}
+        self._told = _NEVER
+        self._deaf_until = -math.inf
+        self._majority: float | None = None
+        self._vouched: float | None = None
+        self._agreed: float | None = None
+        """The offset that replaces a wrong own clock: the majority's newest, or else the operator's."""
+        self._limit = self._last.offset
+        """The offset of the time that has certainly been reached."""
+        self._stopped_ms: int | None = 0 if clustered else None
+        """Without a majority: the date at which `expiry_ms` stands still."""
+        self._earlier: float | None = None
+        """With two machines: the other's offset, while it is far behind the own."""
+
+    def now_ms(self) -> int:
+        own = self.own.now_ms()
+        if (offset := self._agreed) is None:
+            return own
+        agreed = round(offset + self._elapsed() * 1000)
+        return own if abs(own - agreed) <= OFFSET_MS_MAX else agreed
+
+    def expiry_ms(self) -> int:
+        now_ms = self.now_ms()
+        if (stopped_ms := self._stopped_ms) is not None:
+            return min(now_ms, stopped_ms)
+        # The limit was set before any leap since the last look, so no such leap is believed meanwhile.
+        reached_ms = round(self._limit + self._elapsed() * 1000)
+        return now_ms if now_ms - reached_ms <= LEAP_MS else reached_ms
+
+    # -- what other nodes and the operator say ---------------------------------------------------------------
+
+    def note(self, node_id: int, own_ms: int) -> None:
+        """Records what another machine's own clock shows."""
+        if (reading := self._reported(own_ms)) is not None:
+            self._heard[node_id] = reading
+            self._refused.pop(node_id, None)
+            if self._stopped_ms is not None:
+                self.look()
+
+    def note_refused(self, node_id: int, own_ms: int) -> None:
+        """Records the clock for which a member was refused. It has no vote, but the status names it."""
+        now = self._elapsed()
+        self._refused[node_id] = _Reading(own_ms - now * 1000, now)
+
+    def note_majority(self, agreed_ms: int) -> None:
+        """Records a voter's `majority_ms`. Only voters hear all machines."""
+        if (reading := self._reported(agreed_ms)) is not None:
+            self._told = reading
+            if self._stopped_ms is not None:
+                self.look()
+
+    def release(self, now_ms: int) -> None:
+        """Goes by this time, on the operator's word, until the machines agree again."""
+        self.look()
+        self._vouched = now_ms - self._elapsed() * 1000
+        if abs(self._vouched - self._last.offset) <= OFFSET_MS_MAX:
+            self._lowest = deque([self._last])
+        self.look()
+
+    def resume_hold(self, reached_ms: int, seconds: float) -> None:
+        """Goes on with a hold that a restart has interrupted. `reached_ms` is `expiry_ms` as it was then."""
+        now = self._elapsed()
+        offset, at = reached_ms - now * 1000, now - self.hold_seconds + min(seconds, self.hold_seconds)
+        if offset < self._lowest[0].offset:
+            self._lowest.appendleft(_Reading(offset, at))
+        self.look()
+
+    def _reported(self, ms: int) -> _Reading | None:
+        now = self._elapsed()
+        if now - self._last.at > HEARD_SECONDS:
+            self.look()
+        return _Reading(ms - now * 1000, now) if now >= self._deaf_until else None
+
+    # -- what this node says ---------------------------------------------------------------------------------
+
+    def majority_ms(self) -> int:
+        """The time of a majority that this node hears itself, or 0."""
+        return 0 if self._majority is None else round(self._majority + self._elapsed() * 1000)
+
+    def offset_ms(self, node_id: int | None = None) -> int | None:
+        """How far a machine's clock, by default the own, is ahead of the agreed time. None if not heard."""
+        reading = self._last if node_id is None else self._refused.get(node_id) or self._heard.get(node_id)
+        if reading is None or self._elapsed() - reading.at > HOLD_SECONDS:
+            return None
+        return round(reading.offset - (self._last.offset if self._agreed is None else self._agreed))
+
+    def state(self) -> ClockState:
+        offset, now = self._last
+        held = [at for lower, at in self._lowest if offset - lower > LEAP_MS] if self.doubt == "leap" else []
+        leaped = now - self._leap.at <= HOLD_SECONDS
+        return ClockState(
+            self.doubt,
+            math.ceil(held[-1] + self.hold_seconds - now) if held else 0,
+            round(self._leap.offset) if leaped else 0,
+            round(now - self._leap.at) if leaped else 0,
+        )
+
+    # -- judging ---------------------------------------------------------------------------------------------
+
+    def look(self) -> None:
+        """Reads the own clock, and decides anew which time counts."""
+        self._follow_own()
+        now, others = self._last.at, self.others()
+        if others is None:
+            return
+        self._heard = {node: each for node, each in self._heard.items() if now - each.at <= HEARD_SECONDS}
+        heard = [each.offset for node, each in self._heard.items() if node in others]
+        if len(others) >= 2:
+            self._follow_majority([self._last.offset, *heard], len(others) + 1)
+            self.skew_ms = self.offset_ms() or 0
+        else:
+            self._hold_leaps(heard, bool(others))
+            self.skew_ms = round(self._last.offset - heard[0]) if heard else 0
+
+    def _read(self) -> _Reading:
+        while True:
+            before, own_ms, now = self._elapsed(), self.own.now_ms(), self._elapsed()
+            if now - before < 1:  # Otherwise a pause between the readings would pass for a leap.
+                return _Reading(own_ms - now * 1000, now)
+
+    def _follow_own(self) -> None:
+        before, lowest = self._last, self._lowest
+        offset, now = self._last = self._read()
+        if now - before.at > HEARD_SECONDS:
+            self._deaf_until = now + BACKLOG_SECONDS
+        if abs(offset - before.offset) > LEAP_MS:
+            self._leap, self.leaps = _Reading(offset - before.offset, now), self.leaps + 1
+        # The previous offset counts until now, so that a hold begins when its leap is seen.
+        for each in (before.offset, offset):
+            while lowest and lowest[-1].offset >= each - 1:
+                each = min(each, lowest.pop().offset)
+            lowest.append(_Reading(each, now))
+        while len(lowest) > 1 and now - lowest[0].at >= self.hold_seconds:
+            lowest.popleft()
+
+    def _follow_majority(self, offsets: list[float], machines: int) -> None:
+        median = sorted(offsets)[(len(offsets) - 1) // 2]
+        agreeing = sum(abs(offset - median) <= OFFSET_MS_MAX for offset in offsets)
+        found = self._majority = median if 2 * agreeing > machines else None
+        if found is None and self._last.at - self._told.at <= HEARD_SECONDS:
+            found = self._told.offset
+        if found is not None:
+            self._vouched = None
+            self._lowest = deque([self._last])  # A later loss of machines must not revive a settled leap.
+        elif (found := self._vouched) is None:
+            self._stopped_ms, self.doubt = self.expiry_ms(), "dispute"
+            return
+        self._agreed = self._limit = found
+        self._stopped_ms, self._earlier, self.doubt = None, None, ""
+
+    def _hold_leaps(self, heard: list[float], paired: bool) -> None:
+        """Of two clocks the earlier has been reached, whichever is right."""
+        own, limit = self._last.offset, self._lowest[0].offset
+        apart = any(abs(own - other) > OFFSET_MS_MAX for other in heard)
+        if heard or not paired:  # A dispute does not end because the other machine falls silent.
+            self._earlier = heard[0] if apart and heard[0] < own else None
+        if self._vouched is not None and not apart and abs(own - self._vouched) <= OFFSET_MS_MAX:
+            self._vouched = self._earlier = None
+        if self._vouched is not None and (apart or not heard):
+            self._limit, self.doubt = self._vouched, ""
+        elif self._earlier is not None:
+            self._limit, self.doubt, self._vouched = min(limit, self._earlier), "dispute", None
+        else:
+            self._limit, self.doubt, self._vouched = limit, "leap" if own - limit > LEAP_MS else "", None
+        self._agreed, self._majority, self._stopped_ms = self._vouched, None, None

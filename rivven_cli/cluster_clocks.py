@@ -1,0 +1,100 @@
+"""`rivven cluster trust-clock`, and what `cluster status` says about clocks."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from rivven.text import span_text
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import confirm, done, dry_run_option, output_option, warn, would, yes_option
+from rivven_cli.session import CliSession, pass_session
+
+CLOCKS_APART_MS = 2_000
+"""The clock skew above which the status warns. The measured skew includes a heartbeat's travel time."""
+WITNESS_MS = 60_000
+"""This machine's clock confirms a node's if they are at most this far apart."""
+
+_ROUTE = "/v1/cluster/trust-clock"
+
+
+@click.command("trust-clock")
+@click.argument("node", type=click.IntRange(0), required=False)
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool, output: str) -> None:
+    """Say that NODE's clock is right, so that deletion by age goes on at once.
+
+    Without NODE, it takes a node whose clock agrees with this machine's.
+    """
+    found = session.admin.post(_ROUTE, {"node_id": node, "dry_run": True})
+    own_ms = time.time_ns() // 1_000_000
+    clocks = {each["id"]: each["clock_ms"] for each in found["nodes"] if each["clock_ms"] is not None}
+    if node is None:
+        node = min(clocks, key=lambda key: abs(clocks[key] - own_ms))
+        if abs(clocks[node] - own_ms) > WITNESS_MS:
+            shown = "; ".join(f"node {key} says {_date(ms)}" for key, ms in clocks.items())
+            raise CommandFailed(
+                f"no clock agrees with this machine's, which says {_date(own_ms)}: {shown}",
+                "set the clocks, or name the right one: rivven cluster trust-clock NODE",
+                Exit.REFUSED,
+            )
+    now_ms = clocks.get(node, found["now_ms"])
+    change = f"go by the clock of node {node}, which says {_date(now_ms)}"
+    if abs(now_ms - own_ms) > WITNESS_MS:
+        warn(f"the clock of node {node} is {_apart(now_ms - own_ms)} this machine's")
+    if dry_run:
+        would(output, change, found | {"node_id": node, "now_ms": now_ms})
+        return
+    confirm(f"Shall the nodes {change}? What has expired by then is deleted for good.", yes)
+    found = session.admin.post(_ROUTE, {"node_id": node})
+    for each in found["nodes"]:
+        if each["clock_ms"] is None:
+            warn(f"node {each['id']} did not answer, and was not told")
+    held = any(each["doubt"] for each in found["nodes"])
+    message = f"the nodes {change}" if held else "no node held anything back, so nothing has changed"
+    done(output, message, found | {"dry_run": False})
+
+
+def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tuple[str, str]]:
+    """Each problem of a clock, with the next step."""
+    machines = {node["id"]: node for node in nodes if node["version"] and node.get("beside") is None}
+    for number, node in machines.items():
+        offset, clock = node["clock_offset_ms"] or 0, node.get("clock") or {}
+        if abs(offset) > CLOCKS_APART_MS:
+            other = "the majority's" if len(machines) > 2 else f"that of node {leader}"
+            yield f"the clock of node {number} is {_apart(offset)} {other}", "set all by NTP"
+        if leap := clock.get("leap_ms"):
+            way, ago = "ahead" if leap > 0 else "back", span_text(clock["leap_age_seconds"] * 1000)
+            yield (
+                f"the clock of node {number} leaped {span_text(abs(leap))} {way}, {ago} ago",
+                "look at its time service",
+            )
+        if clock.get("doubt") == "leap":
+            yield (
+                f"node {number} holds back what its clock's leap would delete,"
+                f" for {span_text(clock['hold_seconds'] * 1000)} more",
+                f"if its clock is right, and you cannot wait: rivven cluster trust-clock {number}",
+            )
+    if waiting := [
+        key for key, node in machines.items() if (node.get("clock") or {}).get("doubt") == "dispute"
+    ]:
+        yield (
+            f"deletion by age waits on node{'s' * (len(waiting) > 1)} {', '.join(map(str, waiting))},"
+            " because no majority of the machines agrees on the time",
+            "start missing nodes and set the clocks, or name a right one: rivven cluster trust-clock NODE",
+        )
+
+
+def _apart(ms: int) -> str:
+    return f"{span_text(abs(ms))} {'ahead of' if ms > 0 else 'behind'}"
+
+
+def _date(ms: int) -> str:
+    return f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -1,0 +1,67 @@
+"""The clock of a single node leaps while it runs."""
+
+import json
+
+import pytest
+
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from tests.conformance.client import Client
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.clocks import DAY, HOUR, OFTEN, WallClock, first_offset, typed
+
+pytestmark = [pytest.mark.interop, pytest.mark.slow]
+
+
+def passes_twice(broker):
+    """Deletion by size shows that retention has run."""
+    with Client(broker.connection()) as client:
+        topic = client.create_topic(**{"retention.bytes": "1", "segment.bytes": "65536"})
+        for _ in range(2):
+            offset = min(client.produced(topic, bytes(40_000)) for _ in range(3))
+            broker.until(lambda offset=offset: first_offset(broker, topic) > offset)
+
+
+def test_a_leap_ahead_is_held_back_through_a_restart_until_an_operator_trusts_it(tmp_path):
+    broker = ShippedBroker(tmp_path, settings=OFTEN, protocols=("sasl_ssl",))
+    clock = WallClock(broker)
+    with broker:
+        with Client(broker.connection()) as client:
+            topic = client.create_topic(**{"retention.ms": str(HOUR * 1000)})
+            client.produced(topic, b"young")
+        clock.set(2 * HOUR)
+        broker.until(lambda: "if the clock is right, go on at once: rivven cluster trust" in broker.logged())
+        assert "clock has leaped 2h ahead" in broker.logged()
+        assert broker.metric("rivven_clock_leaps_total") == broker.metric("rivven_clock_expiry_held") == 1
+        assert "the clock of node 1 leaped 2h ahead" in typed(broker, "cluster status")
+        broker.until((broker.data / "clock-hold").exists)
+        broker.kill()
+        broker.start()
+        assert "node 1 holds back what its clock's leap would delete" in typed(broker, "cluster status")
+        assert "no clock agrees with this machine's" in typed(broker, "cluster trust-clock --yes", code=None)
+        assert json.loads(typed(broker, "cluster trust-clock 1 --dry-run -o json"))["dry_run"]
+        passes_twice(broker)
+        assert first_offset(broker, topic) == 0
+
+        typed(broker, "cluster trust-clock 1 --yes")
+        broker.until(lambda: first_offset(broker, topic) == 1)
+        broker.until(lambda: not (broker.data / "clock-hold").exists())
+
+
+def test_a_hold_ends_by_itself_and_a_session_ends_whatever_the_clock_does(tmp_path):
+    broker = ShippedBroker(tmp_path, settings=OFTEN | {"clock.leap.hold.ms": 2000})
+    clock = WallClock(broker)
+    with broker, Client(broker.connection()) as client:
+        topic = client.create_topic()
+        client.produced(topic, b"a week old soon")
+        clock.set(8 * DAY)
+        broker.until(lambda: first_offset(broker, topic) == 1)
+
+        protocols = [m.JoinGroupRequest.JoinGroupRequestProtocol(name="range", metadata=b"")]
+        join = m.JoinGroupRequest(
+            group_id="g", session_timeout_ms=4000, protocol_type="consumer", protocols=protocols
+        )
+        broker.until(lambda: client.call(ApiKey.JOIN_GROUP, 0, join).error_code == 0)
+        clock.set(-2 * HOUR)
+        describe = m.DescribeGroupsRequest(groups=["g"])
+        broker.until(lambda: not client.call(ApiKey.DESCRIBE_GROUPS, 0, describe).groups[0].members)

@@ -1,0 +1,236 @@
+"""One wrong clock does not decide what has expired."""
+
+import pytest
+
+from rivven.core import agreed_clock
+from rivven.core.agreed_clock import AgreedClock, ClockState
+from tests.unit.clock import ManualClock, WanderingClock
+
+HOUR, DAY = 3_600_000, 86_400_000
+
+
+class Node:
+    """A clock among those of other machines, which are `others` ahead of the truth. None is silent."""
+
+    def __init__(self, *others, **options):
+        self.true, self.others = ManualClock(10**12), list(others)
+        self.own = WanderingClock(self.true)
+        self.clock = AgreedClock(self.own, clustered=bool(others), **options)
+        self.clock.others = lambda: range(len(self.others))
+        self.run(1)
+
+    def run(self, seconds):
+        for _ in range(seconds):
+            self.true.ms += 1000
+            for node_id, offset in enumerate(self.others):
+                if offset is not None:
+                    self.clock.note(node_id, self.true.ms + offset)
+            self.clock.look()
+
+    @property
+    def errors(self):
+        return self.clock.now_ms() - self.true.ms, self.clock.expiry_ms() - self.true.ms
+
+
+@pytest.mark.parametrize(
+    ("own", "others"),
+    [(DAY, [0, 0]), (-DAY, [0, 0]), (0, [DAY, 0]), (0, [900, 900]), (-DAY, [0, 0, 0]), (0, [0, None])],
+)
+def test_the_majority_has_the_time(own, others):
+    node = Node(*others)
+    node.own.leap(own)
+    assert node.errors == (0, 0), "also before the leap was seen"
+    node.run(7200)
+    assert (node.errors, node.clock.doubt) == ((0, 0), "")
+
+
+def test_a_clock_that_is_nearly_right_dates_things_but_expires_nothing_early():
+    node = Node(0, 0)
+    node.own.leap(50_000)
+    node.run(1)
+    assert (node.errors, node.clock.skew_ms) == ((50_000, 0), 50_000)
+    assert [node.clock.offset_ms(each) for each in (None, 0, 7)] == [50_000, 0, None]
+
+
+def test_a_majority_that_moves_is_followed():
+    node = Node(0, 0)
+    node.others = [DAY, DAY]
+    node.run(1)
+    assert node.errors == (DAY, DAY)
+
+
+@pytest.mark.parametrize("others", [[None, None], [0, None], [0, -DAY], [DAY, 0, 0]])
+def test_without_a_majority_expiry_stands_still_until_one_returns(others):
+    node = Node(*[0] * len(others))
+    node.others = others
+    node.run(11)
+    node.own.leap(DAY)
+    node.run(1)
+    stopped = node.clock.expiry_ms()
+    node.run(7200)
+    assert node.clock.doubt == "dispute"
+    assert node.clock.expiry_ms() == stopped <= node.true.ms - 7_200_000
+    assert node.errors[0] == 0, "the last agreed time runs on"
+    node.others = [0] * len(others)
+    node.run(1)
+    assert (node.errors, node.clock.doubt) == ((0, 0), "")
+
+
+def test_nothing_expires_on_a_starting_node():
+    clock = AgreedClock(ManualClock(10**12), clustered=True)
+    clock.look()
+    assert clock.expiry_ms() == 0
+    assert Node(None, None).clock.expiry_ms() == 0
+
+
+def test_a_node_that_hears_no_majority_takes_the_word_of_a_voter_that_does():
+    node = Node(None, None, None, None)
+    node.own.leap(DAY)
+    node.clock.note_majority(node.true.ms)
+    assert (node.errors, node.clock.majority_ms()) == ((0, 0), 0), "and it does not pass that on"
+    node.run(11)
+    assert node.clock.doubt == "dispute"
+
+
+def test_an_operator_settles_a_dispute_for_as_long_as_it_lasts():
+    node = Node(None, None)
+    node.own.leap(DAY)
+    node.clock.release(node.true.ms)
+    node.run(100)
+    assert (node.errors, node.clock.doubt) == ((0, 0), "")
+    node.others = [0, 0]
+    node.run(1)
+    node.clock.release(node.true.ms + DAY)
+    assert node.errors == (0, 0), "a majority outranks the operator"
+    node.others = [None, None]
+    node.run(11)
+    assert node.clock.doubt == "dispute"
+
+
+def test_reports_that_waited_through_a_pause_are_no_majority():
+    node = Node(0, 0)
+    sent = node.true.ms
+    node.true.ms += HOUR
+    for other in (0, 1):
+        node.clock.note(other, sent)
+    node.clock.look()
+    assert node.errors[0] == 0
+
+
+def test_a_refused_member_is_named_and_has_no_vote():
+    node = Node(None, 0)
+    node.own.leap(DAY)
+    node.clock.note_refused(0, node.true.ms + DAY)
+    node.run(100)
+    assert (node.errors[0], node.clock.offset_ms(0)) == (0, DAY)
+    node.others = [0, 0]
+    node.run(1)
+    assert node.clock.offset_ms(0) == 0
+
+
+@pytest.mark.parametrize("others", [(), (None,), (8 * DAY,)])
+def test_one_or_two_machines_believe_a_leap_after_the_hold(others):
+    node = Node(*others)
+    node.own.leap(8 * DAY)
+    assert node.errors == (8 * DAY, 0), "also before the leap was seen"
+    node.run(601)
+    assert node.clock.state() == ClockState("leap", 3000, 8 * DAY, 600)
+    node.run(2999)
+    assert node.errors == (8 * DAY, 0)
+    node.run(2)
+    assert (node.errors, node.clock.state()) == ((8 * DAY, 8 * DAY), ClockState())
+
+
+def test_each_leap_has_its_own_hold_so_that_a_laptop_is_never_stuck():
+    node = Node()
+    for nights in range(1, 6):
+        node.own.leap(DAY)
+        node.run(2000)
+        assert node.errors == (nights * DAY, (nights - 1) * DAY)
+
+
+def test_a_clock_that_races_is_held_and_one_that_drifts_is_not():
+    for drift, doubt in ((0.0005, ""), (5, "leap")):
+        node = Node()
+        node.own.drift = drift
+        node.run(30_000)
+        assert node.clock.doubt == doubt
+        assert node.errors[0] - node.errors[1] == pytest.approx(drift * HOUR if doubt else 0, abs=6000)
+
+
+def test_sleep_is_no_leap():
+    node = Node()
+    node.true.ms += 8 * DAY
+    node.run(1)
+    assert (node.errors, node.clock.leaps) == ((0, 0), 0)
+
+
+def test_a_leap_during_a_long_pause_gets_its_whole_hold():
+    node = Node()
+    node.true.ms += DAY
+    node.own.leap(DAY)
+    node.run(3000)
+    assert node.errors == (DAY, 0)
+
+
+def test_the_running_broker_counts_sleep_as_elapsed_time(monkeypatch):
+    asked = []
+    monkeypatch.setattr(agreed_clock, "seconds_with_sleep", lambda: asked.append(1) or 0.0)
+    AgreedClock()
+    assert asked
+
+
+def test_a_mended_leap_holds_nothing_and_a_release_ends_a_hold():
+    node = Node()
+    node.own.leap(DAY)
+    node.run(5)
+    node.own.mend()
+    node.run(1)
+    assert (node.errors, node.clock.doubt, node.clock.leaps) == ((0, 0), "", 2)
+    node.own.leap(DAY)
+    node.clock.release(node.own.now_ms())
+    assert (node.errors, node.clock.doubt) == ((DAY, DAY), "")
+    node.own.leap(DAY)
+    node.run(1)
+    assert node.errors == (2 * DAY, DAY), "the next leap is held again"
+
+
+def test_a_hold_goes_on_after_a_restart():
+    node = Node()
+    node.own.leap(DAY)
+    node.clock = AgreedClock(node.own)
+    node.clock.resume_hold(node.true.ms, 100)
+    node.run(99)
+    assert node.errors == (DAY, 0)
+    node.run(2)
+    assert node.errors == (DAY, DAY)
+
+
+def test_no_hold_can_be_configured():
+    node = Node(hold_seconds=0)
+    node.own.leap(DAY)
+    node.run(1)
+    assert node.errors == (DAY, DAY)
+
+
+def test_of_two_clocks_that_differ_the_earlier_counts():
+    node = Node(0)
+    node.own.leap(DAY)
+    node.run(7200)
+    assert (node.errors, node.clock.doubt, node.clock.skew_ms) == ((DAY, 0), "dispute", DAY)
+    node.others = [None]
+    node.run(7200)
+    assert node.errors == (DAY, 0), "also when the other machine stops"
+    node.clock.release(node.own.now_ms())
+    node.run(1)
+    assert (node.errors, node.clock.doubt) == ((DAY, DAY), "")
+
+
+def test_an_operator_settles_a_dispute_of_two_for_either_side():
+    for trusted, errors in ((0, (0, 0)), (DAY, (DAY, DAY))):
+        node = Node(0)
+        node.own.leap(DAY)
+        node.run(1)
+        node.clock.release(node.true.ms + trusted)
+        node.run(7200)
+        assert (node.errors, node.clock.doubt) == (errors, "")
