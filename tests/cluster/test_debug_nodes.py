@@ -6,7 +6,7 @@ from rivven_cli.exits import Exit
 from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tests.shipped.bundle import bundle_of, log_level
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import THIRD_RELEASE, program_of
 from tests.shipped.tenants import api_of
 from tests.shipped.trail import wait_for
 
@@ -51,7 +51,7 @@ def test_a_node_that_isolation_has_stopped_gives_only_status_and_metrics(tmp_pat
 
 def test_older_nodes_are_named(tmp_path):
     cluster = ShippedCluster(tmp_path / "cluster", settings=FOR_EARLIER_COMMITS, extra=third_without_admin)
-    cluster[1].program = cluster[3].program = program_of(RELEASED, tmp_path)
+    cluster[1].program = cluster[3].program = program_of(THIRD_RELEASE, tmp_path)
     with cluster:
         cluster.wait_whole()
         for asked in (1, 2):

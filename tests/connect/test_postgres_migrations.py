@@ -20,7 +20,7 @@ from tests.connect.shop import Shop, line_of
 from tests.features.transforms.runners import CommittedReader, Runner
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import THIRD_RELEASE, program_of
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
 
@@ -550,7 +550,7 @@ def test_a_source_of_the_release_goes_on_and_writes_the_same_bytes(request, serv
     sources = {
         name: {"connector": "postgres-cdc", "config": config} for name in (shop.name, f"old{shop.name}")
     }
-    released = program_of(RELEASED, tmp_path)
+    released = program_of(THIRD_RELEASE, tmp_path)
     with Runner(broker, tmp_path / "runner", program=released, sources=sources) as runner:
         runner.until(lambda: runner.logged().count("the source streams") == 2)
         runner.stop()

@@ -12,7 +12,7 @@ from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import THIRD_RELEASE, program_of
 from tests.shipped.tenants import admin_of, make_tenant
 
 pytestmark = pytest.mark.slow
@@ -170,7 +170,7 @@ def test_every_node_has_a_report(tmp_path):
 @pytest.mark.nightly
 def test_a_source_runs_against_the_released_broker(postgres, tmp_path):
     old = ShippedBroker(tmp_path / "broker", settings={"num.partitions": 1})
-    old.program = program_of(RELEASED, tmp_path)
+    old.program = program_of(THIRD_RELEASE, tmp_path)
     with old:
         shop = Shop(postgres, old)
         runner = runner_of(shop, tmp_path / "runner", "orders")

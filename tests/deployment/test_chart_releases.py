@@ -11,7 +11,7 @@ from tests.architecture.source import ROOT
 from tests.deployment.control_plane import HelmFailed, control_plane
 from tests.deployment.pods import CHECKOUT
 from tests.deployment.programs import by_name, program, run
-from tests.shipped.earlier import RELEASED, export, write_program
+from tests.shipped.earlier import THIRD_RELEASE, export, write_program
 
 pytestmark = [pytest.mark.nightly, pytest.mark.interop, pytest.mark.no_fork, pytest.mark.timeout(900)]
 
@@ -28,9 +28,9 @@ def plane(tmp_path):
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("released") / RELEASED
-    if not export(RELEASED, directory):
-        pytest.skip(f"this checkout lacks the history with commit {RELEASED}")
+    directory = tmp_path_factory.mktemp("released") / THIRD_RELEASE
+    if not export(THIRD_RELEASE, directory):
+        pytest.skip(f"this checkout lacks the history with commit {THIRD_RELEASE}")
     return directory
 
 

@@ -11,7 +11,7 @@ from tests.features.transforms.modules import import_module
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import THIRD_RELEASE, program_of
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
@@ -158,7 +158,7 @@ def test_every_node_of_a_cluster_answers(tmp_path):
 @pytest.mark.nightly
 def test_a_released_broker_refuses_and_deletes_nothing(tmp_path):
     old = ShippedBroker(tmp_path / "broker")
-    old.program = program_of(RELEASED, tmp_path)
+    old.program = program_of(THIRD_RELEASE, tmp_path)
     with old:
         make_tenant(old, "acme")
         (old.directory / "s.avsc").write_text('"string"')

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "b705b5c1"
+RELEASED = "86ef8d14"
+THIRD_RELEASE = "b705b5c1"
+"""It knows cluster level 6: no kept topics, dead letters, dry runs of routes or fence of the bucket."""
 SECOND_RELEASE = "c8cf2fad"
 """It knows cluster level 3: no tenants, rules on data, throttles or bridges."""
 ROOT = Path(__file__).parents[2]

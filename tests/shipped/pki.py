@@ -29,14 +29,14 @@ class Pki:
     key: Path
 
 
-def make_pki(directory: Path, name: str = "test") -> Pki:
+def make_pki(directory: Path, name: str = "test", since: datetime.datetime | None = None) -> Pki:
     """Write `ca.crt`, `server.crt` and `server.key` into `directory`, which is made if missing."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     ca_key = ec.generate_private_key(ec.SECP256R1())
     ca_name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Rivven {name} authority")])
-    ca = _authority(ca_name, ca_key)
+    ca = _authority(ca_name, ca_key, since)
     server_key = ec.generate_private_key(ec.SECP256R1())
-    server = _server_certificate(ca, ca_key, server_key)
+    server = _server_certificate(ca, ca_key, server_key, since)
     pki = Pki(directory / "ca.crt", directory / "server.crt", directory / "server.key")
     pki.ca.write_bytes(ca.public_bytes(serialization.Encoding.PEM))
     pki.certificate.write_bytes(server.public_bytes(serialization.Encoding.PEM))
@@ -61,7 +61,7 @@ def _write_private(path: Path, key: ec.EllipticCurvePrivateKey) -> None:
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, since: datetime.datetime | None
 ) -> x509.CertificateBuilder:
     now = datetime.datetime.now(datetime.UTC)
     return (
@@ -70,7 +70,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(hours=1))
+        .not_valid_before(since or now - datetime.timedelta(hours=1))
         .not_valid_after(now + _LIFETIME)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
@@ -92,9 +92,11 @@ def key_usage(**allowed: bool) -> x509.KeyUsage:
     return x509.KeyUsage(**{name: allowed.get(name, False) for name in names})
 
 
-def _authority(name: x509.Name, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
+def _authority(
+    name: x509.Name, key: ec.EllipticCurvePrivateKey, since: datetime.datetime | None
+) -> x509.Certificate:
     return (
-        _builder(name, name, key.public_key())
+        _builder(name, name, key.public_key(), since)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(key_usage(key_cert_sign=True, crl_sign=True), critical=True)
         .sign(key, hashes.SHA256())
@@ -102,7 +104,10 @@ def _authority(name: x509.Name, key: ec.EllipticCurvePrivateKey) -> x509.Certifi
 
 
 def _server_certificate(
-    ca: x509.Certificate, ca_key: ec.EllipticCurvePrivateKey, key: ec.EllipticCurvePrivateKey
+    ca: x509.Certificate,
+    ca_key: ec.EllipticCurvePrivateKey,
+    key: ec.EllipticCurvePrivateKey,
+    since: datetime.datetime | None,
 ) -> x509.Certificate:
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
     names = x509.SubjectAlternativeName(
@@ -113,7 +118,7 @@ def _server_certificate(
         ]
     )
     return (
-        _builder(subject, ca.subject, key.public_key())
+        _builder(subject, ca.subject, key.public_key(), since)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(key_usage(digital_signature=True), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)

@@ -6,6 +6,7 @@ import signal
 
 import pytest
 
+from rivven.cluster.metadata.nodes import LEVELS
 from rivven.core.failures import ExitCode
 from tests.conformance.client import Client
 from tests.features.tiered_storage.backups import (
@@ -23,7 +24,7 @@ from tests.features.tiered_storage.tiered import QUICK, TIERED, consume, produce
 from tests.golden.released.features import OLD, PREFIX, Features
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED
+from tests.shipped.earlier import THIRD_RELEASE
 from tests.shipped.tenants import admin_of, rivven_as
 
 pytestmark = pytest.mark.timeout(400)
@@ -190,11 +191,13 @@ def test_the_old_disks_of_one_node_or_of_all_change_nothing(seaweed, remote, tmp
 @pytest.mark.nightly
 @pytest.mark.cluster
 def test_the_released_cluster_gets_its_fence_with_the_new_level(seaweed, tmp_path):
-    with Features(tmp_path, seaweed).unpack(RELEASED).running() as features:
+    with Features(tmp_path, seaweed).unpack(THIRD_RELEASE).running() as features:
         cluster, key = features.cluster, f"{PREFIX}fence"
         wait_for_backup(cluster[1])
         assert not seaweed.keys(key) and "rivven cluster upgrade" in cluster[1].logged()
-        cluster.until(lambda: "level 8" in rivven_as(cluster[1], None, "cluster", "upgrade", "--yes").stdout)
+        cluster.until(
+            lambda: f"level {LEVELS[1]}" in rivven_as(cluster[1], None, "cluster", "upgrade", "--yes").stdout
+        )
         cluster.until(lambda: seaweed.keys(key))
         number = json.loads(seaweed.read(key))["number"]
         cluster[2].restart()

@@ -83,6 +83,7 @@ class Features:
         return ShippedTenant(self.cluster[node_id], name, "alice", self.notes[name]["password"])
 
     def unpack(self, commit):
+        self.commit = commit
         with tarfile.open(HERE / f"{commit}-features.tar.xz") as archive:
             unpack(archive, self.directory)
         self.notes = json.loads((self.directory / "notes.json").read_text())

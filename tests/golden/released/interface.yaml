@@ -1,4 +1,4 @@
-# What programs and people rely on, as released with b705b5c1: an entry may join, none may leave.
+# What programs and people rely on, as released with 86ef8d14: an entry may join, none may leave.
 
 commands:
   rivven: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout --version
@@ -8,103 +8,109 @@ commands:
   topic: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   topic add-partitions: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout -o
+    --timeout -o name total
   topic alter: >-
     --admin-url --bootstrap-server --command-config --config --dry-run --namespace --output --profile
-    --replicas --set --tenant --timeout --unset -o
+    --replicas --replication-factor --set --tenant --timeout --unset -o -r name
   topic create: >-
     --admin-url --bootstrap-server --command-config --config --dry-run --namespace --output --partitions
-    --profile --replication-factor --tenant --timeout --validate-only -o -p -r
+    --profile --replicas --replication-factor --set --tenant --timeout --validate-only -o -p -r more name
   topic delete: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --timeout --yes -o -y names
   topic describe: >-
     --admin-url --all-settings --bootstrap-server --command-config --namespace --output --profile --tenant
-    --timeout -o
+    --timeout -o name
   topic export: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --to
-    --unmask -o
+    --unmask -o name
   topic exports: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   topic import: >-
     --admin-url --as --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    source
   topic imports: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   topic list: >-
-    --admin-url --bootstrap-server --command-config --internal --namespace --output --profile --tenant
-    --timeout -o
+    --admin-url --bootstrap-server --command-config --deleted --internal --namespace --output --profile
+    --tenant --timeout -o
   topic trim: >-
     --admin-url --all --before --bootstrap-server --command-config --dry-run --namespace --offset --output
-    --partition --profile --tenant --timeout --yes -o -p -y
+    --partition --profile --tenant --timeout --yes -o -p -y name
   topic unexport: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --to -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --to -o name
   topic unimport: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o name
   produce: >-
     --admin-url --bootstrap-server --command-config --compression --context --encode --encode-keys --file
     --header --json --keep-partitions --key --key-separator --key-subject --namespace --output --partition
-    --profile --schema-version --subject --tenant --timeout --tombstone -k -o -p
+    --profile --schema-version --subject --tenant --timeout --tombstone -k -o -p topic values
   consume: >-
     --admin-url --bootstrap-server --command-config --context --count --decode --exit-at-end --follow --format
     --from-beginning --grep --group --headers --keys --namespace --offset --output --partition --profile --raw
-    --since --tenant --timeout -f -n -o -p
+    --since --tenant --timeout -f -n -o -p topics
   group: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   group delete: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --timeout --yes -o -y names
   group describe: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --streams --tenant
-    --timeout -o
+    --admin-url --all-settings --bootstrap-server --command-config --namespace --output --profile --streams
+    --tenant --timeout -o name
   group list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --streams --tenant
     --timeout -o
   group reset-offsets: >-
-    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --shift-by
-    --tenant --timeout --to-earliest --to-latest --to-offset --to-time --topic --yes -o -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --share
+    --shift-by --tenant --timeout --to-earliest --to-latest --to-offset --to-time --topic --yes -o -y name
   transaction: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   transaction abort: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --timeout --yes -o -y name
   transaction delete: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --prefix --profile --tenant
-    --timeout --unused-for --yes -o -y
+    --timeout --unused-for --yes -o -y name
   transaction describe: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   transaction list: >-
     --admin-url --all --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   cache: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   cache create: >-
     --admin-url --bootstrap-server --command-config --namespace --output --partitions --profile --tenant
-    --timeout --ttl -o -p
+    --timeout --ttl -o -p name
   cache delete: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y name
   cache get: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o key
+    name
   cache list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   cache put: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --ttl -o
+    key name value
   cache remove: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o key name
   schema: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   schema check: >-
-    --admin-url --bootstrap-server --command-config --context --namespace --normalize --output --profile
-    --reference --tenant --timeout --type --version -o
+    --admin-url --bootstrap-server --command-config --context --must-exist --namespace --normalize --output
+    --profile --reference --tenant --timeout --type --version -o file subject
   schema compatibility: >-
     --admin-url --bootstrap-server --command-config --context --namespace --output --policy --profile --reset
-    --set --tenant --timeout -o
+    --set --tenant --timeout -o subject
   schema contexts: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   schema delete: >-
-    --admin-url --bootstrap-server --command-config --context --namespace --output --permanent --profile
-    --tenant --timeout --version --yes -o -y
+    --admin-url --bootstrap-server --command-config --context --dry-run --namespace --output --permanent
+    --profile --tenant --timeout --version --yes -o -y subject
   schema diff: >-
     --admin-url --bootstrap-server --command-config --context --namespace --output --profile --tenant
-    --timeout -o
+    --timeout -o new old subject
   schema get: >-
     --admin-url --bootstrap-server --command-config --context --deleted --id --namespace --output --profile
-    --tenant --timeout --version -o
+    --tenant --timeout --version -o subject
   schema import: >-
     --admin-url --bootstrap-server --command-config --dry-run --from --from-ca --from-certificate
     --from-password-file --from-token-file --from-user --keep-settings --namespace --output --profile --tenant
@@ -114,17 +120,18 @@ commands:
     --profile --tenant --timeout -o
   schema mode: >-
     --admin-url --bootstrap-server --command-config --context --force --namespace --output --profile --reset
-    --set --tenant --timeout -o
+    --set --tenant --timeout -o subject
   schema register: >-
     --admin-url --bootstrap-server --command-config --context --namespace --normalize --output --profile
-    --reference --tenant --timeout --type -o
+    --reference --tenant --timeout --type -o file subject
   schema versions: >-
     --admin-url --bootstrap-server --command-config --context --deleted --namespace --output --profile
-    --tenant --timeout -o
-  connect: --admin-url --bootstrap-server --command-config --config --namespace --profile --tenant --timeout
+    --tenant --timeout -o subject
+  connect: >-
+    --admin-url --bootstrap-server --check --command-config --config --namespace --profile --tenant --timeout
   apply: >-
-    --admin-url --allow-delete --bootstrap-server --command-config --dry-run --file --name --namespace
-    --output --profile --prune --tenant --timeout -f -o
+    --admin-url --allow-delete --bootstrap-server --command-config --dry-run --file --list-sets --name
+    --namespace --output --profile --prune --recursive --secrets --tenant --timeout -R -f -o
   export: --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   top: >-
     --admin-url --bootstrap-server --command-config --count --internal --interval --namespace --output
@@ -147,75 +154,77 @@ commands:
     -o
   profile: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   profile create: >-
-    --admin-url --bootstrap-server --ca --cert --command-config --from --key --namespace --no-tls --output
-    --password-env --password-file --profile --replace --set --tenant --timeout --tls --use --user -o
-  profile delete: --output --yes -o -y
+    --admin-url --bootstrap-server --ca --cert --certificate --command-config --from --key --namespace
+    --no-tls --output --password-env --password-file --profile --replace --set --tenant --timeout --tls --use
+    --user -o name
+  profile delete: --dry-run --output --yes -o -y name
   profile list: --output -o
-  profile use: --output -o
+  profile use: --output -o name
   cluster: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   cluster admit: >-
     --admin-url --bootstrap-server --command-config --dry-run --fingerprint --namespace --output --profile
-    --tenant --timeout --yes -o -y
+    --tenant --timeout --yes -o -y node
   cluster dev: --data-dir --nodes --port --restart-after
   cluster drain: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --no-wait --output --profile
-    --tenant --throttle --timeout --undo --within -o
+    --tenant --throttle --timeout --undo --wait --within -o node
   cluster elect: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --topic --unclean --yes -o -y
   cluster info: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
-  cluster join: --config --data-dir --processes --ready-file
+  cluster join: --config --data-dir --processes --ready-file members
   cluster rebalance: >-
     --admin-url --at-once --bootstrap-server --command-config --dry-run --namespace --output --profile
     --tenant --throttle --timeout --within --yes -o -y
   cluster recover: --config --data-dir --dry-run --output --yes -o -y
   cluster remove: >-
     --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --timeout --yes -o -y node
   cluster replace: >-
     --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --timeout --yes -o -y node
   cluster restore: --config --data-dir --dry-run --force --keyring --output --without -o
   cluster secret: --output -o
   cluster shrink: >-
-    --admin-url --bootstrap-server --command-config --dry-run --if-installed --namespace --output --profile
-    --tenant --timeout --to --within --yes -o -y
+    --admin-url --bootstrap-server --command-config --dry-run --if-exists --if-installed --namespace --output
+    --profile --tenant --timeout --to --within --yes -o -y
   cluster status: >-
-    --admin-url --bootstrap-server --command-config --namespace --nodes --output --profile --tenant --timeout
-    --wait --within -o
+    --admin-url --bootstrap-server --command-config --namespace --no-wait --nodes --output --profile --tenant
+    --timeout --wait --within -o
   cluster upgrade: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y
   bridge: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   bridge allow: >-
     --admin-url --bootstrap-server --client-dir --command-config --groups --namespace --output --profile
-    --region --tenant --timeout --topics --ttl --unmask -o
+    --region --tenant --timeout --topics --ttl --unmask -o name
   bridge consents: >-
     --admin-url --all --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   bridge create: >-
     --admin-url --bootstrap-server --command-config --dry-run --from --groups --into --namespace --output
-    --profile --source-region --tenant --timeout --topics -o
+    --profile --source-region --tenant --timeout --topics -o name
   bridge delete: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y name
   bridge list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   bridge pause: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   bridge promote: >-
-    --admin-url --bootstrap-server --command-config --force --namespace --output --profile --tenant --timeout
-    --wait -o
+    --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
+    --timeout --wait --within -o name
   bridge resume: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --accept-gaps --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant
+    --timeout -o name
   bridge revoke: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y name
   bridge status: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   bridge update: >-
     --admin-url --bootstrap-server --command-config --from --groups --namespace --output --profile --tenant
-    --timeout --topics -o
+    --timeout --topics -o name
   remote: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   remote status: >-
     --admin-url --bootstrap-server --command-config --config --namespace --output --profile --tenant --timeout
@@ -227,113 +236,120 @@ commands:
   tenant alter: >-
     --admin-url --any-network --any-region --bootstrap-server --command-config --display-name
     --key-rotation-days --namespace --network --output --profile --quota --region --remove-quota --tenant
-    --timeout -o
+    --timeout -o name
   tenant create: >-
     --admin --admin-principal --admin-url --bootstrap-server --client-dir --command-config --display-name
     --invite --issuers --key --key-rotation-days --namespace --network --output --password-file --profile
-    --quota --region --tenant --timeout -o
+    --quota --region --tenant --timeout -o name
   tenant delete: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y name
   tenant describe: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   tenant erase: >-
-    --admin-url --bootstrap-server --certificate --command-config --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --admin-url --bootstrap-server --certificate --command-config --dry-run --namespace --output --profile
+    --tenant --timeout --yes -o -y name
   tenant initialize: >-
     --admin --admin-principal --admin-url --bootstrap-server --client-dir --command-config --invitation-file
-    --issuers --namespace --output --password-file --profile --tenant --timeout -o
+    --issuers --namespace --output --password-file --profile --tenant --timeout -o name
   tenant issuer: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   tenant issuer add: >-
-    --admin-url --algorithm --audience --bootstrap-server --ca-file --clock-skew-secs --command-config
+    --admin-url --algorithm --audience --bootstrap-server --ca --ca-file --clock-skew-secs --command-config
     --discovery-url --group-prefix --group-role --groups-claim --jwks-refresh-secs --jwks-url --namespace
-    --output --prefix --profile --subject-claim --tenant --timeout --token-type -o
+    --output --prefix --profile --subject-claim --tenant --timeout --token-type -o tenant url
   tenant issuer list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    tenant
   tenant issuer remove: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y tenant url
   tenant list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   tenant recover-admin: >-
     --admin --admin-principal --admin-url --bootstrap-server --client-dir --command-config --invite --issuers
-    --namespace --output --password-file --profile --tenant --timeout --yes -o -y
+    --namespace --output --password-file --profile --tenant --timeout --yes -o -y name
   tenant resume: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   tenant rotate-key: >-
-    --admin-url --bootstrap-server --command-config --namespace --now --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --now --output --profile --tenant
+    --timeout -o name
   tenant suspend: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y name
   tenant usage: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   namespace: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   namespace alter: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --quota --remove-quota
-    --tenant --timeout -o
+    --tenant --timeout -o name
   namespace create: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --quota --tenant --timeout
-    -o
+    -o name
   namespace delete: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y name
   namespace describe: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   namespace list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    tenant
   rules: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   rules apply: >-
-    --admin-url --bootstrap-server --command-config --file --namespace --output --profile --revision --tenant
-    --timeout -f -o
+    --admin-url --bootstrap-server --command-config --dry-run --file --lift --namespace --output --profile
+    --revision --tenant --timeout --yes -f -o -y
   rules history: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   rules list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --revision --tenant
     --timeout -o
   rules rollback: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --dry-run --lift --namespace --output --profile --tenant
+    --timeout --yes -o -y revision
   rules scan: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --resume --tenant --timeout
-    -o
+    -o topic
   rules test: >-
     --admin-url --as --bootstrap-server --command-config --file --limit --namespace --output --profile
     --tenant --timeout --topic --value -f -o
   wasm: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   wasm distrust: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o key_id
   wasm import: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o file
   wasm key: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
-  wasm keygen: --output -o
+  wasm keygen: --output -o name
   wasm list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --revoked --tenant
     --timeout -o
   wasm remove: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout
-    --version -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --version -o name
   wasm revoke: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --reason --tenant --timeout
-    --version --yes -o -y
-  wasm sign: --key --key-password-file --name --output --to --version -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --reason --tenant
+    --timeout --version --yes -o -y module
+  wasm sign: --key --key-password-file --name --out --output --to --version -o file
   wasm trust: >-
     --admin-url --bootstrap-server --command-config --name --namespace --output --profile --tenant --timeout
-    -o
+    -o file
   wasm vendors: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   transform: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   transform delete: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y name
   transform deploy: >-
-    --admin-url --bootstrap-server --command-config --dead-letter --format --fuel --input --max-output
-    --memory --module --namespace --on-error --output --profile --start --tenant --time --timeout --version -o
+    --admin-url --bootstrap-server --command-config --dead-letter --format --fuel --input --input-topic
+    --max-output --memory --module --namespace --on-error --output --output-topic --partitioner --profile
+    --start --tenant --time --timeout --version -o name
   transform list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   transform logs: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   transform test: >-
-    --format --fuel --input --json --key-separator --max-output --memory --output --time --vendor -o
+    --format --fuel --input --input-topic --json --key-separator --max-output --memory --output --output-topic
+    --time --vendor -o files module
   acl: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   acl add: >-
     --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --host --namespace
@@ -347,30 +363,36 @@ commands:
   role: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   role create: >-
     --admin-url --bootstrap-server --command-config --description --grant --namespace --output --permission
-    --profile --replace --tenant --timeout -o
+    --profile --replace --tenant --timeout -o name
   role delete: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --timeout --yes -o -y name
   role describe: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   role grant: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    members name
   role list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   role revoke: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o members name
   rbac: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   rbac add: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    action object_ role
   rbac assign: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    members role
   rbac list: >-
     --admin-url --bootstrap-server --command-config --groupings --namespace --output --profile --tenant
     --timeout -o
   rbac remove: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o action object_ role
   rbac unassign: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o members role
   whoami: --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   authz: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   authz explain: >-
@@ -379,82 +401,85 @@ commands:
   authz replay: --acls --audit-log --limit --output --policies --rbac --roles --schema --since -o
   authz show: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
-  authz test: --acls --output --policies --rbac --roles --schema -o
+    principal
+  authz test: --acls --output --policies --rbac --roles --schema -o file
   authz who-can: >-
     --admin-url --bootstrap-server --command-config --from-address --namespace --output --profile --tenant
-    --timeout -o
+    --timeout -o action resource
   user: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   user create: >-
     --admin-url --bootstrap-server --command-config --generate --group --iterations --mechanism --namespace
-    --output --password-file --profile --replace --tenant --timeout -o
+    --output --password-file --profile --replace --tenant --timeout -o name
   user delete: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --timeout --yes -o -y name
   user demote: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y name
   user disable: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   user enable: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   user groups: >-
     --add --admin-url --bootstrap-server --command-config --namespace --output --profile --remove --tenant
-    --timeout -o
+    --timeout -o name
   user list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   user passwd: >-
     --admin-url --bootstrap-server --command-config --generate --iterations --mechanism --namespace --output
-    --password-file --profile --tenant --timeout -o
+    --password-file --profile --tenant --timeout -o name
   user show: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   auth: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   auth hash-password: --argon2id --iterations --mechanism --output --password-file -o
   auth token: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   auth token create: >-
-    --admin-url --allow-cidr --bootstrap-server --command-config --name --namespace --output --owner --profile
-    --scope --tenant --timeout --ttl -o
+    --admin-url --allow-cidr --bootstrap-server --command-config --name --namespace --network --output --owner
+    --profile --scope --tenant --timeout --ttl -o
   auth token list: >-
     --admin-url --all --bootstrap-server --command-config --namespace --output --owner --profile --tenant
     --timeout -o
   auth token revoke: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
-    --timeout --yes -o -y
+    --timeout --yes -o -y token_
   auth token rotate: >-
     --admin-url --bootstrap-server --command-config --namespace --output --overlap --profile --tenant
-    --timeout -o
+    --timeout -o token_
   policy: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
-  policy check: --output --rbac --schema -o
+  policy check: --output --rbac --schema -o directory
   policy list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   policy schema: --output -o
   audit: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   audit download: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    directory
   audit export: >-
-    --action --admin-url --bootstrap-server --command-config --format --namespace --principal --profile
-    --resource --result --since --tenant --timeout --type --until
+    --action --admin-url --bootstrap-server --command-config --format --namespace --output --principal
+    --profile --resource --result --since --tenant --timeout --type --until -o files
   audit search: >-
     --action --admin-url --bootstrap-server --command-config --limit --namespace --node --output --principal
-    --profile --remote --resource --result --since --tenant --timeout --type --until -o
+    --profile --remote --resource --result --since --tenant --timeout --type --until -o files
   audit tail: >-
-    --action --admin-url --bootstrap-server --command-config --follow --lines --namespace --node --output
-    --principal --profile --remote --resource --result --since --tenant --timeout --type --until -f -n -o
+    --action --admin-url --bootstrap-server --command-config --follow --limit --lines --namespace --node
+    --output --principal --profile --remote --resource --result --since --tenant --timeout --type --until -f
+    -n -o files
   audit verify: >-
     --admin-url --bootstrap-server --command-config --head --key --namespace --node --output --partial
-    --profile --remote --tenant --timeout -o
+    --profile --remote --tenant --timeout -o files
   quota: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   quota list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   quota remove: >-
-    --admin-url --bootstrap-server --client-id --command-config --ip --namespace --output --profile --tenant
-    --timeout --topic --user -o
+    --admin-url --bootstrap-server --client-id --command-config --dry-run --ip --namespace --output --profile
+    --tenant --timeout --topic --user -o names
   quota set: >-
     --admin-url --bootstrap-server --client-id --command-config --ip --namespace --output --profile --tenant
-    --timeout --topic --user -o
+    --timeout --topic --user -o values
   session: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   session kill: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --principal --profile
-    --tenant --timeout --yes -o -y
+    --tenant --timeout --yes -o -y ids
   session list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --principal --profile --tenant
     --timeout -o
@@ -465,11 +490,12 @@ commands:
   revocation list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   revocation remove: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --yes -o
-    -y
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y key
   keys: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   keys certificate: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o file
+    id_
   keys certificates: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   keys export-public-key: >-
@@ -480,43 +506,165 @@ commands:
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --topics
     -o
   keys reencrypt: >-
-    --admin-url --bootstrap-server --command-config --follow --namespace --output --profile --tenant --timeout
-    --topic -o
+    --admin-url --bootstrap-server --command-config --follow --namespace --no-wait --output --profile --tenant
+    --timeout --topic --wait -o
   keys rewrap: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   keys rotate: >-
     --admin-url --bootstrap-server --command-config --key --namespace --output --profile --secret --signing
     --tenant --timeout -o
   keys shred: >-
-    --accept-plaintext-history --admin-url --bootstrap-server --certificate --command-config --namespace
-    --output --profile --tenant --timeout --topic --yes -o -y
+    --accept-plaintext-history --admin-url --bootstrap-server --certificate --command-config --dry-run
+    --namespace --output --profile --tenant --timeout --topic --yes -o -y
   keys start-over: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout --topic
-    --yes -o -y
-  keys verify-certificate: --output --public-key -o
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --topic --yes -o -y
+  keys verify-certificate: --output --public-key -o file
   tls: ""
   tls crl: --ca --ca-key --dir --out --output --passphrase-file --reason --revoke --valid-for -o
-  tls expiry: --output --within -o
+  tls expiry: --expires-within --output --within -o files
   tls init-ca: >-
     --ask-passphrase --cn --dir --force --key-type --output --passphrase-file --permit --valid-for -o
-  tls inspect: --output -o
+  tls inspect: --output -o files
   tls issue: >-
     --ca --ca-key --cn --dir --force --key-type --name --out --output --passphrase-file --profile --san
     --valid-for -o
-  tls principal-test: --config --output --rule -o
-  tls verify-config: --ca --output --within -o
+  tls principal-test: --config --output --rule -o certificate
+  tls verify-config: --ca --expires-within --output --within -o file
   log: ""
-  log dump: --output --records -o
-  log repair: --log-start --output --position --remove-cut --yes -o -y
-  log verify: --output -o
+  log dump: --output --records -o paths
+  log repair: --dry-run --log-start --output --position --remove-cut --yes -o -y path
+  log verify: --output -o path
   config: ""
-  config check: --dev --keys-only --output -o
+  config check: --dev --keys-only --output -o file
   config defaults: --output -o
   config sample: --output -o
-  config show: --dev --output -o
+  config show: --dev --output -o file
   config unit: --output -o
   version: --output -o
-  completion: ""
+  completion: shell
+  topic purge: >-
+    --admin-url --bootstrap-server --command-config --dry-run --id --namespace --output --profile --tenant
+    --timeout --yes -o -y name
+  topic restore: >-
+    --admin-url --as --bootstrap-server --command-config --id --namespace --output --profile --tenant
+    --timeout -o name
+  group alter: >-
+    --admin-url --bootstrap-server --command-config --config --dry-run --namespace --output --profile --set
+    --tenant --timeout --unset -o name
+  group redrive: >-
+    --admin-url --bootstrap-server --command-config --dry-run --force --from --namespace --output --profile
+    --skip --tenant --timeout --topic --yes -o -y name
+  query: >-
+    --admin-url --bootstrap-server --command-config --context --file --latest-per-key --memory-limit
+    --namespace --output --profile --raw --since --tenant --timeout --until -o sql
+  schema create: >-
+    --admin-url --bootstrap-server --command-config --context --namespace --normalize --output --profile
+    --reference --tenant --timeout --type -o file subject
+  schema describe: >-
+    --admin-url --bootstrap-server --command-config --context --deleted --id --namespace --output --profile
+    --tenant --timeout --version -o subject
+  demo: >-
+    --admin-url --bootstrap-server --command-config --force --namespace --output --profile --tenant --timeout
+    -o
+  config describe: --dev --output -o file
+  debug: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  debug bundle: >-
+    --admin-url --bootstrap-server --command-config --file --namespace --node --output --profile --tenant
+    --timeout -o
+  debug log-level: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  debug log-level alter: >-
+    --admin-url --bootstrap-server --command-config --for --logger --namespace --node --output --profile
+    --tenant --timeout -o level
+  debug log-level list: >-
+    --admin-url --bootstrap-server --command-config --namespace --node --output --profile --tenant --timeout
+    -o
+  debug log-level reset: >-
+    --admin-url --bootstrap-server --command-config --logger --namespace --node --output --profile --tenant
+    --timeout -o
+  rules add: >-
+    --admin-url --bootstrap-server --command-config --dry-run --file --lift --namespace --output --profile
+    --revision --tenant --timeout --yes -f -o -y
+  rules create: >-
+    --admin-url --bootstrap-server --command-config --dry-run --file --lift --namespace --output --profile
+    --revision --tenant --timeout --yes -f -o -y
+  rules delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y names
+  rules remove: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y names
+  transform create: >-
+    --admin-url --bootstrap-server --command-config --dead-letter --format --fuel --input --input-topic
+    --max-output --memory --module --namespace --on-error --output --output-topic --partitioner --profile
+    --start --tenant --time --timeout --version -o name
+  wasm delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --version -o name
+  source: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  source delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o name
+  source forget: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o name
+  source list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  user describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
+  session delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --principal --profile
+    --tenant --timeout --yes -o -y ids
+  revocation create: >-
+    --admin-url --bootstrap-server --certificate --command-config --fingerprint --forget-after --issued-before
+    --issuer --jti --namespace --output --profile --reason --serial --subject --tenant --timeout -o
+  revocation delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y key
+  acl create: >-
+    --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --host --namespace
+    --output --pattern --principal --profile --resource --tenant --timeout -o
+  acl delete: >-
+    --action --admin-url --allow --bootstrap-server --command-config --deny --dry-run --namespace --output
+    --pattern --principal --profile --resource --tenant --timeout --yes -o -y
+  authz describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    principal
+  tenant issuer create: >-
+    --admin-url --algorithm --audience --bootstrap-server --ca --ca-file --clock-skew-secs --command-config
+    --discovery-url --group-prefix --group-role --groups-claim --jwks-refresh-secs --jwks-url --namespace
+    --output --prefix --profile --subject-claim --tenant --timeout --token-type -o tenant url
+  tenant issuer delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y tenant url
+  rbac create: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    action object_ role
+  rbac delete: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o action object_ role
+  rbac grant: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    members role
+  rbac revoke: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o members role
+  quota alter: >-
+    --admin-url --bootstrap-server --client-id --command-config --ip --namespace --output --profile --tenant
+    --timeout --topic --user -o values
+  quota delete: >-
+    --admin-url --bootstrap-server --client-id --command-config --dry-run --ip --namespace --output --profile
+    --tenant --timeout --topic --user -o names
+  cluster describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  bridge alter: >-
+    --admin-url --bootstrap-server --command-config --from --groups --namespace --output --profile --tenant
+    --timeout --topics -o name
+  bridge describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
+  bridge export: >-
+    --admin-url --bootstrap-server --command-config --from --namespace --output --profile --tenant --timeout
+    -o
 
 exit_codes: {OK: 0, FAILED: 1, USAGE: 2, CONFIG: 3, ADDRESS: 4, DATA_DIRECTORY: 5, NO_CREDENTIALS: 6,
   STORAGE: 7, KEYS: 8, UNFINISHED: 9, UNREACHABLE: 10, AUTHENTICATION: 11, DENIED: 12, NOT_FOUND: 13,
@@ -539,6 +687,7 @@ routes:
   /v1/authz/who-can: GET
   /v1/bridge-consents: GET POST
   /v1/bridge-consents/{name}: DELETE
+  /v1/bridge-exports: POST
   /v1/bridges: GET POST
   /v1/bridges/{name}: DELETE GET PATCH
   /v1/bridges/{name}/pause: POST
@@ -555,8 +704,16 @@ routes:
   /v1/cluster/topics/{topic}/replicas: POST
   /v1/cluster/unheard: GET
   /v1/cluster/upgrade: POST
+  /v1/debug/nodes/{node}/diagnostics: GET
+  /v1/debug/nodes/{node}/log-levels: GET PATCH
+  /v1/deleted-topics: GET
+  /v1/deleted-topics/{topic}/purge: POST
+  /v1/deleted-topics/{topic}/restore: POST
   /v1/exports: GET POST
   /v1/exports/{topic}/{to_tenant}/{to_namespace}: DELETE
+  /v1/groups: GET
+  /v1/groups/{id}: GET
+  /v1/groups/{id}/start-offsets: PUT
   /v1/imports: GET POST
   /v1/imports/{alias}: DELETE
   /v1/keys: GET
@@ -588,7 +745,7 @@ routes:
   /v1/roles/{name}: DELETE GET PUT
   /v1/roles/{name}/members: GET POST
   /v1/roles/{name}/members/{member}: DELETE
-  /v1/rules: GET PUT
+  /v1/rules: GET PATCH PUT
   /v1/rules/findings: GET
   /v1/rules/revisions: GET
   /v1/rules/rollback: POST
@@ -596,6 +753,9 @@ routes:
   /v1/rules/test: POST
   /v1/sessions: GET
   /v1/sessions/{id}: DELETE
+  /v1/sources: GET
+  /v1/sources/{name}: DELETE
+  /v1/sources/{name}/reports: POST
   /v1/streams-groups: GET
   /v1/streams-groups/{id}: GET
   /v1/tenants: GET POST
@@ -622,6 +782,9 @@ routes:
   /v1/tokens: GET POST
   /v1/tokens/{id}: DELETE GET
   /v1/tokens/{id}/rotate: POST
+  /v1/topics: GET POST
+  /v1/topics/{topic}: DELETE GET PATCH
+  /v1/topics/{topic}/masks: GET
   /v1/topics/{topic}/tiers: GET
   /v1/transaction-deletions: POST
   /v1/transactions: GET
@@ -637,6 +800,7 @@ routes:
   /v1/users/{name}: DELETE GET PATCH
   /v1/users/{name}/password: PUT
   /v1/users/{name}/password/compare: POST
+  /v1/users/{name}/rights: GET
   /v1/wasm/key: GET
   /v1/wasm/modules: GET POST
   /v1/wasm/modules/{name}/{version}: DELETE GET
@@ -677,60 +841,76 @@ configuration: >-
   cluster.data_residency.allowed_regions cluster.enrolment cluster.former_region cluster.found
   cluster.isolated cluster.join cluster.listener.advertised cluster.listener.bind cluster.lost_disk
   cluster.region cluster.secret cluster.session_timeout_secs cluster.tls.ca_path cluster.tls.cert_path
-  cluster.tls.key_password cluster.tls.key_path cluster.transport cluster.voters compression.type
-  connection.failed.authentication.delay.ms connections.max.idle.ms connections.max.reauth.ms data_dir
+  cluster.tls.key_password cluster.tls.key_path cluster.transport cluster.voters compression.gzip.level
+  compression.lz4.level compression.type compression.zstd.level connection.failed.authentication.delay.ms
+  connections.max.idle.ms connections.max.reauth.ms consumer.assignment.interval.ms
+  consumer.assignor.offload.enable consumer.heartbeat.interval.ms consumer.session.timeout.ms data_dir
   data_governance.pii_detection.actions data_governance.pii_detection.actions[].severity
   data_governance.pii_detection.actions[].type data_governance.pii_detection.enabled
   data_governance.pii_detection.patterns data_governance.pii_detection.patterns[].check
   data_governance.pii_detection.patterns[].name data_governance.pii_detection.patterns[].regex
-  data_governance.pii_detection.patterns[].severity default.replication.factor delegation.token.expiry.time.ms
-  delegation.token.max.lifetime.ms delete.retention.ms delete.topic.enable encryption.enabled encryption.key
-  fetch.max.bytes file.delete.delay.ms flush.messages flush.ms group.consumer.assignors
-  group.consumer.heartbeat.interval.ms group.consumer.max.heartbeat.interval.ms
-  group.consumer.max.session.timeout.ms group.consumer.max.size group.consumer.migration.policy
+  data_governance.pii_detection.patterns[].severity data_governance.protect_masks default.replication.factor
+  delegation.token.expiry.time.ms delegation.token.max.lifetime.ms delete.retention.ms delete.topic.enable
+  delete.topic.grace.ms deletion.protection encryption.enabled encryption.key
+  errors.deadletterqueue.auto.create.topics.enable errors.deadletterqueue.copy.record.enable
+  errors.deadletterqueue.group.enable errors.deadletterqueue.topic.name
+  errors.deadletterqueue.topic.name.prefix fetch.max.bytes file.delete.delay.ms flush.messages flush.ms
+  follower.replication.throttled.replicas group.consumer.assignment.interval.ms group.consumer.assignors
+  group.consumer.heartbeat.interval.ms group.consumer.max.assignment.interval.ms
+  group.consumer.max.heartbeat.interval.ms group.consumer.max.session.timeout.ms group.consumer.max.size
+  group.consumer.migration.policy group.consumer.min.assignment.interval.ms
   group.consumer.min.heartbeat.interval.ms group.consumer.min.session.timeout.ms
   group.consumer.session.timeout.ms group.initial.rebalance.delay.ms group.max.session.timeout.ms
   group.max.size group.members.max.bytes group.min.session.timeout.ms group.offsets.max.bytes
-  group.share.delivery.count.limit group.share.heartbeat.interval.ms group.share.max.heartbeat.interval.ms
+  group.share.assignment.interval.ms group.share.delivery.count.limit group.share.heartbeat.interval.ms
+  group.share.max.assignment.interval.ms group.share.max.heartbeat.interval.ms
   group.share.max.record.lock.duration.ms group.share.max.session.timeout.ms group.share.max.share.sessions
-  group.share.max.size group.share.min.heartbeat.interval.ms group.share.min.record.lock.duration.ms
-  group.share.min.session.timeout.ms group.share.partition.max.record.locks
-  group.share.record.lock.duration.ms group.share.session.timeout.ms group.streams.heartbeat.interval.ms
-  group.streams.initial.rebalance.delay.ms group.streams.max.heartbeat.interval.ms
-  group.streams.max.session.timeout.ms group.streams.max.size group.streams.max.standby.replicas
+  group.share.max.size group.share.min.assignment.interval.ms group.share.min.heartbeat.interval.ms
+  group.share.min.record.lock.duration.ms group.share.min.session.timeout.ms
+  group.share.partition.max.record.locks group.share.record.lock.duration.ms group.share.session.timeout.ms
+  group.streams.assignment.interval.ms group.streams.heartbeat.interval.ms
+  group.streams.initial.rebalance.delay.ms group.streams.max.assignment.interval.ms
+  group.streams.max.heartbeat.interval.ms group.streams.max.session.timeout.ms group.streams.max.size
+  group.streams.max.standby.replicas group.streams.min.assignment.interval.ms
   group.streams.min.heartbeat.interval.ms group.streams.min.session.timeout.ms
   group.streams.num.standby.replicas group.streams.session.timeout.ms index.interval.bytes insecure
-  limits.cache_memory_bytes limits.connection_timeout_secs limits.handshake_timeout_secs
-  limits.idle_timeout_secs limits.max_batch_size limits.max_connections limits.max_connections_per_ip
-  limits.max_key_size limits.max_message_size limits.rate_limit_per_ip limits.request_memory_bytes
-  limits.requests_in_flight_per_connection limits.response_memory_bytes listeners[].advertised
-  listeners[].allowed_cidrs listeners[].bind listeners[].name listeners[].namespace listeners[].protocol
-  listeners[].sasl listeners[].tls local.retention.bytes local.retention.ms log.cleaner.backoff.ms
-  log.cleaner.dedupe.buffer.size log.cleaner.delete.retention.ms log.cleaner.max.compaction.lag.ms
-  log.cleaner.min.cleanable.ratio log.cleaner.min.compaction.lag.ms log.cleanup.policy log.dir.reserve.bytes
-  log.encryption.enabled log.flush.interval.messages log.flush.interval.ms log.index.interval.bytes
+  internal.segment.bytes leader.replication.throttled.replicas limits.cache_memory_bytes
+  limits.connection_timeout_secs limits.handshake_timeout_secs limits.idle_timeout_secs limits.max_batch_size
+  limits.max_connections limits.max_connections_per_ip limits.max_key_size limits.max_message_size
+  limits.rate_limit_per_ip limits.request_memory_bytes limits.requests_in_flight_per_connection
+  limits.response_memory_bytes listeners[].advertised listeners[].allowed_cidrs listeners[].bind
+  listeners[].name listeners[].namespace listeners[].protocol listeners[].sasl listeners[].tls
+  local.retention.bytes local.retention.ms log.cleaner.backoff.ms log.cleaner.dedupe.buffer.size
+  log.cleaner.delete.retention.ms log.cleaner.max.compaction.lag.ms log.cleaner.min.cleanable.ratio
+  log.cleaner.min.compaction.lag.ms log.cleanup.policy log.dir.reserve.bytes log.encryption.enabled
+  log.flush.interval.messages log.flush.interval.ms log.index.interval.bytes
   log.message.timestamp.after.max.ms log.message.timestamp.before.max.ms log.message.timestamp.type
   log.preallocate log.retention.bytes log.retention.check.interval.ms log.retention.hours
   log.retention.minutes log.retention.ms log.roll.hours log.roll.ms log.segment.bytes
   log.segment.delete.delay.ms logging.format logging.level max.compaction.lag.ms max.connection.creation.rate
-  max.connections max.connections.per.ip max.message.bytes max.producer.ids.per.partition message.max.bytes
-  message.timestamp.after.max.ms message.timestamp.before.max.ms message.timestamp.type metrics.bind
-  metrics.enabled min.cleanable.dirty.ratio min.compaction.lag.ms min.insync.replicas node.id node.rack
-  num.partitions offset.metadata.max.bytes offsets.retention.check.interval.ms offsets.retention.minutes
+  max.connections max.connections.per.ip max.decompressed.message.bytes max.message.bytes
+  max.producer.ids.per.partition message.max.bytes message.timestamp.after.max.ms
+  message.timestamp.before.max.ms message.timestamp.type metrics.bind metrics.enabled
+  min.cleanable.dirty.ratio min.compaction.lag.ms min.insync.replicas node.id node.rack num.partitions
+  offset.metadata.max.bytes offsets.retention.check.interval.ms offsets.retention.minutes
   offsets.topic.num.partitions preallocate processes.count processes.keys processes.peer_port
   processes.port_step producer.id.expiration.check.interval.ms producer.id.expiration.ms
   queued.max.request.bytes rate_limiting.enabled rate_limiting.global.burst
   rate_limiting.global.requests_per_second rate_limiting.per_client.burst
   rate_limiting.per_client.requests_per_second rate_limiting.per_topic.burst
-  rate_limiting.per_topic.requests_per_second remote.log.copy.disable remote.log.delete.on.disable
-  remote.log.storage.system.enable remote.storage.enable replica.lag.time.max.ms retention.bytes retention.ms
-  sasl.server.max.receive.size schema_registry.bind schema_registry.names security.ip_allowlist.cidrs
-  security.ip_allowlist.enabled segment.bytes segment.ms server.tls.ca_path server.tls.cert_path
-  server.tls.certificates server.tls.certificates[].cert_path server.tls.certificates[].key_password
+  rate_limiting.per_topic.requests_per_second remote.copy.lag.bytes remote.copy.lag.ms remote.log.copy.disable
+  remote.log.delete.on.disable remote.log.storage.system.enable remote.storage.enable replica.lag.time.max.ms
+  retention.bytes retention.ms sasl.server.max.receive.size schema_registry.bind schema_registry.names
+  security.ip_allowlist.cidrs security.ip_allowlist.enabled segment.bytes segment.index.bytes
+  segment.jitter.ms segment.ms server.tls.ca_path server.tls.cert_path server.tls.certificates
+  server.tls.certificates[].cert_path server.tls.certificates[].key_password
   server.tls.certificates[].key_path server.tls.ciphers server.tls.client_auth server.tls.crl_expired
   server.tls.crl_path server.tls.enabled server.tls.key_password server.tls.key_path server.tls.min_version
   server.tls.sni server.tls.sni.NAME.cert_path server.tls.sni.NAME.key_password server.tls.sni.NAME.key_path
-  server.tls_engine shutdown_timeout_secs socket.request.max.bytes storage.check_bytes_per_second
+  server.tls_engine share.assignment.interval.ms share.assignor.offload.enable share.auto.offset.reset
+  share.delivery.count.limit share.heartbeat.interval.ms share.isolation.level
+  share.partition.max.record.locks share.record.lock.duration.ms share.renew.acknowledge.enable
+  share.session.timeout.ms shutdown_timeout_secs socket.request.max.bytes storage.check_bytes_per_second
   storage.check_interval_secs storage.encryption.algorithm storage.encryption.data_key_lifetime_secs
   storage.encryption.data_keys_max storage.encryption.enabled storage.encryption.file.passphrase
   storage.encryption.file.path storage.encryption.hot_tail_bytes storage.encryption.key_directory
@@ -750,12 +930,16 @@ configuration: >-
   storage.remote.backup storage.remote.backup_interval storage.remote.bucket storage.remote.ca_path
   storage.remote.cache_bytes storage.remote.endpoint_url storage.remote.external_id storage.remote.prefix
   storage.remote.region storage.remote.role_arn storage.remote.secret_access_key storage.remote.timeout_secs
-  tenants.issuer_networks tenants.policy_dir tenants.topic_limits tenants.topic_limits.NAME.max
-  tenants.topic_limits.NAME.min tracing.endpoint tracing.sample_ratio transaction.max.timeout.ms
-  transaction.state.log.num.partitions transactional.id.expiration.ms transactional.ids.max.bytes
-  unclean.leader.election.enable validation.headers.max_count validation.headers.max_key_size
-  validation.headers.max_value_size validation.key.max_size validation.key.required
-  validation.topic_name.max_length validation.topic_name.pattern
+  streams.acceptable.recovery.lag streams.assignment.interval.ms streams.assignor.name
+  streams.assignor.offload.enable streams.heartbeat.interval.ms streams.initial.rebalance.delay.ms
+  streams.num.standby.replicas streams.num.warmup.replicas streams.rack.aware.assignment.tags
+  streams.session.timeout.ms streams.task.offset.interval.ms tenants.issuer_networks tenants.policy_dir
+  tenants.topic_limits tenants.topic_limits.NAME.max tenants.topic_limits.NAME.min tracing.endpoint
+  tracing.sample_ratio transaction.max.timeout.ms transaction.state.log.num.partitions
+  transactional.id.expiration.ms transactional.ids.max.bytes unclean.leader.election.enable
+  validation.headers.max_count validation.headers.max_key_size validation.headers.max_value_size
+  validation.key.max_size validation.key.required validation.topic_name.max_length
+  validation.topic_name.pattern
 
 names:
   rivven.audit.chain: AUDIT Chain GENESIS Head Line SIGNED_PREFIX line_hash split_signature with_signature
@@ -789,11 +973,12 @@ names:
     ANONYMOUS AUDITED_CHANGES AclBinding AclFilter CLUSTER_NAME Operation PatternType Permission Principal
     ResourceType Revocable TopicPartition WILDCARD
   rivven_client: >-
-    Admin BYTES BadValue CircuitOpen ClientFailed Connection Consumer FailureKind Format JSON Login Model
-    NotAllowed OIDC OutcomeUnknown Payloads PipelinedClient Producer Profile ProfileError Record Refused
-    ResilientClient Sent TEXT TLS Transaction Unavailable find_profile settings_for
+    Admin Avro BYTES BadValue Cache CircuitOpen ClientFailed Connection Consumer FailureKind Format JSON Job
+    JsonSchema Login Model NotAllowed OIDC OutcomeUnknown Payloads PipelinedClient Producer Profile
+    ProfileError Protobuf Query Record Refused Reject ResilientClient Sent TEXT TLS Transaction Unavailable
+    Worker find_profile settings_for
   rivven_client.payloads: PayloadDamaged PayloadError PayloadNotSealed PayloadRefused Payloads
-  rivven_client.sync: Admin Consumer PipelinedClient Producer ResilientClient
+  rivven_client.sync: Admin Cache Consumer PipelinedClient Producer ResilientClient Worker
   rivven_keys.keyring_file: >-
     KEYRING_NAME KEY_BYTES KeyringAway KeyringFile MAGIC NONCE_BYTES PLAIN_BYTES_MAX SALT_BYTES SEALED
     TAG_BYTES keyring_at

@@ -12,6 +12,7 @@ import tarfile
 import tempfile
 import time
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -20,7 +21,7 @@ from rivven.protocol import messages as m
 from rivven.tls import pki
 from tests.conformance.client import batch
 from tests.conformance.member import Member
-from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
+from tests.conformance.sharing import ACCEPT, REJECT, RELEASE, Sharer, configure, send_dead_letters
 from tests.conformance.streaming import Thread, converge, internal, part
 from tests.conformance.test_consumer_groups import classic_join
 from tests.conformance.transactional import Transactional, settled, worst
@@ -30,6 +31,7 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account, Connection
 from tests.shipped.earlier import program_of, write_program
+from tests.shipped.pki import make_pki
 from tests.shipped.ports import free_ports
 
 HERE = Path(__file__).parent
@@ -41,9 +43,12 @@ SETTINGS = {
     f"group.{kind}.{bound}session.timeout.ms": TEN_MINUTES_MS
     for kind in ("consumer", "share", "streams")
     for bound in ("", "max.")
-} | {"group.streams.initial.rebalance.delay.ms": 0}
+} | {"group.streams.initial.rebalance.delay.ms": 0, "delete.topic.grace.ms": 86_400_000}
 
-# Transactions and their ids end by the time of day, so the broker's clock goes on from the day of writing.
+BEFORE_ALL_ARCHIVES = datetime(2025, 1, 1, tzinfo=UTC)
+
+# Transactions, their ids and grace periods end by the time of day, so the broker's clock goes on from the day
+# of writing.
 EARLIER_CLOCK = """
 import time
 true_ns = time.time_ns
@@ -65,8 +70,11 @@ class Site:
 
     def __init__(self, kind, directory):
         self.kind, self.directory, self.notes = kind, directory, {}
-        # No TLS, because a certificate of today is not valid at an earlier clock.
-        extra = {"server": {}, "admin": {"enabled": False}}
+        self._configure()
+        make_pki(self.brokers[0].pki.ca.parent, since=BEFORE_ALL_ARCHIVES)  # The brokers' clock is earlier.
+
+    def _configure(self):
+        kind, directory, extra = self.kind, self.directory, {}
         if kind == "three-encrypted":
             extra["storage"] = {"encryption": {"enabled": True}}
             self.cluster = cluster = ShippedCluster(
@@ -80,10 +88,11 @@ class Site:
         broker = ShippedBroker(directory / "node-1", settings=SETTINGS, protocols=(PROTOCOL,), extra=extra)
         self.brokers, self.homes, self.cluster = [broker], {}, None
         if kind == "two-processes":
-            port = free_ports(4)
+            port = free_ports(6)
             broker.change(
                 listeners=[{"name": PROTOCOL, "protocol": PROTOCOL, "bind": f"127.0.0.1:{port}"}],
-                processes={"count": 2, "port_step": 2, "peer_port": port + 1},
+                admin={"bind": f"127.0.0.1:{port + 2}"},
+                processes={"count": 2, "port_step": 3, "peer_port": port + 1},
             )
             self.homes = {1: broker.data, 1001: broker.data / "processes" / "1001"}
 
@@ -219,6 +228,27 @@ def fill_groups(client, leader):
     return {"classic": who, "consumer": [member.id, member.epoch], "streams": [thread.id, thread.epoch]}
 
 
+def fill_kept(client, nodes):
+    """A deleted topic with records and an offset, and a new topic that has taken its name."""
+    create(client, "kept", nodes)
+    client.produced("kept", b"read", b"not read yet")
+    assert client.commit("keeper", "kept", 1) == client.delete_topic("kept") == 0
+    create(client, "kept", nodes)
+    client.produced("kept", b"successor")
+
+
+def fill_letters(client, leader):
+    """A rejected record and a given-up one wait for the topic `dlq.jobs`, which does not exist."""
+    client.produced("jobs", b"rejected", b"accepted", b"given up")
+    assert send_dead_letters(client, "jobs", "dlq.jobs") == 0
+    assert configure(client, "jobs", delivery_count_limit=2) == 0
+    sharer = Sharer(client, "jobs")
+    sharer.connect(leader)
+    assert len(sharer.wait()) == 3 and sharer.acknowledge((0, 2, REJECT, ACCEPT, RELEASE)) == 0
+    assert sharer.wait() == [(b"given up", 2)] and sharer.acknowledge((2, 2, RELEASE)) == 0
+    assert sharer.progress(client) == (0, 2)
+
+
 def write(commit, kind, program, directory):
     site = Site(kind, directory)
     site.remove_stored()
@@ -229,9 +259,11 @@ def write(commit, kind, program, directory):
         site.brokers[0].until(lambda: len(client.metadata().brokers) == len(nodes))
         if site.cluster:
             site.cluster.wait_whole()
-        for name in ("ledger", "classic", "consumer", "streams", "share"):
+        for name in ("ledger", "classic", "consumer", "streams", "share", "jobs"):
             create(client, name, nodes)
         assert client.produce("ledger", batch(b"elsewhere"), partition=1).error_code == 0
+        fill_kept(client, nodes)
+        fill_letters(client, leader)
         site.notes |= {"groups": fill_groups(client, leader), "producers": fill_transactions(client)}
         for broker in site.brokers:
             if kind == "one-killed":

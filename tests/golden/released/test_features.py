@@ -14,15 +14,15 @@ from tests.golden.released.features import OLD, TENANTS, Features
 from tests.shipped.broker import ADMIN
 from tests.shipped.command import RIVVEN
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import RELEASED, THIRD_RELEASE, program_of
 from tests.shipped.tenants import admin_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-@pytest.fixture
-def features(tmp_path, seaweed):  # noqa: F811
-    return Features(tmp_path / "features", seaweed).unpack(RELEASED)
+@pytest.fixture(params=[RELEASED, pytest.param(THIRD_RELEASE, marks=pytest.mark.nightly)])
+def features(request, tmp_path, seaweed):  # noqa: F811
+    return Features(tmp_path / "features", seaweed).unpack(request.param)
 
 
 def values(connection, topic):
@@ -46,7 +46,8 @@ def assert_the_transform_goes_on(features):
         features.cluster.until(lambda: len(output.values()) >= 3)
         assert output.values() == [b"first", b"second", b"third"]
     with admin_of(features.cluster[1]) as admin:
-        assert [each["partitioner"] for each in admin.transforms()] == ["crc32"]
+        partitioner = "crc32" if features.commit == THIRD_RELEASE else "murmur2"
+        assert [each["partitioner"] for each in admin.transforms()] == [partitioner]
 
 
 def assert_the_bridge_goes_on(features, monkeypatch):
@@ -79,7 +80,7 @@ def test_all_nodes_start_on_this_version(features, monkeypatch):
 
 @pytest.mark.nightly
 def test_the_nodes_are_upgraded_one_by_one(features, monkeypatch, tmp_path):
-    cluster, released = features.cluster, program_of(RELEASED, tmp_path)
+    cluster, released = features.cluster, program_of(features.commit, tmp_path)
     for node in cluster.nodes.values():
         node.program = released
     with features.running():

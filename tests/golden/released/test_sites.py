@@ -1,18 +1,21 @@
-"""Transactions and every kind of group go on where the released version left them: on one node that was
-killed, with two processes, and on three encrypted nodes. `sites.py` says what the archives hold."""
+"""Transactions, every kind of group, kept topics and dead letters go on where a released version left them:
+on one node that was killed, with two processes, and on three encrypted nodes. See `sites.py`."""
 
 import pytest
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
+from rivven_client.deleted_topics import deleted_topics, restore_topic
 from tests.conformance.member import Member, described
-from tests.conformance.sharing import ACCEPT, Sharer
+from tests.conformance.sharing import ACCEPT, TAKES_LETTERS, Sharer
 from tests.conformance.streaming import Thread
 from tests.conformance.transactional import Transactional, committed_values, settled, stable_offset, worst
 from tests.durability.transacting import AnyNode, read_by_librdkafka
+from tests.features.dead_letters.queues import letters
 from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.earlier import RELEASED, SECOND_RELEASE
+from tests.shipped.earlier import RELEASED, SECOND_RELEASE, THIRD_RELEASE
+from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -22,11 +25,12 @@ ARCHIVES = [
     pytest.param(
         (commit, kind),
         id=f"{commit}-{kind}",
-        marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit == RELEASED),
+        marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit != RELEASED),
     )
-    for commit in (RELEASED, SECOND_RELEASE)
+    for commit in (RELEASED, THIRD_RELEASE, SECOND_RELEASE)
     for kind in KINDS
 ]
+since_86ef8d14 = pytest.mark.parametrize("site", ARCHIVES[: -2 * len(KINDS)], indirect=True, scope="module")
 
 
 @pytest.fixture(scope="module", params=ARCHIVES)
@@ -101,3 +105,30 @@ def test_a_share_group_delivers_only_what_was_not_accepted(site):
         assert sharer.wait() == [(b"released", 2), (b"released too", 2)]
         assert sharer.acknowledge((1, 1, ACCEPT), (3, 3, ACCEPT)) == 0
     assert sharer.progress(site.client) == (4, 0)
+
+
+@since_86ef8d14
+def test_a_kept_topic_is_restored_beside_its_successor(site):
+    api, client = api_of(site.brokers[0]), site.client
+    kept = [each["topic"] for each in deleted_topics(api)]
+    assert kept == ["kept"]
+    restore_topic(api, "kept", "returned", None)
+    until(lambda: client.values("returned") == [b"read", b"not read yet"])
+    until(lambda: client.committed("keeper", "returned").committed_offset == 1)
+    assert client.values("kept") == [b"successor"]
+    assert client.committed("keeper", "kept").committed_offset == -1
+
+
+@since_86ef8d14
+def test_waiting_dead_letters_are_written_once_their_topic_exists(site):
+    client = site.client
+    sharer = Sharer(client, "jobs")
+    assert sharer.progress() == (0, 2)
+    client.create_topic("dlq.jobs", **TAKES_LETTERS)
+    until(lambda: sharer.progress() == (3, 0))
+    assert {
+        (each["value"], each["count"], "rejected" in each["message"]) for each in letters(client, "jobs")
+    } == {
+        (b"rejected", "1", True),
+        (b"given up", "2", False),
+    }
