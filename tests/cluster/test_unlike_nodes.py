@@ -15,20 +15,23 @@ from rivven.cluster.metadata.nodes import LEVELS
 from rivven.core.failures import ExitCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven_client.deleted_topics import restore_topic
 from tests.cluster.served import write
 from tests.cluster.test_copies import wait_for
 from tests.cluster.workload import Workload, roles, three_racks
 from tests.conformance.member import Member
-from tests.conformance.sharing import ACCEPT, Sharer, configure
+from tests.conformance.sharing import ACCEPT, REJECT, TAKES_LETTERS, Sharer, configure, send_dead_letters
 from tests.conformance.streaming import Thread, converge, part
 from tests.conformance.transactional import Transactional, committed_values, stable_offset
 from tests.durability.transacting import PROTOCOL, AnyNode
+from tests.features.dead_letters.queues import letters
 from tests.interop.logs import assert_logs
-from tests.shipped.broker import ADMIN, FOR_EARLIER_COMMITS
+from tests.shipped.broker import ADMIN, FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, SECOND_RELEASE, program_of
+from tests.shipped.earlier import RELEASED, SECOND_RELEASE, THIRD_RELEASE, program_of
+from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(480)]
@@ -36,6 +39,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(480)]
 LAST_OF_LEVEL_1 = "a1b1fa5"
 LAST_WITHOUT_RUSTLS = "9ccbc39d"
 LATER_LEVEL = LEVELS[1] + 1
+GRACE = {"delete.topic.grace.ms": 86_400_000}
 
 # A later version is this one with other numbers.
 LATER_VERSION = """
@@ -72,6 +76,10 @@ def raise_level(cluster, level=LATER_LEVEL):
     with cluster.client() as client:
         answer = client.call(ApiKey.UPDATE_FEATURES, 2, m.UpdateFeaturesRequest(feature_updates=[update]))
     return answer.error_message if answer.error_code else "raised"
+
+
+def level_of(cluster):
+    return api_of(cluster[1]).get("/v1/cluster")["level"]
 
 
 def encrypted_nodes_of(commit, directory, settings):
@@ -114,17 +122,37 @@ def transactions(connections, topic):
         until(lambda: committed_values(client, topic) == [b"%d" % number for number in committed])
 
 
+def leave_unfinished(client, leader, name):
+    """Leave a kept topic, and a dead letter that waits for its topic."""
+    client.produced(name, b"rejected")
+    assert send_dead_letters(client, name, f"dlq.{name}") == 0
+    sharer = Sharer(client, name)
+    sharer.connect(leader)
+    assert len(sharer.wait()) == 1 and sharer.acknowledge((0, 0, REJECT)) == 0
+    client.produced(client.create_topic(f"kept.{name}"), b"kept")
+    assert client.delete_topic(f"kept.{name}") == 0
+
+
+def finish(client, node, name):
+    restore_topic(api_of(node), f"kept.{name}", None, None)
+    client.create_topic(f"dlq.{name}", **TAKES_LETTERS)
+    until(lambda: client.values(f"kept.{name}") == [b"kept"])
+    until(lambda: {letter["value"] for letter in letters(client, name)} == {b"rejected"})
+
+
 @pytest.mark.nightly_variants
-@pytest.mark.parametrize("commit", [RELEASED, SECOND_RELEASE])
-def test_a_released_version_is_upgraded_node_by_node_under_load(tmp_path, java, commit):
-    """Last, one node goes back: until the level is raised, the released version reads what this one wrote."""
+@pytest.mark.parametrize("commit", [RELEASED, THIRD_RELEASE, SECOND_RELEASE])
+def test_a_released_version_is_upgraded_node_by_node_under_load_and_goes_back(tmp_path, java, commit):
+    """Until the level is raised, the released version reads what this one wrote. See upgrade.md."""
     kinds = ("consumer", "share", "streams")
     patient = {f"group.{kind}.{end}session.timeout.ms": 600_000 for kind in kinds for end in ("", "max.")}
-    cluster = encrypted_nodes_of(commit, tmp_path, patient | {"group.streams.initial.rebalance.delay.ms": 0})
-    released = cluster[1].program
+    settings = patient | {"group.streams.initial.rebalance.delay.ms": 0}
+    cluster = encrypted_nodes_of(commit, tmp_path, settings | (GRACE if commit == RELEASED else {}))
+    turns = [(node, program) for program in (RIVVEN, cluster[1].program) for node in cluster.nodes]
     with cluster, Workload(cluster, java) as load:
         connections = [node.connection(PROTOCOL) for node in cluster.nodes.values()]
-        ledger, jobs = cluster.create_topic(), cluster.create_topic()
+        ledger, jobs, failing = (cluster.create_topic() for _ in range(3))
+        level = level_of(cluster)
         with AnyNode(connections) as client, transactions(connections, ledger):
             member, thread = Member(client, "consumers", jobs), Thread(client, "streams", part(jobs))
             assert (
@@ -133,7 +161,7 @@ def test_a_released_version_is_upgraded_node_by_node_under_load(tmp_path, java, 
             member.wait_for(1)
             thread.wait_for(1)
             converge(thread)
-            for turn, (node, program) in enumerate([(1, RIVVEN), (2, RIVVEN), (3, RIVVEN), (1, released)]):
+            for turn, (node, program) in enumerate(turns):
                 load.burst()
                 cluster[node].program = program
                 cluster[node].restart()
@@ -148,6 +176,23 @@ def test_a_released_version_is_upgraded_node_by_node_under_load(tmp_path, java, 
                     sharer.connect(leader)
                     assert sharer.wait() == [(b"job %d" % turn, 1)]
                     assert sharer.acknowledge((turn, turn, ACCEPT)) == 0
+                if commit == RELEASED and (node, program) == (3, RIVVEN):
+                    with AnyNode([connections[cluster.leader(failing) - 1]]) as leader:
+                        leave_unfinished(client, leader, failing)
+            assert level_of(cluster) == level
+            if commit == RELEASED:
+                finish(client, cluster[1], failing)
+
+
+def test_a_single_node_goes_back_to_the_released_version(tmp_path):
+    node = ShippedBroker(
+        tmp_path / "node", settings=GRACE, extra={"storage": {"encryption": {"enabled": True}}}
+    )
+    with node.unharmed(), AnyNode([node.connection()]) as client:
+        leave_unfinished(client, client, client.create_topic("jobs"))
+    node.program = program_of(RELEASED, tmp_path)
+    with node.unharmed(), AnyNode([node.connection()]) as client:
+        finish(client, node, "jobs")
 
 
 def test_both_engines_of_tls_and_earlier_commits_copy_from_each_other(tmp_path):
