@@ -40,7 +40,9 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
         _advise(file)
     loaded = load_config(file, dev)
     if not keys_only:
-        _check_start(loaded)
+        from rivven_cli.data_directory import has_data, load_with_data
+
+        _check_start(loaded if has_data(loaded.data_dir) else load_with_data(file, None, dev=dev))
     facts = {
         "valid": True,
         "listeners": [f"{listener.protocol}://{listener.bind}" for listener in loaded.listeners],

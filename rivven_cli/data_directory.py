@@ -43,12 +43,12 @@ def load_with_data(
         return config
     others = [named.parent] if named.is_absolute() and named.name == UNIT_DATA.name else []
     of_unit = _of_unit(path, named, serves) if data_dir is None else []
-    if not _has_data(named):
-        if found := next(filter(_has_data, [*of_unit, *others]), None):
+    if not has_data(named):
+        if found := next(filter(has_data, [*of_unit, *others]), None):
             click.echo(f"rivven: {named} holds no data, so {found} is used, which does", err=True)
             return load_config(path, False, {"data_dir": str(found)})
     elif not serves:
-        for other in filter(_has_data, of_unit):
+        for other in filter(has_data, of_unit):
             if not other.samefile(named):
                 raise CommandFailed(
                     f"both {named} and {other} hold data, and the systemd unit uses the second",
@@ -66,7 +66,7 @@ def _of_unit(path: Path | None, named: Path, serves: bool) -> list[Path]:
     return [place for place in places if not os.path.exists(place / "dev")]  # `dev` marks --dev data.
 
 
-def _has_data(directory: Path) -> bool:
+def has_data(directory: Path) -> bool:
     from rivven.log.identity import IDENTITY_NAME
 
     return os.path.exists(directory / IDENTITY_NAME)

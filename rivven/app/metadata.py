@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from uuid import UUID
 
 from rivven.app.limiting import topic_names
+from rivven.app.missing_data import require_data
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
 from rivven.cluster.metadata.broker_values import BrokerValues
@@ -108,6 +109,8 @@ async def offline_storage(
 
     `restoring` is the id of the cluster that is being restored into it.
     """
+    if restoring is None:
+        require_data(config)
     tasks, workers = Tasks(), WorkerPool()
     storage = Storage(config, SystemClock(), Metrics(), workers)
     try:

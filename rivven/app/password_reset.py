@@ -16,6 +16,7 @@ import os
 from rivven.app.auditing import Auditing
 from rivven.app.engine import require_engine
 from rivven.app.metadata import offline_metadata, offline_storage
+from rivven.app.missing_data import require_data
 from rivven.app.processes.layout import as_only_process
 from rivven.app.processes.role import ProcessRole
 from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL
@@ -40,6 +41,7 @@ MAJORITY_SECONDS = 20.0
 
 def reset_password(config: Config, name: str) -> FirstAdmin:
     """Give the user another password and return both. Raises StartFailed."""
+    require_data(config)
     alone = (config.data_dir / METADATA_JOURNAL).exists()
     if not alone and not (config.data_dir / QUORUM_JOURNAL).exists():
         raise StartFailed(

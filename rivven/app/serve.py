@@ -22,6 +22,7 @@ from typing import TypeVar
 from rivven.app.broker import Broker
 from rivven.app.event_loop import loop_factory
 from rivven.app.host_checks import warn_about_host
+from rivven.app.missing_data import require_data
 from rivven.app.process import bound_allocator, raise_descriptor_limit, settle, settle_late_imports
 from rivven.app.systemd import notify
 from rivven.clock import SystemClock
@@ -80,6 +81,8 @@ async def _serve(
     event_loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
     _log.debug("the event loop is %s", event_loop)
     broker = make()
+    # After the code for keys, the supervisor would end the other processes, which a repair needs.
+    require_data(config, ExitCode.KEYS if broker.role.beside is None else ExitCode.DATA_DIRECTORY)
     warn_about_host(
         config, descriptors, SystemClock(), broker.role.wanted or 1, first=broker.role.beside is None
     )

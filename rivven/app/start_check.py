@@ -1,7 +1,7 @@
 """Checks every file and extension that a configuration names, without starting the broker.
 
 It uses the same code as a start, so that both agree. It writes nothing, binds no address and contacts no
-server. Only a real start finds unreachable servers and problems in the data directory.
+server. Only a real start finds unreachable servers and damage in the data directory.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from pathlib import Path
 from rivven.app.auditing import Auditing
 from rivven.app.client_metrics import build_sink
 from rivven.app.engine import require_engine
+from rivven.app.missing_data import require_data
 from rivven.app.network import asks_for_certificates
 from rivven.app.tracing import Tracing
 from rivven.config.models import Config
@@ -88,6 +89,7 @@ def _looks(config: Config, metrics: Metrics, clock: AgreedClock) -> Iterator[_Lo
             yield RolesFile(roles.file, _UnknownRoles(), metrics, f"{where}.rbac.file").open
     if shadow.acl.file is not None:
         yield AclFile(shadow.acl.file, metrics).open
+    yield partial(require_data, config)
 
 
 def _processes(config: Config, clock: AgreedClock) -> None:

@@ -18,6 +18,7 @@ from rivven.app import serve
 from rivven.app.broker import Broker
 from rivven.app.engine import require_engine
 from rivven.app.first_start import require_founder
+from rivven.app.missing_data import require_data
 from rivven.app.processes import layout
 from rivven.app.processes.metrics import MachineMetrics
 from rivven.app.processes.role import ProcessRole, node_ids, position
@@ -110,6 +111,7 @@ class ProcessSupervisor:
         serve.install_signals(self._stop, self._hang_up)
         self._try_addresses()
         config = self._config
+        require_data(config)
         if config.cluster and not config.cluster.join and is_new(config):
             require_founder(config, self._config_path, has_user=False)  # Before the lock leaves its file.
         try:

@@ -1,0 +1,65 @@
+"""Refuses an empty data directory beside a used key store, before anything is written or a cluster is asked.
+
+Most often its volume is not mounted. A start would write a new identity below the mount point, and a node
+with `cluster.lost_disk: replace` would give up its old disk.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from rivven.app.storage import BOOTSTRAP_NAME, METADATA_JOURNAL, QUORUM_JOURNAL, RESTORING_NAME, SEALED_MARK
+from rivven.config.models import Config
+from rivven.core.failures import ExitCode, StartFailed
+from rivven.log.directory import PARTITIONS_NAME
+from rivven.log.identity import IDENTITY_NAME
+
+
+def require_data(config: Config, exit_code: ExitCode = ExitCode.KEYS) -> None:
+    """Raises StartFailed if the key store has been used, and its data is not there.
+
+    systemd starts the broker again after the default code, so a volume that is mounted late is found.
+    """
+    data_dir = config.data_dir
+    store = config.storage.encryption.key_directory_of(data_dir)
+    if not os.path.lexists(store / SEALED_MARK) or not _is_empty(data_dir):
+        return
+    if config.cluster is None:
+        way = (
+            "restore a backup, or begin without data by moving the key store's files elsewhere"
+            " (keep them, because backups need them)"
+        )
+    else:
+        way = (
+            f"move the key store's files elsewhere, run `rivven cluster replace {config.node.id}` and join"
+            " again; if no node has data, leave the files and restore a backup"
+        )
+    state = "holds no data" if os.path.exists(data_dir) else "does not exist"
+    raise StartFailed(
+        f"the data directory {data_dir} {state}, but its key store {store} has been used:"
+        " the data's volume may not be mounted",
+        "check that the volume is mounted, and that data_dir and storage.encryption.key_directory are right;"
+        f" nothing was changed. If the data is really gone, {way}",
+        exit_code,
+    )
+
+
+def _is_empty(data_dir: Path) -> bool:
+    """What a refused start of an earlier version left, such as a new identity, is no data."""
+    try:
+        names = set(_names_in(data_dir))
+        return not (
+            names & {METADATA_JOURNAL, QUORUM_JOURNAL, RESTORING_NAME}
+            or names >= {IDENTITY_NAME, BOOTSTRAP_NAME}  # A replaced member has no journal for a moment.
+            or _names_in(data_dir / PARTITIONS_NAME)
+        )
+    except OSError:
+        return False  # Opening the directory says why it cannot be read.
+
+
+def _names_in(directory: Path) -> list[str]:
+    try:
+        return os.listdir(directory)
+    except FileNotFoundError:
+        return []

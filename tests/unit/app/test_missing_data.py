@@ -1,0 +1,45 @@
+"""Which data directories count as empty beside a key store."""
+
+import pytest
+
+from rivven.app.missing_data import require_data
+from rivven.app.storage import SEALED_MARK
+from rivven.config.load import validate
+from rivven.core.failures import StartFailed
+
+LEFT_BY_A_REFUSED_START = "identity.json lock log-checkpoint disk-reserve partitions/"
+
+
+def config_with(directory, names, store=SEALED_MARK):
+    for name in (f"data-keys/{store}", *(f"data/{name}" for name in names.split())):
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).mkdir() if name.endswith("/") else (directory / name).touch()
+    listener = {"name": "one", "bind": "127.0.0.1:0", "protocol": "plaintext"}
+    return validate({"insecure": True, "data_dir": str(directory / "data"), "listeners": [listener]}, "test")
+
+
+@pytest.mark.parametrize(
+    "names", ["", "lost+found/", "encryption.key", "dev/ audit/", LEFT_BY_A_REFUSED_START]
+)
+def test_a_directory_without_data_is_refused_even_with_encryption_off(tmp_path, names):
+    with pytest.raises(StartFailed, match="may not be mounted") as caught:
+        require_data(config_with(tmp_path, names))
+    assert ("holds no data" if names else "does not exist") in caught.value.reason
+
+
+def test_a_link_to_a_missing_volume_is_refused(tmp_path):
+    (tmp_path / "data").symlink_to(tmp_path / "volume/data")
+    with pytest.raises(StartFailed, match="does not exist"):
+        require_data(config_with(tmp_path, ""))
+
+
+@pytest.mark.parametrize(
+    "names",
+    ["metadata.journal", "quorum.journal", "restoring", "partitions/a-0/", "identity.json encryption.key"],
+)
+def test_a_directory_with_data_is_left_to_the_other_checks(tmp_path, names):
+    assert require_data(config_with(tmp_path, names)) is None
+
+
+def test_a_keyring_alone_is_no_used_key_store(tmp_path):
+    assert require_data(config_with(tmp_path, "", store="keyring")) is None
