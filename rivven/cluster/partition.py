@@ -208,10 +208,12 @@ class Partition:
         await self.remote.delete_records(offset)
         return self.log_start_offset
 
-    async def delete_expired(self, now_ms: int) -> None:
+    async def delete_expired(self, expiry_ms: int) -> None:
         """Apply retention to this node's segments. It never waits for a bucket. Raises RivvenError."""
         await (
-            delete_expired(self.log, now_ms) if self.remote is None else self.remote.delete_expired(now_ms)
+            delete_expired(self.log, expiry_ms)
+            if self.remote is None
+            else self.remote.delete_expired(expiry_ms)
         )
 
     # -- appending -------------------------------------------------------------------------------------------

@@ -28,6 +28,6 @@ async def run_retention(replicas: Replicas, directory: LogDirectory, clock: Cloc
         async for partition in pausing(replicas):
             try:
                 if partition.online:
-                    await partition.delete_expired(clock.now_ms())
+                    await partition.delete_expired(clock.expiry_ms())
             except RivvenError as error:
                 _log.error("retention of %s failed: %s", partition, error)

@@ -59,7 +59,7 @@ class PartitionLog(LogStore):
             return None
         loaded = self.usable()
         active = loaded.active
-        if active.end_position and now_ms - active.first_append_ms >= self.config.max_compaction_lag_ms:
+        if active.end_position and now_ms - active.began_ms(now_ms) >= self.config.max_compaction_lag_ms:
             try:
                 self.writer.roll(now_ms)
             except StorageFailed:

@@ -8,7 +8,7 @@ A producer with an open transaction is never forgotten.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import NamedTuple
 
@@ -221,9 +221,11 @@ class Producers:
         if entry.in_transaction:
             self.with_transactions().open[producer_id] = entry.transaction.first_offset
 
-    def expire(self, before_ms: int) -> int:
-        """Forget producers not active since `before_ms`; returns how many."""
-        gone = [key for key, entry in self if entry.active_ms < before_ms and not entry.in_transaction]
+    def expire(self, before_ms: int, latest: Callable[[int], int] = int) -> int:
+        """Forget producers not active since `before_ms`; returns how many. `latest` corrects their dates."""
+        gone = [
+            key for key, entry in self if latest(entry.active_ms) < before_ms and not entry.in_transaction
+        ]
         for producer_id in gone:
             del self._entries[producer_id]
         return len(gone)

@@ -3,6 +3,7 @@
 The new start is durable before a file is removed, so a crash can bring back files but never records. Nothing
 at or above the high watermark is deleted. A segment's age comes from its largest timestamp. The file's mtime
 is used instead if there is no timestamp, or if it lies in the future and the bucket keeps the records.
+Every `expiry_ms` here is the clock's reading of that name.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 
 from rivven.config.settings import LONG_MAX
+from rivven.core.ages import Ages
 from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log.context import LogContext
 from rivven.log.partition_log import PartitionLog
@@ -44,17 +46,16 @@ async def delete_records_before(log: PartitionLog, offset: int) -> int:
     return log.log_start_offset
 
 
-async def delete_expired(log: PartitionLog, now_ms: int, remote_end: int | None = None) -> int:
+async def delete_expired(log: PartitionLog, expiry_ms: int, remote_end: int | None = None) -> int:
     """Delete whole segments by age and size, forget expired producers, and return the bytes freed.
 
     Nothing at or above a `remote_end` is deleted, and nothing of a tiered log without one.
     """
-    if log.deleted or not log.online or log.truncating or _nothing_is_due(log, now_ms):
+    if log.deleted or not log.online or log.truncating or _nothing_is_due(log, expiry_ms):
         return 0
     loaded = log.usable()
-    expired = loaded.producers.expire(now_ms - log.context.limits.producer_expiration_ms)
-    loaded.touched = loaded.touched or expired > 0
-    start = await retained_start(log, now_ms, remote_end)
+    forget_producers(log, expiry_ms, log.context.limits.producer_expiration_ms)
+    start = await retained_start(log, expiry_ms, remote_end)
     if start > log.durable_end:  # as in `delete_records_before`
         await log.writer.flush(start)
         if log.usable() is not loaded:
@@ -65,7 +66,17 @@ async def delete_expired(log: PartitionLog, now_ms: int, remote_end: int | None 
     return log.remove_below_start()
 
 
-async def retained_start(log: PartitionLog, now_ms: int, remote_end: int | None) -> int:
+def forget_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> None:
+    """Forget the producers of an open log that have certainly been idle for longer than `idle_ms`."""
+    if (loaded := log.loaded) is None or not loaded.producers:
+        return
+    loaded.producer_ages = loaded.producer_ages or Ages(log.context.clock)
+    ages = loaded.producer_ages.of((entry.active_ms for _, entry in loaded.producers), expiry_ms)
+    if loaded.producers.expire(expiry_ms - idle_ms, lambda active_ms: expiry_ms - ages[active_ms]):
+        loaded.touched = True
+
+
+async def retained_start(log: PartitionLog, expiry_ms: int, remote_end: int | None) -> int:
     """Returns the local log start offset after expired segments are deleted. Raises KAFKA_STORAGE_ERROR."""
     loaded = log.usable()
     if log.config.deletes_locally and not loaded.replacing:
@@ -73,11 +84,11 @@ async def retained_start(log: PartitionLog, now_ms: int, remote_end: int | None)
         if not log.deleted and log.online and log.usable() is loaded and not loaded.unsaved_epochs:
             if remote_end is None:
                 remote_end = 0 if log.config.remote_storage_enable else LONG_MAX
-            return max(log.log_start_offset, _new_start(log, loaded, now_ms, remote_end))
+            return max(log.log_start_offset, _new_start(log, loaded, expiry_ms, remote_end))
     return log.log_start_offset
 
 
-def _nothing_is_due(log: PartitionLog, now_ms: int) -> bool:
+def _nothing_is_due(log: PartitionLog, expiry_ms: int) -> bool:
     """Whether retention can skip this log, judged without opening it. The producers of an unopened log expire
     after its next use."""
     if log.loaded is not None:
@@ -86,8 +97,14 @@ def _nothing_is_due(log: PartitionLog, now_ms: int) -> bool:
         return True
     age_max, size_max = log.config.local_retention
     small = size_max < 0 or log.size_bytes <= size_max
-    young = age_max < 0 or (log.oldest_timestamp >= 0 and log.oldest_timestamp + age_max >= now_ms)
-    return small and young and not (log.config.remote_storage_enable and log.oldest_timestamp > now_ms)
+    young = age_max < 0 or (log.oldest_timestamp >= 0 and log.oldest_timestamp + age_max >= expiry_ms)
+    return (
+        small and young and not (log.config.remote_storage_enable and _is_future(log, log.oldest_timestamp))
+    )
+
+
+def _is_future(log: PartitionLog, time_ms: int) -> bool:
+    return time_ms > log.context.clock.now_ms()
 
 
 async def _learn_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
@@ -120,14 +137,14 @@ def _load_timestamps(context: LogContext, segments: Sequence[Segment], interval:
         segment.max_timestamp = max(segment.max_timestamp, -1)
 
 
-def _new_start(log: PartitionLog, loaded: LoadedLog, now_ms: int, bound: int) -> int:
+def _new_start(log: PartitionLog, loaded: LoadedLog, expiry_ms: int, bound: int) -> int:
     """Returns the log start offset after retention. Rolls the active segment if it has expired too."""
     age_max, size_max = log.config.local_retention
     excess = _committed_bytes(log, loaded) - size_max if size_max >= 0 else 0
     start, stays_remote = log.log_start_offset, log.config.remote_storage_enable and bound < LONG_MAX
     for number, segment in enumerate(loaded.segments):
         end = loaded.end_of(number, log.log_end_offset)
-        too_old = age_max >= 0 and _expired(log, segment, now_ms, stays_remote=stays_remote)
+        too_old = age_max >= 0 and _expired(log, segment, expiry_ms, stays_remote=stays_remote)
         too_much = size_max >= 0 and excess >= segment.end_position > 0
         if not (too_old or segment.end_position):
             # An empty segment is deleted only with a later one. Moving the log start for it alone would reset
@@ -140,7 +157,7 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, now_ms: int, bound: int) ->
             if not too_old or segment.end_position == 0:
                 break
             try:
-                log.writer.roll(now_ms)
+                log.writer.roll(log.context.clock.now_ms())
             except StorageFailed:
                 break
         if end > bound:  # A segment that was rolled above is uploaded now, and goes in a later pass.
@@ -160,11 +177,11 @@ def _committed_bytes(log: PartitionLog, loaded: LoadedLog) -> int:
     return log.size_bytes - sum(segment.end_position for segment in tail) + position
 
 
-def _expired(log: PartitionLog, segment: Segment, now_ms: int, *, stays_remote: bool) -> bool:
+def _expired(log: PartitionLog, segment: Segment, expiry_ms: int, *, stays_remote: bool) -> bool:
     time_ms = segment.max_timestamp
     if time_ms == UNKNOWN_TIMESTAMP:
         return False
-    if time_ms < 0 or (stays_remote and time_ms > now_ms):
+    if time_ms < 0 or (stays_remote and _is_future(log, time_ms)):
         if segment.written_position < segment.end_position:
             return False  # The file's time does not cover the queued batches.
         if segment is log.usable().active and not segment.end_position:
@@ -174,4 +191,4 @@ def _expired(log: PartitionLog, segment: Segment, now_ms: int, *, stays_remote: 
         except OSError as error:
             log.context.log_error(f"{log!r}: {error}")
             return False
-    return time_ms < now_ms - log.config.local_retention[0]
+    return time_ms < expiry_ms - log.config.local_retention[0]

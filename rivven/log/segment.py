@@ -121,6 +121,11 @@ class Segment:
         assert self.sealed is not UNREAD
         return 0 if self.sealed is None else FRAME_OVERHEAD_BYTES
 
+    def began_ms(self, now_ms: int) -> int:
+        """The time from which the next roll counts. One that a wrong clock has put in the future ends now."""
+        self.first_append_ms = min(self.first_append_ms, now_ms)
+        return self.first_append_ms
+
     def open(self, cache: FileCache) -> ByteSource:
         """The source of the segment's bytes. Raises OSError."""
         source = self.source

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from rivven.config.topic_settings import TopicConfig
+from rivven.core.ages import Ages
 from rivven.errors import RivvenError, StorageFailed
 from rivven.log import cut_files, partition_notes
 from rivven.log.aborted_files import aborted_path
@@ -77,6 +78,7 @@ class LoadedLog:
         "notes",
         "notes_saved",
         "positions",
+        "producer_ages",
         "producers",
         "replacing",
         "saved_recovery_point",
@@ -91,6 +93,7 @@ class LoadedLog:
     ) -> None:
         self.segments = segments
         self.producers = producers
+        self.producer_ages: Ages | None = None
         self.epochs = epochs
         self.unsaved_epochs: tuple[int, int] | None = None
         """The offset from which the epoch file may differ from `epochs`, and the newest epoch in that

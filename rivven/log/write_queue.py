@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
@@ -137,10 +138,19 @@ def write_all(context: LogContext, batches: list[Queued]) -> WriteFailed | None:
             if first.seal is not None:
                 for batch in group:
                     batch.written(context.frames)
+            if first.segment.max_timestamp < 0:
+                date_file(context, first.segment)
             done += len(group)
     except WriteFailed as failure:
         return failure
     return None
+
+
+def date_file(context: LogContext, segment: Segment) -> None:
+    """Retention judges a segment without timestamps by its file's time. A write takes that from the machine's
+    own clock, which may be wrong."""
+    with suppress(OSError):
+        context.files.set_modified_ms(segment.data.path, context.clock.now_ms())
 
 
 def _contiguous_group(batches: Sequence[Queued], start: int) -> list[Queued]:

@@ -49,7 +49,7 @@ from rivven.log.segment_index import index_paths, save_index
 from rivven.log.store import FullSegment, LoadedLog, LogStore
 from rivven.log.threads import Cancellable, on_worker
 from rivven.log.truncation import Cut, check_room_for_copy, cut_and_reopen, find_cut
-from rivven.log.write_queue import Queued, WriteFailed, WriteQueue, cut_back, finish_write
+from rivven.log.write_queue import Queued, WriteFailed, WriteQueue, cut_back, date_file, finish_write
 from rivven.records.batch import (
     CONTROL,
     LOG_APPEND_TIME,
@@ -95,7 +95,7 @@ class _Reopened(NamedTuple):
         with_retries(partial(self.cache.get, self.segment.data)).sync()
 
 
-_NO_ROOM = (None, None, 0, 0, 0)
+_NO_ROOM = (None, None, 0, 0, 0, 0)
 
 
 class LogWriter:
@@ -120,9 +120,9 @@ class LogWriter:
         self._context = store.context
         self._queue = WriteQueue(store.context, self)
         self._name = b""
-        self._room: tuple[Segment | None, TopicConfig | None, int, int, int] = _NO_ROOM
+        self._room: tuple[Segment | None, TopicConfig | None, int, int, int, int] = _NO_ROOM
         """What `_continues` has found: this plain segment, under this configuration, needs no roll up to this
-        position, up to this offset, and before this time.
+        position, up to this offset, and between these times.
         """
         self._flush_timer: Cancellable | None = None
         self._sync_target = 0
@@ -166,13 +166,13 @@ class LogWriter:
         _, length, _, _, _, attributes, delta, _, timestamp, producer_id, _, _, count = header
         marker = read_marker(batch, 0, header) if attributes & CONTROL else None
         config, segment, last, size = store.config, loaded.segments[-1], base + delta, length + 12
-        known, known_config, position_max, offset_max, roll_ms = self._room
+        known, known_config, position_max, offset_max, began_ms, roll_ms = self._room
         if not (
             segment is known
             and config is known_config
             and segment.end_position + size <= position_max
             and last <= offset_max
-            and now_ms < roll_ms
+            and began_ms <= now_ms < roll_ms
         ):
             segment, size = self._make_room(loaded, size, last, now_ms)
         queued = None
@@ -203,6 +203,8 @@ class LogWriter:
         loaded.touched = True
         if queued is None:
             segment.written_position = segment.end_position
+            if timestamp < 0:
+                date_file(context, segment)
             self._wrote(loaded, last + 1, count)
         else:
             queued.producer_id, queued.old_entry = producer_id, old
@@ -540,13 +542,14 @@ class LogWriter:
         age_max = config.segment_ms
         if config.max_compaction_lag_ms < age_max and "compact" in config.cleanup_policy:
             age_max = config.max_compaction_lag_ms  # the active segment is never compacted
-        if now_ms - segment.first_append_ms >= age_max:
+        began_ms = segment.began_ms(now_ms)
+        if now_ms - began_ms >= age_max:
             return False
         header = segment.sealed
         if header is None or not isinstance(header, SegmentHeader):
             if not config.encryption_enabled:
                 position_max = min(config.segment_bytes, position + segment.index_room)
-                self._room = segment, config, position_max, offset_max, segment.first_append_ms + age_max
+                self._room = segment, config, position_max, offset_max, began_ms, began_ms + age_max
             return not config.encryption_enabled
         keys = self._context.keys
         if not config.encryption_enabled or keys is None or segment.seals >= SEALS_MAX:

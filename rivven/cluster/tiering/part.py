@@ -202,19 +202,19 @@ class RemotePart:
                 all_local = offset >= log.log_start_offset and not log.config.remote_storage_enable
                 await self._save(None if all_local else offset)
 
-    async def delete_expired(self, now_ms: int) -> None:
+    async def delete_expired(self, expiry_ms: int) -> None:
         """Applies local retention, and sets `retention_due` for the leader's retention in the bucket."""
         self.retention_due = True
         async with self._lock:
             log = self._partition.log
             if not self.two_tiers:
-                await delete_expired(log, now_ms)
+                await delete_expired(log, expiry_ms)
                 return
             if self._saved is None and self.has_bucket and self.trusted_end > log.log_start_offset:
                 await self._save(log.log_start_offset)
             may_delete = self.has_bucket and self._saved is not None and self._partition.remote is self
             if log is self._partition.log:
-                await delete_expired(log, now_ms, self.trusted_end if may_delete else 0)
+                await delete_expired(log, expiry_ms, self.trusted_end if may_delete else 0)
 
     async def _save(self, offset: int | None) -> None:
         log, start = self._partition.log, None if offset is None else RemoteStart(offset, self.era)

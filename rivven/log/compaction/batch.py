@@ -9,6 +9,9 @@ while it is the last of a live producer or of the log. Records that do not parse
 
 Aborted records are removed at once. A marker stays while any batch of its transaction is left. After that it
 is treated like a tombstone, because a slow consumer may have read those batches.
+
+A wrong clock may have set a horizon. One that is more than delete.retention.ms away is set again, and none
+passes until its batch is that old.
 """
 
 from __future__ import annotations
@@ -34,20 +37,36 @@ from rivven.records.stored import with_true_timestamp
 HORIZON_MS_MAX = 2**62
 """A delete.retention.ms near the 64-bit limit must not overflow the field that holds the horizon."""
 
+SKEW_MS = 60_000
+"""A horizon may be this much later than the own clock would set it, because another node's clock has."""
+
 
 @dataclass(frozen=True, slots=True)
 class CleaningRules:
-    """The rules for every batch of a pass. `end_offset` is where the key map ends; later records stay."""
+    """The rules for every batch of a pass. `end_offset` is where the key map ends; later records stay.
+
+    `now_ms` is a time that has certainly been reached. If it is not `current` too, no horizon is set.
+    """
 
     key_map: KeyMap
     end_offset: int
     now_ms: int
     delete_retention_ms: int
     inflate_limit: int = field(default=INFLATE_BYTES_MAX)
+    current: bool = True
 
     @property
     def new_horizon(self) -> int:
         return min(self.now_ms + self.delete_retention_ms, HORIZON_MS_MAX)
+
+    def sets_horizon(self, header: BatchHeader) -> bool:
+        horizon = header.delete_horizon_ms
+        return self.current and (horizon is None or horizon > self.new_horizon + SKEW_MS)
+
+    def horizon_passed(self, header: BatchHeader) -> bool:
+        horizon = header.delete_horizon_ms
+        young = 0 <= self.now_ms - header.max_timestamp < self.delete_retention_ms - SKEW_MS
+        return horizon is not None and self.now_ms >= horizon and not young
 
 
 class Kept(Enum):
@@ -85,7 +104,7 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
     except RecordsUnreadable:
         return Cleaned(Kept.UNREADABLE)
     whole = header.last_offset < rules.end_offset
-    starts_horizon = chosen.tombstones and whole and header.delete_horizon_ms is None
+    starts_horizon = chosen.tombstones and whole and rules.sets_horizon(header)
     removed = header.record_count - chosen.kept
     if not removed and not starts_horizon:
         return _with_correct_header(batch, header)
@@ -107,8 +126,8 @@ def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, n
     """Compact a transaction marker. Its delete horizon starts in the first pass where it is not `needed`."""
     if needed or not header.is_transactional or header.base_offset >= rules.end_offset:
         return _UNCHANGED
-    if header.delete_horizon_ms is not None:
-        return Cleaned(Kept.DROPPED) if rules.now_ms >= header.delete_horizon_ms else _UNCHANGED
+    if not rules.sets_horizon(header):
+        return Cleaned(Kept.DROPPED) if rules.horizon_passed(header) else _UNCHANGED
     whole = _Chosen(bytearray([1]), 1, 0, False, 0)
     return Cleaned(Kept.REWRITTEN, _rewrite(header, batch_body(batch, 0, header), whole, rules.new_horizon))
 
@@ -133,8 +152,7 @@ class _Chosen(NamedTuple):
 
 
 def _choose(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
-    horizon = header.delete_horizon_ms
-    expired = horizon is not None and rules.now_ms >= horizon
+    expired = rules.horizon_passed(header)
     flags = bytearray(min(header.record_count, len(body)))  # A larger count cannot be right.
     kept = tombstones_expired = 0
     timestamp_delta_max = -(2**63)

@@ -65,6 +65,8 @@ class PassSettings:
     secret: bytes
     aborted: bytes = b""
     """The entries of the indexes of aborted transactions."""
+    current: bool = True
+    """False if `now_ms` has been reached, but the present time is in doubt."""
     inflate_limit: int = INFLATE_BYTES_MAX
 
 
@@ -132,6 +134,7 @@ class CompactionPass:
             now_ms=settings.now_ms,
             delete_retention_ms=settings.delete_retention_ms,
             inflate_limit=settings.inflate_limit,
+            current=settings.current,
         )
 
     def _mapped(self, end_offset: int, unreadable: int) -> MappedKeys:

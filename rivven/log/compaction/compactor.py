@@ -157,7 +157,7 @@ class Compactor:
         # The key is the log object, because a replica that is created again must start afresh.
         self._first_dirty: dict[CleanableLog, int] = {}
         self._uncleanable: set[CleanableLog] = set()
-        self._paused_until_ms: dict[CleanableLog, int] = {}
+        self._paused_until: dict[CleanableLog, float] = {}
         self.totals = CompactionTotals()
 
     async def run(self) -> None:
@@ -221,7 +221,7 @@ class Compactor:
                 self._slow_topics.add(log.topic_id)
                 _log.info("compaction of %s takes long, and begins again in the other worker", view.directory)
                 return False
-            self._paused_until_ms[log] = self._clock.now_ms() + FAILURE_PAUSE_MS
+            self._pause(log)
             self.totals.failures += 1
             _log.error("compaction of %s failed and will be tried again: %s", view.directory, error)
         return False
@@ -231,48 +231,51 @@ class Compactor:
             return None
         now = self._clock.monotonic()
         self._gives_way_until = {topic: end for topic, end in self._gives_way_until.items() if end > now}
-        now_ms = self._clock.now_ms()
+        expiry_ms = self._clock.expiry_ms()
         best: tuple[tuple[float, bool, float], CleanableLog] | None = None
         present: set[CleanableLog] = set()
         async for log in pausing(self._logs()):
             key = (log.topic_id, log.partition)
             present.add(log)
-            if log in self._uncleanable or key in self._claims or self._paused_until_ms.get(log, 0) > now_ms:
+            if log in self._uncleanable or key in self._claims or self._paused_until.get(log, now) > now:
                 continue
-            view = self._view(log, now_ms) if self._lane_of(log.topic_id) is lane else None
+            view = self._view(log) if self._lane_of(log.topic_id) is lane else None
             if view is None or not view.segments:
                 continue
-            plan = plan_cleaning(view, await self._first_dirty_offset(log, view.directory), now_ms)
+            plan = plan_cleaning(view, await self._first_dirty_offset(log, view.directory), expiry_ms)
             if plan is not None:
                 rank = -self._gives_way_until.get(log.topic_id, now), plan.urgent, plan.dirty_ratio
                 if best is None or rank > best[0]:
                     best = rank, log
         self._forget_all_but(present)
-        return None if best is None else self._claimed(best[1], now_ms)
+        return None if best is None else self._claimed(best[1], expiry_ms)
 
     def _claimed(
-        self, log: CleanableLog, now_ms: int
+        self, log: CleanableLog, expiry_ms: int
     ) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
         """Claim the partition and plan again, because its segments may have been replaced meanwhile."""
         key = (log.topic_id, log.partition)
-        view = None if key in self._claims else self._view(log, now_ms)
-        plan = None if view is None else plan_cleaning(view, self._first_dirty.get(log, 0), now_ms)
+        view = None if key in self._claims else self._view(log)
+        plan = None if view is None else plan_cleaning(view, self._first_dirty.get(log, 0), expiry_ms)
         if view is None or plan is None:
             return None
         self._claims.add(key)
         return log, view, plan
 
-    def _view(self, log: CleanableLog, now_ms: int) -> CleanableView | None:
+    def _view(self, log: CleanableLog) -> CleanableView | None:
         try:
-            return log.cleanable(now_ms)
+            return log.cleanable(self._clock.now_ms())
         # The log has already reported why it could not be opened or rolled.
         except (OSError, RivvenError) as error:
             _log.debug("%s-%d cannot be compacted now: %s", log.topic_id, log.partition, error)
-            self._paused_until_ms[log] = now_ms + FAILURE_PAUSE_MS
+            self._pause(log)
             return None
 
+    def _pause(self, log: CleanableLog) -> None:
+        self._paused_until[log] = self._clock.monotonic() + FAILURE_PAUSE_MS / 1000
+
     def _forget_all_but(self, present: set[CleanableLog]) -> None:
-        for state in (self._first_dirty, self._paused_until_ms):
+        for state in (self._first_dirty, self._paused_until):
             for log in state.keys() - present:
                 del state[log]
         self._uncleanable &= present
@@ -336,13 +339,15 @@ class Compactor:
         aborted: bytes,
     ) -> int:
         """Build the key map in the worker process, and return the offset up to which it reaches."""
+        now_ms, expiry_ms = self._clock.now_ms(), self._clock.expiry_ms()
         settings = (
-            self._clock.now_ms(),
+            expiry_ms,
             view.config.delete_retention_ms,
             self.dedupe_buffer_bytes,
             dict(view.producer_last_offsets),
             secrets.token_bytes(32),
             aborted,
+            now_ms <= expiry_ms,
         )
         end_offset, keys, unreadable = await lane.workers.run(
             "compaction_begin",

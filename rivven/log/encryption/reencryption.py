@@ -99,7 +99,7 @@ class ReencryptionTotals:
 class _Pause(NamedTuple):
     """The pause of a partition after a failure."""
 
-    until_ms: int
+    until: float
     length_ms: int
     reason: str
 
@@ -208,14 +208,14 @@ class Reencryptor:
         if not log.online:
             return f"partition {log.partition} is offline: {log.offline_reason}"
         paused = self._paused.get(log.key)
-        if paused is not None and paused.until_ms > self._clock.now_ms():
+        if paused is not None and paused.until > self._clock.monotonic():
             return f"partition {log.partition}: {paused.reason}"
         damage = self._damaged.get(log.key)
         return f"partition {log.partition}: {damage}" if damage else ""
 
     def _pause_after(self, before: _Pause | None, reason: str) -> _Pause:
         length = FAILURE_PAUSE_MS if before is None else min(2 * before.length_ms, FAILURE_PAUSE_MS_MAX)
-        return _Pause(self._clock.now_ms() + length, length, reason)
+        return _Pause(self._clock.monotonic() + length / 1000, length, reason)
 
     async def _survey(self, topic_id: UUID, progress: ReencryptionProgress) -> bool:
         """Count the progress. Return whether nothing is left and every partition could be checked."""

@@ -165,3 +165,31 @@ def test_a_header_that_names_a_wrong_time_is_put_right(end: int) -> None:
     patch_max_timestamp(batch, -1)
     cleaned = clean(batch, rules({}, end=end))
     assert cleaned == Cleaned(Kept.REWRITTEN, three())
+
+
+DAY = 86_400_000
+
+
+def horizon_from(now: int, *, timestamp: int = 10 * DAY) -> bytearray:
+    """A tombstone whose horizon a pass has set when its clock showed `now`."""
+    batch = clean(build_batch([Record(10, timestamp, b"a", None)]), rules({}, now=now, retention=DAY)).batch
+    assert batch is not None
+    return batch
+
+
+def test_a_horizon_from_a_clock_that_was_ahead_is_set_again() -> None:
+    batch = clean(horizon_from(400 * DAY), rules({}, now=11 * DAY, retention=DAY)).batch
+    assert batch is not None and parse_header(batch).delete_horizon_ms == 12 * DAY
+    assert [record.timestamp for record in read_records(batch, 0, parse_header(batch))] == [10 * DAY]
+
+
+def test_a_horizon_from_a_clock_that_was_behind_spares_a_young_tombstone() -> None:
+    batch = horizon_from(2 * DAY)
+    assert clean(batch, rules({}, now=10 * DAY + DAY // 2, retention=DAY)).kept is Kept.UNCHANGED
+    assert clean(batch, rules({}, now=11 * DAY, retention=DAY)).kept is Kept.DROPPED
+
+
+def test_no_horizon_is_set_while_the_time_is_in_doubt() -> None:
+    doubted = CleaningRules(KeyMap(1 << 16, b"s"), 1000, 0, DAY, current=False)
+    for batch in (build_batch([Record(10, DAY, b"a", None)]), horizon_from(10 * DAY)):
+        assert clean(batch, doubted).kept is Kept.UNCHANGED
