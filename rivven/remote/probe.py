@@ -106,5 +106,5 @@ class BucketProbe:
             raise NoConditions("the server has replaced an object in spite of If-Match")
         if (await bucket.get(key, 1, 3)).data != b"eco":
             raise Altered(f"{key} does not hold what was just written")
-        old = self._clock.now_ms() - LEFTOVER_MS
+        old = self._clock.expiry_ms() - LEFTOVER_MS
         await bucket.delete([key, *(each.key for each in listed if each.modified_ms < old)])

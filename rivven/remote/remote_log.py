@@ -263,7 +263,7 @@ class RemoteLog(HeadWriter):
             committed = max(head.end, log.committed_end)
             local = await bytes_from(log, head.end) - await bytes_from(log, committed)
         excess = head.size + local - config.retention_bytes
-        before_ms = self.store.clock.now_ms() - config.retention_ms
+        before_ms = self.store.clock.expiry_ms() - config.retention_ms
 
         async def expired(piece: Piece) -> bool:
             if config.retention_bytes >= 0 and excess >= piece.size:

@@ -23,6 +23,7 @@ FOLDERS_LEVEL = 6
 
 SECOND_SWEEP_MS = 3600 * 1000
 """A write of a former leader may arrive after the first sweep, so a second one follows this much later."""
+SKEW_MS = 60_000
 
 
 class UseFolder(Struct, frozen=True):
@@ -53,7 +54,8 @@ class FolderGivenUp(Struct, frozen=True):
     swept_ms: int = 0
 
     def due(self, now_ms: int) -> bool:
-        return not self.swept_ms or now_ms - self.swept_ms >= SECOND_SWEEP_MS
+        """Whether a reported sweep counts. The sweeper measures the wait after a date in the future."""
+        return not self.swept_ms or not -SKEW_MS < now_ms - self.swept_ms < SECOND_SWEEP_MS
 
 
 class FolderGone(Struct, frozen=True):

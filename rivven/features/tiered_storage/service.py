@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -31,7 +32,7 @@ from rivven.log.retention import retained_start
 from rivven.log.threads import on_worker
 from rivven.remote.archive import Archive
 from rivven.remote.bucket import BucketError
-from rivven.remote.head_writer import SWEEP_INTERVAL_MS, Fenced
+from rivven.remote.head_writer import Fenced
 from rivven.remote.remote_log import RemoteLog
 from rivven.remote.sealing import NoKeys, PieceKeys
 from rivven.remote.store import NotWritable, RemoteStore
@@ -57,7 +58,7 @@ class LedPart:
     __slots__ = (
         "compacted_end",
         "failures",
-        "flushed_ms",
+        "flushed_at",
         "part",
         "partition",
         "problem",
@@ -82,8 +83,8 @@ class LedPart:
         self.retry_at = 0.0
         self.problem = ""
         """The error message of the last attempt, or "" after a success."""
-        self.flushed_ms = 0
-        """With a backup: the time up to which all stable records are in the bucket. Initially 0."""
+        self.flushed_at = -math.inf
+        """With a backup: the monotonic time up to which all stable records are in the bucket."""
 
 
 class Tiering:
@@ -108,7 +109,7 @@ class Tiering:
         self.keys_of: Callable[[Partition], PieceKeys] = lambda _partition: NoKeys()
         self.flush_ms: int | None = None
         """With a backup: the interval at which partly filled pieces are uploaded."""
-        self._stop_ms = 0
+        self._stop_at = -math.inf
         """The time at which the shutdown last asked for a flush, or 0 before the shutdown."""
 
     def start(self) -> None:
@@ -124,12 +125,12 @@ class Tiering:
 
         From now on, a partition that this node leaves without a leader keeps uploading.
         """
-        self._stop_ms = self._clock.now_ms() + 1
+        self._stop_at = self._clock.monotonic() + 0.001
         for led in self.led.values():
             led.retry_at = 0.0
         # A node that has just started is not writable yet, and has no fault.
         while self._store.writable or not self._store.faults.open:
-            waiting = [led for led in self.led.values() if led.flushed_ms < self._stop_ms and _behind(led)]
+            waiting = [led for led in self.led.values() if led.flushed_at < self._stop_at and _behind(led)]
             if not waiting:
                 return
             async for led in pausing(waiting, 256):
@@ -166,7 +167,7 @@ class Tiering:
     def _is_current(self, led: LedPart) -> bool:
         partition, remote = led.partition, led.remote
         same = partition.remote is led.part and partition.log is remote.log
-        if self._stop_ms and partition.row is not None and partition.row.leader < 0:
+        if self._stop_at > -math.inf and partition.row is not None and partition.row.leader < 0:
             return same and partition.online  # The log is truncated only under a new leader.
         return same and partition.leader_epoch == remote.epoch and self._is_elected(partition)
 
@@ -186,9 +187,9 @@ class Tiering:
             return False
 
     def _flush_due(self, led: LedPart) -> bool:
-        if led.flushed_ms < self._stop_ms:
+        if led.flushed_at < self._stop_at:
             return True
-        return self.flush_ms is not None and abs(self._clock.now_ms() - led.flushed_ms) >= self.flush_ms
+        return self.flush_ms is not None and self._clock.monotonic() - led.flushed_at >= self.flush_ms / 1000
 
     # -- work ------------------------------------------------------------------------------------------------
 
@@ -281,7 +282,7 @@ class Tiering:
 
     async def _keep_up(self, led: LedPart) -> None:
         part, remote, log = led.part, led.remote, led.remote.log
-        began_ms, flush = self._clock.now_ms(), self._flush_due(led)
+        began, flush = self._clock.monotonic(), self._flush_due(led)
         goal = 0
         if flush and remote.end < log.log_end_offset:
             log.usable()
@@ -297,7 +298,7 @@ class Tiering:
         if flush and remote.start < part.saved_start:  # Else a restore would revive deleted records.
             await remote.advance_start(part.saved_start)
         if flush and remote.end >= goal:
-            led.flushed_ms = began_ms
+            led.flushed_at = began
 
     async def _upload(self, led: LedPart, *, flush: bool) -> bool:
         remote = led.remote
@@ -315,14 +316,14 @@ class Tiering:
             await led.part.follow_start(start)
 
     async def _expire(self, led: LedPart) -> None:
-        remote, log, now_ms = led.remote, led.remote.log, self._clock.now_ms()
+        remote, log = led.remote, led.remote.log
         led.part.retention_due = False  # After a failure, uploads continue until the next retention pass.
         await remote.expire()
         # With uploads disabled, local segments expire by ordinary retention.
         if log.config.deletes and not _copies(led) and remote.start >= remote.end:
-            await remote.advance_start(await retained_start(log, now_ms, LONG_MAX))
+            await remote.advance_start(await retained_start(log, self._clock.expiry_ms(), LONG_MAX))
         await self._follow_head(led)
-        daily = now_ms - remote.head.swept_ms >= SWEEP_INTERVAL_MS
+        daily = remote.day_is_over()
         if daily and log.config.compacted and not led.part.two_tiers and remote.size_bytes > log.size_bytes:
             await remote.replace_from_log()
         with suppress(BucketError):  # Already reported. Uploads do not need the permission to delete.

@@ -11,6 +11,7 @@ from uuid import UUID
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.remote_folders import NoteSweep, RemoteFolders, UseFolder
 from rivven.cluster.metadata.service import MetadataService
+from rivven.core.ages import Ages
 from rivven.errors import RivvenError
 from rivven.remote.manifest import HEAD_NAME, topic_folder
 from rivven.remote.store import RemoteStore
@@ -38,6 +39,7 @@ class Sweeper:
         self._metadata = metadata
         self._in_charge = in_charge
         self._survey_at = 0.0
+        self._ages = Ages(store.clock)
         self.needed: Callable[[UUID, int], Awaitable[bool]] | None = None
         """With a backup: returns whether the folder of a topic and era must be kept until it is replaced."""
 
@@ -59,8 +61,11 @@ class Sweeper:
 
     async def _sweep(self, seen: set[tuple[UUID, int]]) -> None:
         store, image = self._store, self._metadata.image
-        for key, folder in list(self._folders.given_up.items()):
-            if key in seen and folder.due(store.clock.now_ms()):
+        folders = dict(self._folders.given_up)
+        ages = self._ages.of((folder.swept_ms for folder in folders.values()), store.clock.expiry_ms())
+        for key, folder in folders.items():
+            waited = folder.due(folder.swept_ms + max(0, ages[folder.swept_ms]))
+            if key in seen and waited and folder.due(store.clock.now_ms()):
                 if self.needed is not None and await self.needed(*key):
                     continue
                 # A cluster that was restored from this one may still have the topic.

@@ -29,7 +29,6 @@ SEEDS = seeds(3)
 def _days_take_seconds(monkeypatch):
     monkeypatch.setattr("rivven.remote.head_writer.DELETE_DELAY_SECONDS", 2)
     monkeypatch.setattr("rivven.remote.head_writer.SWEEP_INTERVAL_MS", 3000)
-    monkeypatch.setattr("rivven.features.tiered_storage.service.SWEEP_INTERVAL_MS", 3000)
     monkeypatch.setattr("rivven.remote.extents.EXTENT_BYTES", 3000)
     monkeypatch.setattr("rivven.remote.cache.OVERHEAD_BYTES", 1000)
     monkeypatch.setattr("rivven.remote.cache.IN_USE_SECONDS", 0.03)

@@ -32,17 +32,11 @@ from rivven.remote.store import OWNER_KEY, OwnerMark, RemoteStore
 
 GRACE_MS: Final = 5_000
 """A restore watches the heartbeats for two heartbeat periods plus this grace time."""
-LONG_SILENT_MS: Final = 3_600_000
-"""A heartbeat this old is ignored: no clock skew explains such an age."""
 
 
-async def writing_nodes(bucket: Bucket, contents: Contents, now_ms: int) -> list[int]:
+async def writing_nodes(bucket: Bucket, contents: Contents) -> list[int]:
     """Returns the nodes that still write the backup. Clocks may differ, so it watches for new heartbeats."""
-    recent = {
-        key: beat
-        for key, beat in contents.heartbeats.items()
-        if not beat.stopped and now_ms - beat.taken_ms < LONG_SILENT_MS
-    }
+    recent = {key: beat for key, beat in contents.heartbeats.items() if not beat.stopped}
     watch_ms = max((2 * beat.period_ms + GRACE_MS for beat in recent.values()), default=0)
     for _ in range(0, watch_ms, 500):
         await asyncio.sleep(0.5)

@@ -135,7 +135,7 @@ async def _check_unwritten(store: RemoteStore, contents: objects.Contents, gener
             raise StartFailed(
                 reason, "make sure that the old cluster is gone, and use --force", ExitCode.CLUSTER
             )
-    if nodes := await writing_nodes(store.bucket, contents, store.clock.now_ms()):
+    if nodes := await writing_nodes(store.bucket, contents):
         reason = f"the prefix is still being written, by node {', '.join(map(str, nodes))}"
         raise StartFailed(reason, "stop the old cluster; --force fences it instead", ExitCode.CLUSTER)
 

@@ -42,8 +42,8 @@ from rivven.remote.store import RemoteStore
 
 PERIOD_SECONDS_MAX: Final = 10.0
 """The longest time between two heartbeats, and between a change of the metadata and its upload."""
-CLEANING_MS: Final = 600_000
-RENEWAL_MS: Final = 3_600_000
+CLEANING_SECONDS: Final = 600
+RENEWAL_SECONDS: Final = 3_600
 """The interval at which unchanged objects are uploaded again, in case they were deleted or altered."""
 NAMED_MAX: Final = 10
 """The most partitions that the shutdown warning lists as not uploaded."""
@@ -93,8 +93,8 @@ class BackupWriter:
         self._changed_index = metadata.index
         self._earlier_ms: int | None = None
         self._saved_ms = 0
-        self._renewed_ms = self._now_ms()
-        self._cleaned: tuple[object, int] = None, 0
+        self._renewed_at = store.clock.monotonic()
+        self._cleaned: tuple[object, float] = None, 0
         self.complete_ms = 0
         """The time up to which this node's backup is complete, or 0 while that is unknown."""
         metadata.on_commit(self._committed)
@@ -165,8 +165,8 @@ class BackupWriter:
             await self._claim()
             if self._earlier_ms is None:
                 self._earlier_ms = (await objects.read_contents(self._store.bucket)).complete_ms
-            if abs(began_ms - self._renewed_ms) >= RENEWAL_MS:
-                self._renewed_ms, self._uploaded, self._changes = began_ms, None, self._changes + 1
+            if (now := self._store.clock.monotonic()) - self._renewed_at >= RENEWAL_SECONDS:
+                self._renewed_at, self._uploaded, self._changes = now, None, self._changes + 1
             await self.upload(with_metadata=True, stopping=stopped)
             self._saved_ms = began_ms if self._saved_changes == self._changes else self._saved_ms
             self._store.faults.clear(_SUBJECT)
@@ -322,9 +322,9 @@ class BackupWriter:
 
     async def _clean(self) -> None:
         """Deletes backup objects of earlier generations and former members, except keys still needed."""
-        image, now_ms = self._metadata.image, self._now_ms()
+        image, now = self._metadata.image, self._store.clock.monotonic()
         members = {node.member for node in image.nodes.by_id.values()} or {0}
-        if members == self._cleaned[0] and now_ms - self._cleaned[1] < CLEANING_MS:
+        if members == self._cleaned[0] and now - self._cleaned[1] < CLEANING_SECONDS:
             return
         with self._store.reporting("reading the backup"):
             contents = await objects.read_contents(self._store.bucket)
@@ -351,4 +351,4 @@ class BackupWriter:
         labels = {**contents.snapshots, **contents.stores, **contents.heartbeats}
         gone = [key for key, label in labels.items() if label.generation <= self._generation]
         await self._store.delete([key for key in gone if key not in kept])
-        self._cleaned = members, now_ms
+        self._cleaned = members, now
