@@ -21,6 +21,7 @@ from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
 from rivven.audit.sinks import Opened, SinkBroken, SinkFailed
 from rivven.audit.tail import Numbered, Tail, read_first, read_tail
 from rivven.clock import Clock
+from rivven.core.ages import Ages
 from rivven.log.files import File, Files
 from rivven.log.reserve import Ahead
 
@@ -52,6 +53,7 @@ class FileSink:
         self._directory, self._name = posixpath.split(path)
         self._directory = self._directory or "."
         self._clock = clock
+        self._ages = Ages(clock)
         self._rules = rules
         self._file: File | None = None
         self._size = 0
@@ -214,7 +216,10 @@ class FileSink:
         if self._size + coming > self._rules.bytes_max:
             return True
         age = self._rules.age_ms_max
-        return age is not None and self._clock.now_ms() - self._began_ms > age
+        if age is None:
+            return False
+        # A rotation may push the oldest file out, so it needs a certain age too.
+        return self._ages.of([self._began_ms], self._clock.expiry_ms())[self._began_ms] > age
 
     def _rotate(self) -> Sequence[AuditEvent]:
         if not self._synced:
@@ -261,13 +266,16 @@ class FileSink:
         if rules.keep_files_max is not None:
             count = max(0, len(firsts) - rules.keep_files_max)
         if rules.keep_ms_max is not None:
-            limit = self._clock.now_ms() - rules.keep_ms_max
-            # A file's last line is older than the first of the next one.
-            while count + 1 < len(firsts):
-                following = firsts[count + 1]
-                if following is None or _milliseconds(following) >= limit:
+            now_ms, limit, latest = self._clock.now_ms(), self._clock.expiry_ms() - rules.keep_ms_max, 0
+            # A file's lines are older than the first of every later one. A date in the future, or before that
+            # of an earlier file, comes from a wrong clock and proves nothing.
+            for index, first in enumerate(firsts):
+                if first is None and index > count:
                     break
-                count += 1
+                if first is not None and latest <= _milliseconds(first) <= now_ms:
+                    if (latest := _milliseconds(first)) >= limit:
+                        break
+                    count = max(count, index)
         return count
 
     def _first_of(self, name: str) -> Numbered | None:

@@ -157,12 +157,16 @@ class Keks:
         await self._topic_keys.forget(topic_id)
 
 
-def due(described: Mapping[str, Sequence[KekInfo]], days: int, now_ms: int) -> list[str]:
+def due(
+    described: Mapping[str, Sequence[KekInfo]], days: int, now_ms: int, ages: Mapping[int, int] | None = None
+) -> list[str]:
     """The names whose current KEK is older than `days`. A KEK whose age the provider does not know is never
-    due."""
+    due. `ages` has the ages of dates that a wrong clock may have written."""
     return [
         name
         for name, infos in described.items()
         for info in infos
-        if info.current and info.created_ms is not None and now_ms - info.created_ms >= days * DAY_MS
+        if info.current
+        and info.created_ms is not None
+        and (ages or {}).get(info.created_ms, now_ms - info.created_ms) >= days * DAY_MS
     ]

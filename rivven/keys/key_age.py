@@ -16,6 +16,7 @@ from typing import Final
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
+from rivven.core.ages import Ages
 from rivven.errors import RivvenError
 from rivven.keys.keks import Keks, due
 from rivven.keys.operations import KeysBusy, Rewrapped, Rotated
@@ -46,6 +47,7 @@ class KeyAge:
         self._keks = keks
         self._trail = trail
         self._clock = clock
+        self._ages = Ages(clock)
         self._days = days
         self._exclusive = exclusive
         self._rewrap = rewrap
@@ -72,9 +74,13 @@ class KeyAge:
             return []
         described, problems = await self._keks.described_singly()
         described = {name: infos for name, infos in described.items() if own.get(name, self._days)}
-        now_ms = self._clock.now_ms()
+        now_ms = self._clock.now_ms()  # A rotation destroys nothing.
+        dates = (info.created_ms for infos in described.values() for info in infos)
+        ages = self._ages.of((date for date in dates if date is not None), now_ms)
         names = [
-            name for name in described if due({name: described[name]}, own.get(name, self._days), now_ms)
+            name
+            for name in described
+            if due({name: described[name]}, own.get(name, self._days), now_ms, ages)
         ]
         made = []
         if names or self._keks.behind(described):  # An earlier rotation may lack its rewrap.

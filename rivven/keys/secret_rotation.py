@@ -158,7 +158,7 @@ class SecretRotation:
     def _used(self) -> set[str]:
         """Returns the ids of the hash keys that valid token secrets still use."""
         # In a cluster, the clock of one node must not decide that everybody's tokens have expired.
-        now_ms = self._clock.now_ms() if self._sharing is None else 0
+        now_ms = self._clock.expiry_ms() if self._sharing is None else 0
         return {
             secret.key_id
             for token in self._tokens()

@@ -17,6 +17,9 @@ EXPIRY_HEADER = "rivven-expires-ms"
 SMALL_BYTES, SMALL_RECORDS = 64 << 10, 32
 """Up to these sizes, reading records inline is faster than a round trip to a worker process."""
 
+SKEW_MS = 60_000
+"""The TTL of an entry that is dated further ahead counts from when it is read."""
+
 _WORD = 0xFFFF_FFFF
 _MULTIPLIER = 0x5BD1E995
 
@@ -58,7 +61,7 @@ def is_small(data: bytes) -> bool:
 
 
 def cache_keys(
-    data: bytes, start: int, aborted: list[tuple[int, int]], ttl_ms: int | None
+    data: bytes, start: int, aborted: list[tuple[int, int]], ttl_ms: int | None, now_ms: int = INT64_MAX
 ) -> tuple[list[tuple[bytes, int, int]], int]:
     """Returns (digest, offset, expiry) of each key from `start` on, oldest first, and the next offset.
 
@@ -72,18 +75,21 @@ def cache_keys(
             inflated += 100 + len(record.key or b"") + len(record.value or b"")
             if record.key is not None and record.offset >= start:
                 found.pop(digest := digest_of(record.key), None)
-                found[digest] = digest, record.offset, _expiry(record, ttl_ms)
+                found[digest] = digest, record.offset, _expiry(record, ttl_ms, now_ms)
         if inflated >= STEP_BYTES:
             following = header.last_offset + 1
             break
     return list(found.values()), following
 
 
-def _expiry(record: Record, ttl_ms: int | None) -> int:
+def _expiry(record: Record, ttl_ms: int | None, now_ms: int) -> int:
     if record.value is None:
         return 0
     latest = INT64_MAX if ttl_ms is None else record.timestamp + ttl_ms
-    return max(0, min(latest, INT64_MAX, *_stated(record)))
+    expiry_ms = max(0, min(latest, INT64_MAX, *_stated(record)))
+    if now_ms + SKEW_MS < record.timestamp < expiry_ms:  # A wrong clock has dated it.
+        return expiry_ms - (record.timestamp - now_ms)
+    return expiry_ms
 
 
 def _stated(record: Record) -> Iterator[int]:

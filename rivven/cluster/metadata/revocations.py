@@ -82,6 +82,8 @@ class Revoke(Struct, frozen=True):
     """Command: from now on the credential is refused. Its reply is the stored `Revocation`."""
 
     revocation: Revocation
+    expiry_ms: int | None = None
+    """The sender's reading of that name. No entry is forgotten by a later time."""
 
 
 class TakeBack(Struct, frozen=True):
@@ -193,7 +195,8 @@ class Revocations:
             return (RevocationsDropped((command.id,)),), self.by_id[command.id]
         entry = command.revocation
         _check(entry)
-        expired = self._past(image.of(Tokens), now_ms, entry.key)
+        reached_ms = now_ms if command.expiry_ms is None else min(now_ms, command.expiry_ms)
+        expired = self._past(image.of(Tokens), reached_ms, entry.key)
         if entry.id not in self.by_id and len(self) - len(expired) >= REVOCATIONS_MAX:
             reason = f"there can be at most {REVOCATIONS_MAX} revocations"
             raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)

@@ -11,6 +11,8 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
+from msgspec.structs import replace
+
 from rivven.clock import Clock
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import (
@@ -22,6 +24,9 @@ from rivven.cluster.metadata.commands import (
 )
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.revocations import Revoke
+from rivven.cluster.metadata.tenants.realms import InRealm
+from rivven.cluster.metadata.tokens import IssueToken
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topics import Topic
@@ -34,6 +39,9 @@ from rivven.machine.runner import Runner
 
 PRODUCER_IDS_PER_BLOCK = 1_000
 """Ids reserved at a time, as Kafka: one journal write per thousand producers."""
+
+EXPIRY_LEVEL = 9
+"""From this level on, every node understands the field `expiry_ms` of commands."""
 
 NULL_UUID = uuid.UUID(int=0)
 
@@ -164,7 +172,17 @@ class MetadataService:
             refused: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
             refused.set_exception(DiskFull())
             return refused
-        return self._runner.submit(command)
+        return self._runner.submit(self._with_expiry(command))
+
+    def _with_expiry(self, command: Any) -> Any:
+        """These commands also drop expired entries for good, which the controller's date must not decide."""
+        if isinstance(command, InRealm):
+            return replace(command, command=self._with_expiry(command.command))
+        if isinstance(command, IssueToken | Revoke):
+            nodes = self.image.nodes
+            if not nodes.by_id or nodes.level >= EXPIRY_LEVEL:
+                return replace(command, expiry_ms=self._clock.expiry_ms())
+        return command
 
     async def _timed(self, commit: asyncio.Future[Any]) -> Any:
         began = self._clock.monotonic()

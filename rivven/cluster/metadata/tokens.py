@@ -82,6 +82,8 @@ class IssueToken(Struct, frozen=True):
     namespace: str = ""
     namespace_number: int = 0
     consent: Consent | None = None
+    expiry_ms: int | None = None
+    """The sender's reading of that name. No token is forgotten by a later time."""
 
 
 class RenewToken(Struct, frozen=True):
@@ -222,7 +224,7 @@ class Tokens:
             raise RivvenError(
                 f"an owner can have at most {TOKENS_PER_OWNER_MAX} valid tokens", ErrorCode.POLICY_VIOLATION
             )
-        forgotten = self._forgettable(now_ms)
+        forgotten = self._forgettable(now_ms if command.expiry_ms is None else min(now_ms, command.expiry_ms))
         if len(self._tokens) - len(forgotten) >= TOKENS_MAX:
             raise RivvenError(f"there can be at most {TOKENS_MAX} tokens", ErrorCode.POLICY_VIOLATION)
         end = now_ms + command.lifetime_ms

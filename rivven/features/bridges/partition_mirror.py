@@ -52,6 +52,8 @@ from rivven.records.validation import INLINE_INFLATED_MAX
 LEAP_MAX = 2**42
 """The largest offset gap that a mirror skips. Each 2**31 offsets cost an empty segment for a while."""
 LEAPS_PER_ANSWER = 16
+SKEW_MS = 60_000
+"""How far the clocks of two leaders of a mirror may differ."""
 TRAILING_MS = 60_000
 """The lag that an uninterrupted mirror may always have, however short delete.retention.ms is."""
 RETRY_SECONDS, RETRY_SECONDS_MAX = 0.1, 5.0
@@ -451,14 +453,19 @@ class PartitionCopy:
     @property
     def _saved_level_ms(self) -> int:
         mirror, found = self.mirror, self._checkpoint
-        return max(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
+        return self._latest(mirror.created_ms if mirror else 0, found.caught_up_ms if found else 0)
+
+    def _latest(self, *dates_ms: int) -> int:
+        """A date in the future comes from a wrong clock, and does not prove that the mirror was level."""
+        limit_ms = self._context.clock.now_ms() + SKEW_MS
+        return max((date_ms for date_ms in dates_ms if date_ms <= limit_ms), default=0)
 
     def _check_outdated(self, offset: int) -> None:
         """Raises CannotMirror if a compacted mirror has lagged for longer than delete.retention.ms, because
         the source may then have removed tombstones or markers that the mirror lacks.
         """
         config = self.partition.log.config
-        behind_ms = self._context.clock.now_ms() - max(self._level_ms, self._saved_level_ms)
+        behind_ms = self._context.clock.now_ms() - self._latest(self._level_ms, self._saved_level_ms)
         allowed_ms = max(config.delete_retention_ms, 0 if self._interrupted else TRAILING_MS)
         if config.compacted and behind_ms > allowed_ms:
             raise CannotMirror(
@@ -480,7 +487,7 @@ class PartitionCopy:
         if end >= source_end:
             self._level_ms, self._interrupted = now_ms, False
         if end >= self._goal[0]:
-            self._level_ms, self._goal = max(self._level_ms, self._goal[1]), (source_end, now_ms)
+            self._level_ms, self._goal = self._latest(self._level_ms, self._goal[1]), (source_end, now_ms)
 
     @property
     def checkpoint_due(self) -> MirrorCheckpoint | None:

@@ -32,6 +32,9 @@ IDLE_SECONDS = 600
 RETRY_SECONDS = 60
 """The age after which an index that evicted keys is rebuilt on a miss, because memory may be free by then."""
 
+LEAP_MS = 1000
+"""An index is built anew once the clock has been set by this much, because it lacks what seemed expired."""
+
 
 def ttl_of(config: TopicConfig) -> int | None:
     """Returns a cache topic's maximum TTL in ms, which is its retention, or None if unlimited."""
@@ -41,11 +44,11 @@ def ttl_of(config: TopicConfig) -> int | None:
 class _Index:
     """The keys of one partition's records below the offset `end`, oldest first."""
 
-    def __init__(self, owner: Hashable, made_for: tuple[int, int | None], now_ms: int) -> None:
+    def __init__(self, owner: Hashable, made_for: tuple[int, int | None], clock: Clock) -> None:
         self.owner = owner
         self.made_for = made_for
         """The leader epoch and TTL for which the index is valid. A new epoch may have truncated the log."""
-        self.made_ms = now_ms
+        self.made_ms, self.made_at = clock.now_ms(), clock.monotonic()
         self.end = 0
         self.places: dict[bytes, int] = {}
         """By key digest: offset and expiry packed into one integer, which takes less memory than a tuple."""
@@ -53,6 +56,9 @@ class _Index:
         self.lacks_until_ms = 0
         """The latest expiry among the keys that were evicted for lack of memory."""
         self.lacking = ""
+
+    def outlived_a_leap(self, clock: Clock) -> bool:
+        return abs(clock.now_ms() - self.made_ms - 1000 * (clock.monotonic() - self.made_at)) > LEAP_MS
 
 
 class _Slot:
@@ -121,7 +127,7 @@ class CacheIndexes:
         index = await self._caught_up(slot, handle, partition)
         now_ms = self._clock.now_ms()
         if digest not in index.places and index.lacks_until_ms > now_ms:
-            if now_ms - index.made_ms < RETRY_SECONDS * 1000:
+            if self._clock.monotonic() - index.made_at < RETRY_SECONDS:
                 raise RivvenError(
                     f"the cache has more keys than {index.lacking} allows, so only the newest can be found",
                     ErrorCode.POLICY_VIOLATION,
@@ -134,10 +140,10 @@ class CacheIndexes:
     async def _caught_up(self, slot: _Slot, handle: TopicHandle, partition: Partition) -> _Index:
         ttl_ms, end = ttl_of(partition.log.config), partition.last_stable_offset
         made_for = partition.leader_epoch, ttl_ms
-        if (index := slot.index) is None or index.made_for != made_for:
+        if (index := slot.index) is None or index.made_for != made_for or index.outlived_a_leap(self._clock):
             self._empty(slot)
             owner = tenant_of(realm_of(handle.name)) or (handle.name,)
-            index = slot.index = _Index(owner, made_for, self._clock.now_ms())
+            index = slot.index = _Index(owner, made_for, self._clock)
             if ttl_ms is not None and ttl_ms < index.made_ms:
                 first = await handle.offset_for_timestamp(partition, index.made_ms - ttl_ms, end)
                 index.end = end if first is None else first[0]
@@ -148,7 +154,8 @@ class CacheIndexes:
             if not size:
                 break
             data = b"".join(buffers)
-            job = data, start, [(each.first_offset, each.producer_id) for each in aborted or ()], ttl_ms
+            spans = [(each.first_offset, each.producer_id) for each in aborted or ()]
+            job = data, start, spans, ttl_ms, self._clock.now_ms()
             workers = self._handles.workers
             found, following = cache_keys(*job) if is_small(data) else await workers.run("cache_keys", *job)
             await self._add(index, handle.name, found)

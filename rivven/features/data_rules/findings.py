@@ -22,43 +22,43 @@ class RecentFindings:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._shares = Ledger()
-        self._by_writer: dict[Principal, dict[tuple[str, Finding], tuple[int, int]]] = {}
-        """By producer, then by (topic, finding): the count and the last time, oldest first."""
-        self._swept_ms = 0
+        self._by_writer: dict[Principal, dict[tuple[str, Finding], tuple[int, int, float]]] = {}
+        """By producer, then by (topic, finding): count, last date and monotonic time, oldest first."""
+        self._swept_at = clock.monotonic()
 
     def add(self, writer: Principal, topic: str, findings: Mapping[Finding, int]) -> None:
-        now_ms = self._clock.now_ms()
-        if now_ms - self._swept_ms >= 60_000:
-            self._sweep(now_ms)
+        now_ms, now = self._clock.now_ms(), self._clock.monotonic()
+        if now - self._swept_at >= 60:
+            self._sweep(now)
         own = self._by_writer.pop(writer, {})
         for finding, count in findings.items():
-            before, _ = own.pop((topic, finding), (0, 0))
+            before, *_ = own.pop((topic, finding), (0, 0, 0))
             if not before and self._shares.fits(writer, 1, FINDINGS_KEPT_MAX):
                 self._shares.add(writer)
             elif not before and own:
                 del own[next(iter(own))]
             elif not before:
                 continue
-            own[topic, finding] = before + count, now_ms
+            own[topic, finding] = before + count, now_ms, now
         if own:
             self._by_writer[writer] = own
 
     def of(self, prefix: str) -> list[dict[str, object]]:
         """Returns the findings in the namespace with this prefix, or in the root, with stored topic names."""
-        self._sweep(self._clock.now_ms())
+        self._sweep(self._clock.monotonic())
         return [
             dict(
                 finding._asdict(), topic=topic, principal=principal_text(writer), count=count, last_ms=last_ms
             )
             for writer, own in self._by_writer.items()
-            for (topic, finding), (count, last_ms) in own.items()
+            for (topic, finding), (count, last_ms, _) in own.items()
             if topic.startswith(prefix) and (prefix or not realm_of(topic))
         ]
 
-    def _sweep(self, now_ms: int) -> None:
-        self._swept_ms = now_ms
+    def _sweep(self, now: float) -> None:
+        self._swept_at = now
         for writer, own in list(self._by_writer.items()):
-            for key in [key for key, (_, last_ms) in own.items() if now_ms - last_ms >= KEPT_MS]:
+            for key in [key for key, (_, _, last_at) in own.items() if now - last_at >= KEPT_MS / 1000]:
                 del own[key]
                 self._shares.add(writer, -1)
             if not own:

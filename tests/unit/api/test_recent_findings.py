@@ -12,7 +12,7 @@ def found(field):
 
 
 def test_a_flood_of_fields_pushes_out_only_its_writers_own_and_all_expire():
-    clock = SimpleNamespace(now_ms=lambda: 0)
+    clock = SimpleNamespace(now_ms=lambda: 0, monotonic=lambda: 0)
     recent = RecentFindings(clock)
     recent.add(Principal("User", "quiet"), "orders", found("/early"))
     for number in range(2 * FINDINGS_KEPT_MAX):
@@ -22,5 +22,5 @@ def test_a_flood_of_fields_pushes_out_only_its_writers_own_and_all_expire():
     counts = {row["field"]: row["count"] for row in recent.of("")}
     assert len(counts) < FINDINGS_KEPT_MAX and "/0" not in counts
     assert (counts["/early"], counts["/late"], counts[f"/{number}"]) == (2, 1, 1)
-    clock.now_ms = lambda: KEPT_MS
+    clock.monotonic = lambda: KEPT_MS / 1000
     assert recent.of("") == []

@@ -52,6 +52,9 @@ class MovedClock:
     def now_ms(self) -> int:
         return self.at_ms + self._off_ms
 
+    def expiry_ms(self) -> int:
+        return min(self.at_ms, self.now_ms())
+
     def monotonic(self) -> float:
         return self.at_ms / 1000
 

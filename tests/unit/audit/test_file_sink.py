@@ -194,3 +194,22 @@ async def test_a_failed_fsync_is_final() -> None:
     with pytest.raises(AuditUnavailable):
         await write(world)
     assert "could not be synced" in world.trail.queues[0].failure
+
+
+@pytest.mark.parametrize("wrong_ms", [400 * DAY, -400 * DAY])
+async def test_a_wrong_clock_neither_hastens_retention_nor_stops_it(wrong_ms: int) -> None:
+    world = await file_world(rules=FileRules(bytes_max=600, keep_ms_max=10 * DAY))
+    world.trail.sign_with(KEY.sign, "key")
+    await write(world, 3)
+    true_ms = world.clock.ms
+    world.clock.expiry_ms = lambda: min(true_ms, world.clock.ms)
+    for world.clock.ms in (true_ms + wrong_ms, true_ms):
+        for _ in range(5):
+            await write(world)
+    assert json.loads(all_lines(world.files)[0])["sequence"] == 0
+    written = len(all_lines(world.files))
+    del world.clock.expiry_ms
+    for _ in range(30):
+        world.clock.ms += DAY
+        await write(world)
+    assert json.loads(all_lines(world.files)[0])["sequence"] > written

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from rivven.cluster.metadata.revocations import Revocation, Revocations, Revoke
 from rivven.cluster.metadata.token_records import TokenOrigin
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
@@ -123,3 +124,18 @@ def test_who_may_manage_tokens_at_all(
     principal: Principal, credential: Credential, scope: tuple[str, ...] | None, may: bool
 ) -> None:
     assert may_manage_tokens(Subject(principal, HOST, scope=scope), credential) is may
+
+
+async def test_a_clock_that_leaps_ahead_drops_no_token_and_no_revocation(world: TokenWorld) -> None:
+    async def revoke(serial: str) -> None:
+        ends_ms = world.clock.now_ms() + HOUR
+        await world.metadata.submit(Revoke(Revocation("jwt-id", serial, forget_after_ms=ends_ms)))
+
+    _, new = await world.issue()
+    await revoke("first")
+    world.clock.set_by(10_000 * HOUR)
+    await world.issue()
+    await revoke("second")
+    world.clock.set_by(-10_000 * HOUR)
+    assert isinstance(verify(world, new), Authenticated)
+    assert len(world.metadata.image.of(Revocations)) == 2

@@ -10,5 +10,8 @@ class HandClock:
     def now_ms(self) -> int:
         return int(self.seconds * 1000)
 
+    def expiry_ms(self) -> int:
+        return self.now_ms()
+
     def monotonic(self) -> float:
         return self.seconds

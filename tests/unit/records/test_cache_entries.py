@@ -23,3 +23,9 @@ def test_the_last_record_of_a_key_counts():
     pairs = [(b"early", b"v"), (b"a", b"v"), (b"b", b"v"), (None, b"v"), (b"a", None)]
     batch = bytes(build_batch([Record(n, 0, *pair) for n, pair in enumerate(pairs)]))
     assert cache_keys(batch, 1, [], 10) == ([(digest_of(b"b"), 2, 10), (digest_of(b"a"), 4, 0)], 5)
+
+
+def test_an_entry_from_a_clock_that_was_ahead_lives_no_longer_than_its_ttl():
+    batch = bytes(build_batch([Record(0, 10**9, b"a", b"v", [(EXPIRY_HEADER, b"%d" % (10**9 + 300))])]))
+    for ttl_ms, expiry_ms in ((None, 5300), (100, 5100)):
+        assert cache_keys(batch, 0, [], ttl_ms, 5000)[0] == [(digest_of(b"a"), 0, expiry_ms)]

@@ -42,6 +42,9 @@ class StillClock:
     def now_ms(self) -> int:
         return self.at_ms
 
+    def expiry_ms(self) -> int:
+        return self.now_ms()
+
     def monotonic(self) -> float:
         return self.seconds
 
