@@ -177,10 +177,11 @@ class Cluster:
         metadata = make_metadata(self._config, self._storage, self._clock, self._tasks, log)
         log.forwarded = self._audit_forwarded
         await log.start()
-        self.membership = NodeMembership(
+        self.membership = membership = NodeMembership(
             self._settings, file, self._roster, self.handshaker, log, self.links, self._clock, self._failed
         )
-        await self.membership.catch_up()
+        metadata.disk_is_full = lambda: self._storage.is_full() and not membership.controller_has_room
+        await membership.catch_up()
         return metadata
 
     async def _open_member_file(self) -> MemberFile:

@@ -99,6 +99,12 @@ class NodeMembership:
     def controller(self) -> int:
         return self._log.leader
 
+    @property
+    def controller_has_room(self) -> bool:
+        """Whether another node is the controller, and its disk is known to have room. Only voters know."""
+        heard = self._heartbeats.heard.get(self.controller)
+        return self.controller != self.node_id and heard is not None and not heard.heartbeat.disk_full
+
     async def quorum(self) -> Quorum:
         if self.controller in (self.node_id, -1):
             return self._own_quorum()

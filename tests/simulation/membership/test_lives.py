@@ -472,6 +472,7 @@ async def test_a_controller_with_a_full_disk_hands_over_but_not_to_another_full_
     fill(first), fill(second)
     await world.until(lambda: world.leader is third, "the handover", 10)
     term = third.log.member.term
+    await world.until(lambda: first.membership.controller_has_room, "new topics through the full node")
     fill(third)
     for _ in range(5):  # Room that comes and goes attracts nothing.
         await world.wait(4)
@@ -479,6 +480,7 @@ async def test_a_controller_with_a_full_disk_hands_over_but_not_to_another_full_
         await world.wait(4)
         fill(first)
     assert world.leader is third and third.log.member.term == term
+    assert not first.membership.controller_has_room
     fill(second, False)
     await world.until(lambda: world.leader is second, "the handover", 20)
     await world.create(second)
