@@ -79,6 +79,7 @@ SERIES = [
     ("simulation/quorum/test_quorum_simulation.py", CLUSTER, 500, 10_000),
     ("simulation/quotas/test_rate_sharing.py", "rights", 500, 5_000),
     ("simulation/replication/test_fetch_costs.py", f"api {CLUSTER} groups", 50, 500),
+    ("simulation/replication/test_full_disks.py", f"app {CLUSTER}", 100, 1_000),
     ("simulation/replication/test_paused_coordinators.py", f"{CLUSTER} groups shards", 100, 1_000),
     ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log", 100, 1_000),
     ("simulation/replication/test_rules.py", CLUSTER, 10_000, 100_000),

@@ -145,7 +145,7 @@ def test_the_secret_is_rotated_and_all_nodes_restart(site):
     assert seen == [[old], [old, new], [new, old], [new]]
     (site.directory / "secret-a").unlink()
     site.types(*section("Restart all nodes"))
-    assert "at level 8" in site.types(*section("Upgrade"))
+    assert "at level 9" in site.types(*section("Upgrade"))
     site.check_records()
 
 

@@ -1,15 +1,18 @@
 """kill -9 at each step of a deletion, a restore and a purge; a filling disk; and the loss of all disks."""
 
+import os
 import sys
 from contextlib import suppress
 
 import pytest
 
+from rivven.log.checkpoint import ENDS_NAME
 from tests.conformance.client import Client
-from tests.conformance.test_deleted_topics import GRACE, deleted, files_of
+from tests.conformance.test_deleted_topics import ENCRYPTED, GRACE, deleted, files_of
 from tests.features.tiered_storage import backups, tiered
 from tests.features.tiered_storage.conftest import seaweed as seaweed
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import admin_of, api_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.durability, pytest.mark.timeout(300)]
@@ -114,36 +117,90 @@ def test_a_purge_is_finished_by_the_next_start(broker, step):
     assert not list(backups.key_store(broker).rglob(f"*{topic_id}*"))
 
 
-def test_a_filling_disk_gives_up_the_oldest_and_time_the_rest(tmp_path):
-    """The disk counts as filling for as long as the file `scarce` exists, which the first purge removes."""
-    broker, scarce = ShippedBroker(tmp_path, settings=GRACE), tmp_path / "scarce"
-    broker.make_first_credential()
-    broker.program = tmp_path / "patched"
-    broker.program.write_text(f"""#!{sys.executable}
+SCARCE = """
 import os
 from rivven.app.storage import Storage
 async def space(self):
-    if os.path.exists({str(scarce)!r}):
-        os.remove({str(scarce)!r})
-        return 1 << 40, 1 << 20
-    return 1 << 40, 1 << 39
+    return 1 << 20, 0 if os.path.exists("scarce") else 1 << 39
 Storage.space = space
+"""
+"""While the file `scarce` exists, the disk counts as filling, and a purge matters from about 10 KB on."""
+
+LARGE = os.urandom(20_000)
+
+
+def test_a_filling_disk_gives_up_what_matters_and_time_the_rest(tmp_path):
+    broker, scarce = ShippedBroker(tmp_path, settings=GRACE), tmp_path / "scarce"
+    broker.make_first_credential()
+    broker.program = tmp_path / "patched"
+    broker.program.write_text(
+        f"#!{sys.executable}{SCARCE}from rivven_cli.entry import main\nraise SystemExit(main())"
+    )
+    broker.program.chmod(0o700)
+    try:
+        with Client(broker.start().connection()) as client:
+            (small, _), (large, large_id) = deleted(client, b"1"), deleted(client, LARGE)
+        scarce.touch()
+        broker.until(lambda: broker.logs("had the last copy") and not files_of(broker, large_id))
+        assert f"the deleted topic {large} " in broker.logged()
+        broker.stop()
+        broker.change(broker=GRACE | {"delete.topic.grace.ms": 1})
+        with Client(broker.start().connection()) as client:
+            _, brief = deleted(client, b"3")
+        broker.until(lambda: not files_of(broker, brief))
+        assert [each["topic"] for each in api_of(broker).listing("/v1/deleted-topics")] == [small]
+    finally:
+        broker.end()
+
+
+@pytest.mark.cluster
+def test_a_filling_disk_in_a_cluster_gives_up_only_its_own_replica(tmp_path):
+    cluster = ShippedCluster(tmp_path, settings=GRACE, extra=ENCRYPTED)
+    cluster.patch(2, SCARCE)
+    with cluster:
+        cluster.create_topic(name="sales", replicas=[[2, 1, 3]])
+        tiered.produce(cluster.connection(), "sales", [LARGE])
+        with cluster.client(1) as client:
+            topic_id = client.topic_id("sales")
+            assert client.delete_topic("sales") == 0
+        (cluster[2].directory / "scarce").touch()
+        cluster.until(lambda: cluster[2].logs("can still be restored") and not files_of(cluster[2], topic_id))
+        cluster[2].kill()
+        cluster.start(2)
+        cluster.until(lambda: api_of(cluster[1]).get("/v1/cluster")["whole"])
+        assert not files_of(cluster[2], topic_id)
+        with admin_of(cluster[1]) as admin:
+            admin.restore_topic("sales")
+        cluster.until(lambda: [len(row.isr_nodes) for row in cluster.partitions("sales")] == [3])
+        cluster[1].stop()
+        assert cluster.leader("sales") == 2
+        with cluster.client(2) as client:
+            assert cluster.until(lambda: client.values("sales")) == [LARGE]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs /proc")
+def test_a_sync_that_fails_in_the_background_takes_the_directory_offline(tmp_path):
+    """No request waits for the sync of the durable ends."""
+    broker = ShippedBroker(tmp_path)
+    broker.make_first_credential()
+    broker.program = tmp_path / "patched"
+    broker.program.write_text(f"""#!{sys.executable}
+import errno, os
+def fdatasync(fd, real=os.fdatasync):
+    if os.path.exists("armed") and os.readlink(f"/proc/self/fd/{{fd}}").endswith("{ENDS_NAME}"):
+        raise OSError(errno.ENOSPC, "No space left on device")
+    real(fd)
+os.fdatasync = fdatasync
 from rivven_cli.entry import main
 raise SystemExit(main())
 """)
     broker.program.chmod(0o700)
     try:
         with Client(broker.start().connection()) as client:
-            (oldest, oldest_id), (newer, _) = deleted(client, b"1"), deleted(client, b"2")
-        scarce.touch()
-        broker.until(lambda: broker.logs("is filling") and not files_of(broker, oldest_id))
-        assert f"the deleted topic {oldest} " in broker.logged()
-        broker.stop()
-        broker.change(broker=GRACE | {"delete.topic.grace.ms": 1})
-        with Client(broker.start().connection()) as client:
-            _, brief = deleted(client, b"3")
-        broker.until(lambda: not files_of(broker, brief))
-        assert [each["topic"] for each in api_of(broker).listing("/v1/deleted-topics")] == [newer]
+            name = client.create_topic()
+            (tmp_path / "armed").touch()
+            client.produced(name, b"stored")
+        broker.until(lambda: broker.logs("the data directory is offline until restart"))
     finally:
         broker.end()
 

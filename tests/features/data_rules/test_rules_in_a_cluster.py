@@ -78,5 +78,5 @@ def test_rules_and_the_right_to_unmask_wait_for_the_last_older_node(tmp_path):
         older.program = RIVVEN
         older.restart()
         cluster.until(lambda: "rivven cluster upgrade" in rivven_as(newer, None, *role).stderr)
-        cluster.until(lambda: "level 8" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout)
+        cluster.until(lambda: "level 9" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout)
         assert [rivven_as(newer, None, *words).returncode for words in (apply, role)] == [0, 0]

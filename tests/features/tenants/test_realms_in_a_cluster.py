@@ -42,11 +42,11 @@ def test_tenants_wait_for_the_last_older_node(tmp_path):
         assert api_of(newer).get(path("tenants"))["items"] == []
         older.program = RIVVEN
         older.restart()
-        cluster.until(lambda: "level 8" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout)
+        cluster.until(lambda: "level 9" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout)
         make_tenant(newer, "acme")
         late = cluster.add(3)
         late.program = released
-        assert "the cluster is at level 8" in refusal(late)
+        assert "the cluster is at level 9" in refusal(late)
 
 
 def test_every_node_changes_tenants_and_counts_stay_exact(tmp_path):
