@@ -48,6 +48,6 @@ def first_offset(broker, topic):
 def typed(broker, line, code=0):
     """What the command prints, or with `code=None` what it complains of."""
     login = broker.connection().librdkafka_file(broker.directory / "client.properties")
-    done = execute([RIVVEN, "--command-config", login, "--admin-url", broker.admin_url, *line.split()])
+    done = execute([RIVVEN, "--command-config", login, "--admin-url", broker.admin_url(), *line.split()])
     assert bool(done.returncode) == (code is None), done
     return done.stderr if code is None else done.stdout
