@@ -144,8 +144,19 @@ async def test_a_wrong_clock_is_named(nodes: Nodes) -> None:
         with pytest.raises(Incompatible, match=f"the clock of node 1 is {words}"):
             await one.ask(2)
         await two.reports(words)
+        assert two.clock.offset_ms(1) == pytest.approx(one.ahead_ms, abs=60_000)
     one.ahead_ms = 4 * 60_000
     assert await one.ask(2) == b"ping"
+
+
+async def test_a_node_that_has_the_agreed_time_or_a_right_clock_may_connect(nodes: Nodes) -> None:
+    two = nodes.start(2)
+    true_ms, day_ms = two.now_ms(), 86_400_000
+    for node_id, own_ms, agreed_ms in ((1, day_ms, 0), (3, 0, day_ms)):
+        node = nodes.start(node_id)
+        node.ahead_ms, node.clock.others = own_ms, lambda: (7, 8)
+        node.clock.note_majority(true_ms + agreed_ms)
+        assert await node.ask(2) == b"ping"
 
 
 async def test_versions_must_overlap(nodes: Nodes) -> None:
