@@ -184,6 +184,10 @@ def _local_starts(session: CliSession, name: str) -> dict[int, int]:
     return {part["partition"]: part["local"] for part in found["partitions"]}
 
 
+def _count_or_auto(context: click.Context, option: click.Parameter, text: str | None) -> int | str | None:
+    return text if text in (None, "auto") else click.IntRange(1)(text, option, context)
+
+
 @topic.command("alter")
 @click.argument("name", shell_complete=topics)
 @click.option(
@@ -200,9 +204,9 @@ def _local_starts(session: CliSession, name: str) -> dict[int, int]:
     "--replication-factor",
     "-r",
     "replicas",
-    type=click.IntRange(1),
+    callback=_count_or_auto,
     metavar="N",
-    help="Replicas of each partition, in a cluster.",
+    help="Replicas of each partition, in a cluster. With auto, an internal topic follows the voters again.",
 )
 @dry_run_option
 @output_option
@@ -212,7 +216,7 @@ def alter(
     name: str,
     settings: tuple[str, ...],
     removed: tuple[str, ...],
-    replicas: int | None,
+    replicas: int | str | None,
     dry_run: bool,
     output: str,
 ) -> None:
@@ -237,7 +241,7 @@ def alter(
     done(output, f"topic {name} changed", {"topic": name, "set": changes, "unset": list(removed)})
 
 
-def _alter_replicas(session: CliSession, name: str, replicas: int, dry_run: bool, output: str) -> None:
+def _alter_replicas(session: CliSession, name: str, replicas: int | str, dry_run: bool, output: str) -> None:
     from rivven_client.admin import path
 
     body = {"replicas": replicas, "dry_run": dry_run}
@@ -246,6 +250,8 @@ def _alter_replicas(session: CliSession, name: str, replicas: int, dry_run: bool
         show_rows(output, moves, ("partition", "before", "after"))
         return
     message = f"{len(moves)} partitions of {name} change their replicas; see `rivven cluster status --wait`"
+    if replicas == "auto":
+        message = f"the replicas of {name} follow the number of voters; see `rivven cluster status --wait`"
     done(output, message, {"topic": name, "replicas": replicas, "moves": moves})
 
 

@@ -11,7 +11,6 @@ from typing import Final
 
 from rivven.api.fetch_sessions import SESSIONS_MAX
 from rivven.api.topic_partitions import PARTITIONS_PER_ANSWER_MAX
-from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS
 from rivven.cluster.metadata.config_entries import ConfigEntry, ConfigSource, Synonym
 from rivven.config.models import Config
 from rivven.config.settings import Setting, SettingKind, SettingValue
@@ -110,7 +109,7 @@ def _of_this_broker(config: Config, node_id: int, listeners: Sequence[Listener])
 
 def _of_replication(config: Config) -> Iterator[Fact]:
     clustered = config.cluster is not None
-    copies = DEFAULT_REPLICAS if clustered else 1
+    copies = 1 if config.cluster is None else config.cluster.voters
     selector = "org.apache.kafka.common.replica.RackAwareReplicaSelector" if clustered else None
     yield (
         "auto.leader.rebalance.enable",

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from tests.cluster.workload import SPREAD, Workload, roles, three_racks
+from tests.shipped.cluster import ShippedCluster
 from tests.shipped.file_systems import failing_ext4, fill, small_ext4
+from tests.shipped.tenants import rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(480)]
 
@@ -66,6 +69,31 @@ def goes_on_with(load, others):
         load.cluster.until(lambda: client.try_create_topic("meanwhile").error_code in (0, 36), "a new topic")
 
 
+def status(node):
+    return json.loads(rivven_as(node, None, "cluster", "status", "-o", "json", check=True).stdout)
+
+
+def is_named(asked, node_id, disk):
+    """Whether the status blames the node's disk, and not the network."""
+    found = status(asked)
+    [node] = [node for node in found["nodes"] if node["id"] == node_id]
+    advice = str(found["advice"])
+    blamed = f"the disk of node {node_id} {'hangs' if disk == 'hanging' else 'is slow'}" in advice
+    return node["disk"] == disk and blamed and "network" not in advice and "start it" not in advice
+
+
+def test_the_status_names_a_slow_disk_and_a_hanging_one(tmp_path):
+    cluster = ShippedCluster(tmp_path, 2)
+    cluster.patch(2, SLOW_SYNCS)
+    with cluster:
+        delay = cluster[2].directory / "delay"
+        for seconds, disk in (("0.2", "slow"), ("inf", "hanging")):
+            delay.write_text(seconds)
+            cluster.until(lambda disk=disk: is_named(cluster[1], 2, disk), f"a {disk} disk")
+        assert not status(cluster[1])["whole"]
+        delay.unlink()
+
+
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("role", ROLES)
 def test_a_node_with_a_full_disk_steps_aside_and_returns_by_itself(tmp_path, java, role):
@@ -92,8 +120,14 @@ def test_a_slow_disk_is_waited_for_and_a_hanging_one_is_left_out(tmp_path, role)
         delay = node.directory / "delay"
         delay.write_text("0.2")
         load.wait_for_producers()
+        node_id = next(key for key in cluster.nodes if key not in others)
+        cluster.until(lambda: is_named(cluster[others[0]], node_id, "slow"), "the status to name the disk")
         delay.write_text("inf")
         goes_on_with(load, others)
+        for asked in cluster.nodes.values():
+            cluster.until(
+                lambda asked=asked: is_named(asked, node_id, "hanging"), "each node to name the disk"
+            )
         delay.unlink()
         load.check()
         assert node.running

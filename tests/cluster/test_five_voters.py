@@ -1,17 +1,20 @@
 """Five voters lose two under librdkafka, aiokafka and a consumer group, and then one too many."""
 
+import json
+import re
+
 import pytest
-from confluent_kafka import KafkaError
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.cluster.workload import Workload, roles
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.command import RIVVEN, execute
+from tests.shipped.tenants import rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 NODES = [1, 2, 3, 4, 5]
-OFFSETS = "__consumer_offsets"
+OFFSETS, TRANSACTIONS = "__consumer_offsets", "__transaction_state"
 
 
 def refusal_of_new_topic(cluster, name, seconds):
@@ -25,18 +28,59 @@ def topics_at(cluster, node):
     return {topic.name for topic in cluster.metadata(node).topics}
 
 
-def give_the_offsets_five_replicas(cluster):
-    """As the manual says. With three, the two lost nodes may leave a group only one."""
-    cluster.until(lambda: cluster.partitions(OFFSETS), "the topic of the groups")
-    cluster.wait_whole()
-    connection = cluster.connection()
-    file = connection.librdkafka_file(cluster.directory / "client.properties")
-    where = ["--admin-url", cluster[1].admin_url(), "--command-config", str(file)]
-    done = execute([RIVVEN, *where, "topic", "alter", OFFSETS, "--replication-factor", "5"])
-    assert done.returncode == 0, done.stderr
-    cluster.until(
-        lambda: all(len(row.isr_nodes) == 5 for row in cluster.partitions(OFFSETS)), "five replicas"
-    )
+def typed(cluster, *words, check=True):
+    return rivven_as(cluster[cluster.running[0]], None, *words, check=check)
+
+
+def status(cluster, *options):
+    return json.loads(typed(cluster, "cluster", "status", *options, "-o", "json").stdout)
+
+
+def internal_replicas(cluster):
+    topics = (topic for topic in cluster.metadata().topics if topic.is_internal)
+    return {topic.name: {len(row.replica_nodes) for row in topic.partitions} for topic in topics}
+
+
+def transact(cluster, topic, count):
+    """Commits offsets in transactions, with so many ids that they have several coordinators."""
+    for number in range(count):
+        producer = Producer(cluster.connection().librdkafka() | {"transactional.id": f"job-{number}"})
+        consumer = Consumer(cluster.connection().librdkafka() | {"group.id": f"group-{number}"})
+        producer.init_transactions(120)
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction(
+            [TopicPartition(topic, 0, 1)], consumer.consumer_group_metadata(), 120
+        )
+        producer.commit_transaction(120)
+        consumer.close()
+
+
+@pytest.mark.timeout(600)
+def test_internal_topics_follow_five_voters_unless_the_operator_sets_their_replicas(tmp_path):
+    with ShippedCluster(tmp_path, 5, cluster={"voters": 5}) as cluster:
+        cluster.create_topic(name="orders")
+        transact(cluster, "orders", 1)
+        found = status(cluster, "--wait")
+        assert (found["bears_losses"], found["bear_fewer"]["names"]) == (2, ["orders"])
+        replicas = internal_replicas(cluster)
+        assert replicas.keys() >= {OFFSETS, TRANSACTIONS} and all(each == {5} for each in replicas.values())
+
+        typed(cluster, "topic", "alter", OFFSETS, "--replication-factor", "3")
+        table = typed(cluster, "cluster", "status", "--wait").stdout
+        assert re.search(rf"bears_losses: +2\ntopics_that_bear_fewer: +2 .*{OFFSETS}", table), table
+        assert internal_replicas(cluster)[OFFSETS] == {3}
+        assert "own topics" in typed(cluster, "topic", "alter", "orders", "-r", "auto", check=False).stderr
+        typed(cluster, "topic", "alter", OFFSETS, "--replication-factor", "auto")
+        assert status(cluster, "--wait")["bear_fewer"]["names"] == ["orders"]
+
+        for node in roles(cluster)[:2]:
+            cluster[node].kill()
+        transact(cluster, "orders", 4)
+        cluster.until(lambda: status(cluster)["bears_losses"] == 0, "the status to count the losses")
+        cluster.start()
+        status(cluster, "--wait")
+        typed(cluster, "cluster", "shrink", "--to", "3", "--yes")
+        assert all(each == {3} for each in internal_replicas(cluster).values())
 
 
 @pytest.mark.timeout(900)
@@ -46,7 +90,7 @@ def test_five_voters_work_without_two_and_change_nothing_without_three(tmp_path)
     )
     with cluster, Workload(cluster, replicas=[NODES[turn:] + NODES[:turn] for turn in range(5)]) as load:
         cluster.until(lambda: cluster.voters() == NODES, "five voters")
-        give_the_offsets_five_replicas(cluster)
+        status(cluster, "--wait")
         load.burst()
         for node in roles(cluster)[:2]:
             cluster[node].kill()

@@ -1,5 +1,5 @@
-"""The controller's background duties: fencing silent nodes, choosing voters, emptying drained nodes, raising
-internal topics to three replicas, and electing preferred leaders.
+"""The controller's background duties: fencing silent nodes, choosing voters, emptying drained nodes, fitting
+internal topics to the voters, and electing preferred leaders.
 
 The supervisor keeps only timestamps in memory, so a new controller takes over from the metadata image.
 """
@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
+from copy import copy
 from typing import Any
 
 from msgspec.structs import replace
@@ -20,10 +22,30 @@ from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.voters import choose_voters
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
-from rivven.cluster.metadata.nodes import Node, node_of
-from rivven.cluster.metadata.partition_state import PartitionRow, without
-from rivven.cluster.metadata.placement import ElectLeaders, FenceNode, PartitionId, Reassign, SettleRows
-from rivven.cluster.metadata.topics import BrokerConfigsChanged, Topic, TopicConfigsChanged, Topics
+from rivven.cluster.metadata.balance import fewer
+from rivven.cluster.metadata.internal_replicas import (
+    copies_of,
+    fitted_minimum,
+    follows_voters,
+    internal_copies,
+)
+from rivven.cluster.metadata.nodes import Node, Nodes, node_of
+from rivven.cluster.metadata.partition_state import PartitionRow
+from rivven.cluster.metadata.placement import (
+    ElectLeaders,
+    FenceNode,
+    FitMinimums,
+    PartitionId,
+    Reassign,
+    SettleRows,
+)
+from rivven.cluster.metadata.topics import (
+    BrokerConfigs,
+    BrokerConfigsChanged,
+    Topic,
+    TopicConfigsChanged,
+    Topics,
+)
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.tasks import Tasks
@@ -253,32 +275,36 @@ class Supervisor:
     async def _move_replicas(self) -> None:
         image = self._log.committed.image
         nodes, topics = image.nodes, image.of(Topics)
-        if (version := max(nodes.version, topics.version)) == self._planned_version:
+        version = max(nodes.version, topics.version, image.of(BrokerConfigs).version)
+        if version == self._planned_version:
             return
-        self._planned_version = version
+        self._planned_version, nodes = version, copy(nodes)  # The nodes may change while the plan pauses.
         assigner = Assigner(nodes, topics.replica_counts, topics.first_counts)
+        everything, copies = list(topics.by_id.values()), internal_copies(nodes, self._config.voters)
+        internal = [topic for topic in everything if topic.internal]
+        following = {topic.topic_id async for topic in pausing(internal) if follows_voters(topic)}
+        unfit = [topic.topic_id async for topic in pausing(internal) if fitted_minimum(image, topic)]
         moves: dict[PartitionId, tuple[int, ...]] = {}
-        if len(nodes.machines(nodes.alive - nodes.draining)) >= DEFAULT_REPLICAS:
-            async for partition, row in _rows([topic for topic in topics.by_id.values() if topic.internal]):
-                if len(row.replicas) < DEFAULT_REPLICAS and not row.moving:
-                    target, turn = (
-                        assigner.filled(row.replicas, DEFAULT_REPLICAS),
-                        partition[1] % DEFAULT_REPLICAS,
-                    )
-                    moves[partition] = target[turn:] + target[:turn]
+        kept = Counter[int]()
+        async for partition, row in _rows(internal):
+            wanted = copies_of(row, copies, follows=partition[0] in following)
+            if target := _resized(nodes, assigner, row, wanted, partition[1], kept):
+                moves[partition] = target
         if any(topics.replica_counts[node] for node in nodes.draining):
-            everything = list(topics.by_id.values())
             room = MOVES_AT_ONCE - sum(
                 [not nodes.draining.isdisjoint(row.removing) async for _, row in _rows(everything)]
             )
             async for partition, row in _rows(everything):
-                kept = without(row.replicas, nodes.draining)
-                if room > 0 and kept != row.replicas and not row.moving and row.leader >= 0:
-                    target = assigner.off_drained(row.replicas)
-                    if len(target) == len(row.replicas):  # Otherwise no node can take the replica.
+                leaves = not nodes.draining.isdisjoint(row.replicas)
+                if room > 0 and leaves and not row.moving and row.leader >= 0:
+                    target, count = assigner.off_drained(row.replicas), len(row.replicas)
+                    needed = min(count, copies) if partition[0] in following else count
+                    if len(target) >= needed:  # Otherwise no node can take the replica.
                         moves[partition], room = target, room - 1
         if moves:
-            await self._log.runner.submit(Reassign(tuple(moves.items())))
+            await self._log.runner.submit(Reassign(tuple(moves.items()), supervised=True))
+        if unfit:
+            await self._log.runner.submit(FitMinimums(tuple(unfit)))
 
     async def _elect_preferred(self) -> None:
         steady = {
@@ -293,6 +319,23 @@ class Supervisor:
         ]
         for start in range(0, len(due), ELECTIONS_AT_ONCE):
             await self._log.runner.submit(ElectLeaders(tuple(due[start : start + ELECTIONS_AT_ONCE])))
+
+
+def _resized(
+    nodes: Nodes, assigner: Assigner, row: PartitionRow, wanted: int, index: int, kept: Counter[int]
+) -> tuple[int, ...]:
+    """Returns the next replicas of an internal topic's partition on its way to `wanted`, or none for now."""
+    count = len(row.replicas)
+    if row.moving or count == wanted:
+        return ()
+    usable = nodes.alive - nodes.draining
+    if count > wanted:  # A replica goes only while no other is missing.
+        return fewer(nodes, row, wanted, kept) if row.in_sync(usable) == row.replicas else ()
+    if len(nodes.machines(usable)) < DEFAULT_REPLICAS:
+        return ()
+    target = assigner.filled(row.replicas, wanted)
+    turn = index % len(target) if count < DEFAULT_REPLICAS else 0  # The founder must not lead them all.
+    return target[turn:] + target[:turn] if len(target) > count else ()
 
 
 def _state(node: Node) -> tuple[int, int, bool]:

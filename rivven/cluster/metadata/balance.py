@@ -390,30 +390,32 @@ def plan_rebalance(
     return _Planner(nodes, disks or Disks(), scope).plan(topics)
 
 
+def fewer(nodes: Nodes, row: PartitionRow, copies: int, kept: Counter[int]) -> Replicas:
+    """Returns the `copies` replicas to keep. `kept` counts the choices by node, to spread them."""
+    by_id, chosen = nodes.by_id, [row.leader] if row.leader in row.target else []
+    while len(chosen) < copies:
+        *_, best = min(
+            (
+                node not in row.synced,
+                by_id[node].draining,
+                _in_rack(by_id[node].rack, [by_id[other].rack for other in chosen]),
+                kept[node],
+                node,
+            )
+            for node in without(row.target, chosen)
+        )
+        kept[best] += 1
+        chosen.append(best)
+    return tuple(node for node in row.target if node in chosen)
+
+
 def plan_replication_factor(nodes: Nodes, topics: Topics, topic: Topic, copies: int) -> Planning:
     """Plans a change of the replication factor to `copies`. Raises RivvenError if there are too few nodes."""
-    assigner, by_id, moves = Assigner(nodes, topics.replica_counts, topics.first_counts), nodes.by_id, []
+    assigner, moves = Assigner(nodes, topics.replica_counts, topics.first_counts), []
     kept = Counter(row.leader for row in topic.rows)
-
-    def fewer(row: PartitionRow) -> Replicas:
-        chosen = [row.leader] if row.leader in row.target else []
-        while len(chosen) < copies:
-            *_, best = min(
-                (
-                    node not in row.synced,
-                    by_id[node].draining,
-                    _in_rack(by_id[node].rack, [by_id[other].rack for other in chosen]),
-                    kept[node],
-                    node,
-                )
-                for node in without(row.target, chosen)
-            )
-            kept[best] += 1
-            chosen.append(best)
-        return tuple(node for node in row.target if node in chosen)
-
     for index, row in enumerate(topic.rows):
-        target = fewer(row) if len(row.target) > copies else assigner.filled(row.target, copies)
+        more = len(row.target) > copies
+        target = fewer(nodes, row, copies, kept) if more else assigner.filled(row.target, copies)
         if len(target) < copies:
             raise RivvenError(
                 f"{copies} replicas need as many live machines that are not drained; there are {len(target)}",

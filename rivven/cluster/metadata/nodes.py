@@ -53,6 +53,9 @@ DEAD_LETTERS_LEVEL = 8
 PURGED_REPLICAS_LEVEL = 9
 """From this level on, every node understands that a replica of a kept topic can be purged alone."""
 
+INTERNAL_REPLICAS_LEVEL = 9
+"""From this level on, every node knows who has chosen the number of an internal topic's replicas."""
+
 LEVELS = (1, 9)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""

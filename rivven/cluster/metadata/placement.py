@@ -8,20 +8,22 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
-from typing import Any, ClassVar
+from functools import cache, partial
+from typing import Any, ClassVar, Literal
 from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from rivven.cluster.metadata import partition_state
-from rivven.cluster.metadata.assignment import check_replicas
+from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
 from rivven.cluster.metadata.broker_values import CLUSTER_SCOPE
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
+from rivven.cluster.metadata.internal_replicas import fitted_minimum, follows_voters
 from rivven.cluster.metadata.nodes import (
     ENCRYPTED,
+    INTERNAL_REPLICAS_LEVEL,
     PURGED_REPLICAS_LEVEL,
     ClusterChanged,
     Node,
@@ -32,7 +34,15 @@ from rivven.cluster.metadata.nodes import (
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, PartitionRules, without
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
-from rivven.cluster.metadata.topics import BrokerConfigs, Placed, Topics, check_node_room, rules_of
+from rivven.cluster.metadata.topics import (
+    BrokerConfigs,
+    Placed,
+    Topic,
+    Topics,
+    TopicSized,
+    check_node_room,
+    rules_of,
+)
 from rivven.config.broker_settings import synonyms_of
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, UnknownTopicOrPartition
@@ -137,13 +147,28 @@ class Reassign(Struct, frozen=True):
 
     `throttle` is the bytes per second that each node sends, and receives, for moves with this rate. 0 removes
     the throttle, and None keeps it. Without targets it is set on all running moves. Only the balancer sets
-    `automatic`.
+    `automatic`, and only the supervisor `supervised`. Any other change in the number of an internal topic's
+    replicas is the operator's, and lasts.
     """
 
     targets: tuple[tuple[PartitionId, tuple[int, ...] | None], ...]
     keep_factor: bool = False
     throttle: int | None = None
     automatic: bool = False
+    supervised: bool = False
+
+
+class ChooseReplicas(Struct, frozen=True):
+    """Command: say who chooses the number of an internal topic's replicas from now on. Reply: None."""
+
+    topic_id: UUID
+    by: Literal["voters", "operator"]
+
+
+class FitMinimums(Struct, frozen=True):
+    """Command: fit `min.insync.replicas` of these internal topics to their replicas. Reply: None."""
+
+    topic_ids: tuple[UUID, ...]
 
 
 class RecoverCluster(Struct, frozen=True):
@@ -172,6 +197,8 @@ class Placement:
         PurgeReplicas,
         ElectLeaders,
         Reassign,
+        ChooseReplicas,
+        FitMinimums,
         RecoverCluster,
         SettleRows,
     )
@@ -201,6 +228,7 @@ class _Draft:
         self.first_events: list[Any] = []
         self._alive, self._draining = self.nodes.alive, self.nodes.draining
         self._rows: dict[UUID, dict[int, PartitionRow]] = {}
+        self._sized: dict[UUID, TopicSized] = {}
         self._rules: dict[tuple[tuple[str, str], ...], PartitionRules] = {}
 
     def put_node(self, node: Node) -> None:
@@ -208,6 +236,10 @@ class _Draft:
         self.first_events.append(NodeChanged(node))
         self._alive = self._alive | own if node.alive else self._alive - own
         self._draining = self._draining | own if node.draining else self._draining - own
+
+    def note_chooser(self, topic: Topic, by: Literal["voters", "operator"]) -> None:
+        if topic.sizing.replicas_by != by and self.nodes.level >= INTERNAL_REPLICAS_LEVEL:
+            self._sized[topic.topic_id] = TopicSized(topic.topic_id, replace(topic.sizing, replicas_by=by))
 
     def change(
         self, partition: PartitionId, decide: Callable[[PartitionRow, PartitionRules], PartitionRow]
@@ -252,7 +284,7 @@ class _Draft:
 
     def events(self) -> tuple[Any, ...]:
         placed = tuple(Placed(topic_id, tuple(changed.items())) for topic_id, changed in self._rows.items())
-        return (*self.first_events, *placed)
+        return (*self.first_events, *self._sized.values(), *placed)
 
     def _rules_of(self, configs: Mapping[str, str]) -> PartitionRules:
         key = tuple(configs.items())
@@ -464,8 +496,13 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
     if not command.targets and command.throttle is not None:
         draft.change_all(None, lambda row, _rules: partition_state.throttled(row, command.throttle))
 
-    def reassign(target: tuple[int, ...] | None, row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+    follows = cache(lambda topic_id: follows_voters(draft.topics.by_id[topic_id]))
+
+    def reassign(
+        topic_id: UUID, target: tuple[int, ...] | None, row: PartitionRow, rules: PartitionRules
+    ) -> PartitionRow:
         nonlocal added
+        topic = draft.topics.by_id[topic_id]
         if target is None:
             if not row.moving:
                 raise RivvenError("no reassignment is under way", ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
@@ -475,10 +512,18 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
                 f"the replication factor would change from {factor} to {len(target)}",
                 ErrorCode.INVALID_REPLICATION_FACTOR,
             )
+        resizes = topic.internal and len(target) != len(row.target)
+        needed = len(row.target) < len(target) <= DEFAULT_REPLICAS
+        if resizes and command.supervised and not (needed or follows(topic_id)):
+            raise InvalidRequest("the operator has set the replicas meanwhile")
         check_replicas(draft.nodes, [target])
         more = added + Counter(without(target, row.replicas))
         check_node_room(draft.topics, more)
         added = more
+        if resizes and not command.supervised:
+            draft.note_chooser(topic, "operator")
+        elif resizes and len(target) > DEFAULT_REPLICAS:
+            draft.note_chooser(topic, "voters")
         row, rate = partition_state.reassigned(row, target, rules), command.throttle
         if row.moving and row.automatic != command.automatic:
             row = partition_state.changed(row, automatic=command.automatic)
@@ -487,7 +532,23 @@ def _reassign(draft: _Draft, command: Reassign) -> list[RivvenError | None]:
             rate = min((node.throttle for node in leaving if node.throttle), default=None)
         return partition_state.throttled(row, rate)
 
-    return [draft.change(partition, partial(reassign, target)) for partition, target in command.targets]
+    return [
+        draft.change(partition, partial(reassign, partition[0], target))
+        for partition, target in command.targets
+    ]
+
+
+def _choose_replicas(draft: _Draft, command: ChooseReplicas) -> None:
+    draft.nodes.require_level(INTERNAL_REPLICAS_LEVEL, "replicas that follow the voters")
+    topic = draft.topics.by_id.get(command.topic_id)
+    if topic is None or not topic.internal:
+        raise InvalidRequest("only the replicas of the broker's own topics follow the voters")
+    draft.note_chooser(topic, command.by)
+
+
+def _fit_minimums(draft: _Draft, command: FitMinimums) -> None:
+    for topic in filter(None, map(draft.topics.by_id.get, command.topic_ids)):
+        draft.first_events += fitted_minimum(draft.image, topic)
 
 
 _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
@@ -501,6 +562,8 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     PurgeReplicas: _purge_replicas,
     ElectLeaders: _elect,
     Reassign: _reassign,
+    ChooseReplicas: _choose_replicas,
+    FitMinimums: _fit_minimums,
     RecoverCluster: _recover,
     SettleRows: lambda draft, _command: draft.change_all(None, partition_state.settled),
 }

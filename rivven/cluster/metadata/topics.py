@@ -10,7 +10,7 @@ from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 from uuid import UUID
 
 from msgspec import Struct
@@ -80,6 +80,8 @@ CLUSTER_PARTITIONS_MAX = 100_000
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 """Shared by every topic without settings of its own."""
 
+MINIMUM = "min.insync.replicas"
+
 
 class KeptTopic(Struct, frozen=True, omit_defaults=True):
     """The details of a soft-deleted topic during its grace period (ADR 0031)."""
@@ -101,6 +103,17 @@ class FormerName(Struct, frozen=True):
     until_ms: int
 
 
+class Sizing(Struct, frozen=True, omit_defaults=True):
+    """Who has chosen an internal topic's number of replicas and its minimum. See `internal_replicas`."""
+
+    replicas_by: Literal["", "voters", "operator"] = ""
+    fitted_minimum: bool = False
+    """Whether the topic's own `min.insync.replicas` is the controller's."""
+
+
+UNSIZED = Sizing()
+
+
 class Topic(Struct, frozen=True):
     """One topic. `version` changes with every change of it. `configs` has only its overrides."""
 
@@ -115,6 +128,7 @@ class Topic(Struct, frozen=True):
     kept: KeptTopic | None = None
     """Set while the topic is deleted but can be restored. Its `name` is then a `kept_name`."""
     former: tuple[FormerName, ...] = ()
+    sizing: Sizing = UNSIZED
 
     @property
     def known_as(self) -> str:
@@ -175,7 +189,16 @@ class Placed(Struct, frozen=True):
     rows: tuple[tuple[int, PartitionRow], ...]
 
 
-TopicEvent = TopicCreated | TopicDeleted | TopicRenamed | PartitionsAdded | TopicConfigsChanged | Placed
+class TopicSized(Struct, frozen=True):
+    """Event: an internal topic's `sizing` after a change."""
+
+    topic_id: UUID
+    sizing: Sizing
+
+
+TopicEvent = (
+    TopicCreated | TopicSized | TopicDeleted | TopicRenamed | PartitionsAdded | TopicConfigsChanged | Placed
+)
 
 
 class BrokerConfigsChanged(Struct, frozen=True):
@@ -237,6 +260,7 @@ class Topics:
             lambda document: TopicDeleted(UUID(document["id"])),
         ),
         struct_codec(TopicRenamed, "topic-renamed", "topic_id"),
+        struct_codec(TopicSized, "topic-sized", "topic_id"),
         EventCodec(
             PartitionsAdded,
             "partitions",
@@ -378,6 +402,8 @@ class Topics:
             case TopicConfigsChanged(topic_id, configs):
                 topic = self.by_id[topic_id]
                 self._put(replace(topic, configs=configs or NO_CONFIGS, version=self.version))
+            case TopicSized(topic_id, sizing):
+                self._put(replace(self.by_id[topic_id], sizing=sizing, version=version))
 
     def _count(self, rows: Iterable[PartitionRow], step: int) -> None:
         for row in rows:
@@ -467,7 +493,8 @@ def creation(topic: Topic) -> tuple[Any, ...]:
     """Returns the events that create the topic in its current state."""
     created = TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
     renamed = [TopicRenamed(topic.topic_id, topic.name, topic.former, topic.kept)] if topic.former else []
-    return (created, *renamed, *_placed(topic, 0))
+    sized = [] if topic.sizing == UNSIZED else [TopicSized(topic.topic_id, topic.sizing)]
+    return (created, *renamed, *sized, *_placed(topic, 0))
 
 
 def _placed(topic: Topic, first: int) -> tuple[Placed, ...]:
@@ -484,9 +511,14 @@ def _alter_configs(
     if topic.name == TRANSACTION_TOPIC and configs.get("flush.messages") != "1":
         raise InvalidConfig(f"flush.messages of {TRANSACTION_TOPIC} is fixed")
     _check_nodes(image, configs, topic.configs)
-    if command.validate_only or configs == topic.configs:
-        return (), None
-    return (TopicConfigsChanged(topic.topic_id, configs),), None
+    events: tuple[Any, ...] = (
+        () if configs == topic.configs else (TopicConfigsChanged(topic.topic_id, configs),)
+    )
+    # A request that replaces all settings has to repeat the minimum, so there it is not the operator's word.
+    named = not command.replace and any(change.name == MINIMUM for change in command.changes)
+    if topic.sizing.fitted_minimum and (named or configs.get(MINIMUM) != topic.configs.get(MINIMUM)):
+        events += (TopicSized(topic.topic_id, replace(topic.sizing, fitted_minimum=False)),)
+    return (() if command.validate_only else events), None
 
 
 def _create_topic(

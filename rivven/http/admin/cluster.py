@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
 
@@ -14,9 +14,10 @@ from rivven.audit.events import Fact
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
 from rivven.cluster.metadata.balance import Move, plan_rebalance, plan_replication_factor
 from rivven.cluster.metadata.commands import InitialiseCluster
-from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, Nodes, UpgradeCluster
+from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, NODES_MAX, AdmitNode, Nodes, UpgradeCluster
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.placement import (
+    ChooseReplicas,
     DrainNode,
     ElectLeaders,
     Placement,
@@ -94,7 +95,9 @@ class Moves(ThrottledTrial):
 class Copies(Trial):
     """A topic's new replication factor."""
 
-    replicas: int = Field(ge=1, le=NODES_MAX)
+    replicas: Annotated[int, Field(ge=1, le=NODES_MAX)] | Literal["auto"] = Field(
+        description="With auto, an internal topic follows the number of voters again."
+    )
 
 
 class Election(Trial):
@@ -207,14 +210,19 @@ class _Changes:
 
     async def copies(self, call: AdminRequest) -> Raw:
         require_on_topic(call, Operation.DESCRIBE, call.path["topic"])
-        if self._membership is not None or call.body.replicas > 1:
+        if self._membership is not None or call.body.replicas != 1:
             await self._catch_up()
         image, topic, copies = self._metadata.image, self._topic(call.path["topic"]), call.body.replicas
+        if copies == "auto":
+            await self._submit(call, ChooseReplicas(topic.topic_id, "voters"))
+            return await _listed([], {})
         if topic.internal and copies < DEFAULT_REPLICAS:
             raise InvalidRequest(f"the broker's own topics keep {DEFAULT_REPLICAS} replicas where they can")
         moves = await this_turn().through(
             plan_replication_factor(image.nodes, image.of(Topics), topic, copies)
         )
+        if topic.internal and image.nodes.level >= INTERNAL_REPLICAS_LEVEL:  # Also if nothing has to move.
+            await self._submit(call, ChooseReplicas(topic.topic_id, "operator"))
         await self._reassign(call, moves)
         return await _listed(moves, {})
 
@@ -226,7 +234,9 @@ class _Changes:
                 if index >= len(topic.rows) or topic.rows[index].target not in (before, after):
                     raise InvalidRequest(f"{name}-{index} is not where the plan expects it; plan again")
                 targets.append(((topic.topic_id, index), after))
-            for error in await self._submit(call, Reassign(tuple(targets), throttle=throttle)):
+            # A plan that is overtaken by the growth of an internal topic must not undo that.
+            keeps = all(len(move.before) == len(move.after) for move in some)
+            for error in await self._submit(call, Reassign(tuple(targets), keeps, throttle)):
                 if error is not None:
                     raise error
 

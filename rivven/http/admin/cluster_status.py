@@ -14,10 +14,17 @@ from rivven.api.rules import Permission, Reach
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS
 from rivven.cluster.metadata.balance import is_stalled
 from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.internal_replicas import (
+    copies_of,
+    fitted_minimum,
+    follows_voters,
+    internal_copies,
+    voter_count,
+)
 from rivven.cluster.metadata.nodes import Node
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, without
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import Topic, Topics
+from rivven.cluster.metadata.topics import MINIMUM, Topic, Topics, rules_of
 from rivven.config.values import Address
 from rivven.core.agreed_clock import ClockState, Doubt
 from rivven.core.turns import this_turn
@@ -25,6 +32,7 @@ from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import operators_topics
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.http.admin.services import BrokerView
+from rivven.log.sync_times import SyncDelay
 from rivven.rights.access import Access
 from rivven.types import Operation
 
@@ -66,6 +74,12 @@ class NodeInfo(BaseModel):
     address: str = Field(default="", description="Its listener for other nodes.")
     clients: dict[str, str] = Field(default={}, description="The address for clients, by listener.")
     disk_full: bool | None = Field(default=None, description="It has less room than its reserve.")
+    disk: Literal["ok", "slow", "hanging"] | None = Field(
+        default=None, description="How its disk answers. Null if the node is not heard, or too old to tell."
+    )
+    sync_ms: int | None = Field(
+        default=None, description="How long the syncs of a slow or hanging disk take."
+    )
     admin: str = Field(default="", description="The URL of its Admin API.")
     fingerprint: str = Field(default="", description="Identifies its public key.")
     secret_ids: list[str] | None = Field(default=None, description="Ids of its secrets; it uses the first.")
@@ -101,6 +115,10 @@ class ClusterInfo(BaseModel):
     )
     leader: int | None = Field(description="The id of the controller.")
     voters: list[int] = Field(default=[], description="Without a quorum, the last that this node knew.")
+    bears_losses: int | None = Field(
+        default=None,
+        description="How many more machines may fail. Null without a quorum.",
+    )
     level: int
     partitions: int
     nodes: list[NodeInfo] = []
@@ -112,8 +130,14 @@ class ClusterInfo(BaseModel):
     )
     stranded: Affected = Field(default_factory=Affected, description="A replica cannot leave a drained node.")
     few_copies: Affected = Field(default_factory=Affected, description="Topics with under three replicas.")
+    bear_fewer: Affected = Field(
+        default_factory=Affected, description="Topics that bear fewer losses than bears_losses."
+    )
     balance: Balancing | None = Field(default=None, description="Null without a controller.")
-    replicas_max: int = Field(default=0, description="The highest replication factor of any partition.")
+    replicas_max: int = Field(
+        default=0,
+        description="The most replicas of any partition; three for one that follows the voters.",
+    )
     most_copies: Affected = Field(default_factory=Affected, description="Topics with that many replicas.")
 
 
@@ -140,11 +164,17 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
             count = info.partitions
             own = NodeInfo(id=info.node_id, state="up", version=info.version, copies=count, leads=count)
             own.clients, own.disk_full = _addresses(broker.endpoints()), broker.disk_full()
-            info.nodes = [own]
-            info.quorum, info.leader, info.whole = True, info.node_id, broker.healthy()
+            _note_disk(own, broker.sync_delay())
+            info.nodes, info.bears_losses = [own], 0
+            info.quorum, info.leader = True, info.node_id
+            info.whole = broker.healthy() and own.disk != "hanging"
         else:
             current = quorum is not None and metadata.index >= quorum.committed
-            await _Survey(info, image, call.access).complete(quorum)
+            delays = {key: membership.sync_delay(key) for key in image.nodes.by_id}
+            if quorum is not None:
+                delays |= {each.node_id: each.sync_delay for each in quorum.members if each.sync_delay}
+            delays[info.node_id] = broker.sync_delay()
+            await _Survey(info, image, call.access, quorum).complete(delays)
             info.whole &= current
             if quorum is not None:
                 info.balance = Balancing(state=quorum.balance.state, reason=quorum.balance.reason)
@@ -168,48 +198,81 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
 class _Survey:
     """Fills in a `ClusterInfo` from the metadata as it was when the request began."""
 
-    def __init__(self, info: ClusterInfo, image: MetadataImage, access: Access) -> None:
+    def __init__(
+        self, info: ClusterInfo, image: MetadataImage, access: Access, quorum: Quorum | None
+    ) -> None:
         self._info = info
+        self._image = image
         self._access = access
         self._nodes, self._alive, self._draining = image.nodes.by_id, image.nodes.alive, image.nodes.draining
         self._machines = image.nodes.machines(self._alive - self._draining)
         self._down = frozenset(self._nodes) - self._alive
         self._topics = list(image.topics_by_id.values())
         self._copies = image.of(Topics).replica_counts.copy()
+        self._members = {member.node_id: member for member in quorum.members} if quorum else {}
+        voters_max = quorum.voters_max if quorum else DEFAULT_REPLICAS
+        self._voter_count = voter_count(image.nodes, voters_max)
+        self._internal_copies = internal_copies(image.nodes, voters_max)
+        self._minimums: dict[str | None, int] = {}
         self._leads = Counter[int]()
         self._stranded = Counter[int]()
         self._visible: dict[str, bool] = {}
 
-    async def complete(self, quorum: Quorum | None) -> None:
-        info, turn, growing = self._info, this_turn(), False
+    async def complete(self, delays: Mapping[int, SyncDelay | None]) -> None:
+        info, turn, resizing = self._info, this_turn(), False
+        info.nodes = [self._described(node, self._members.get(key)) for key, node in self._nodes.items()]
+        for node in info.nodes:
+            _note_disk(node, delays.get(node.id))
+        sound = {node.id for node in info.nodes if node.state == "up" and node.disk != "hanging"}
+        voters = {node.id for node in info.nodes if node.voter}
+        if info.quorum:
+            info.bears_losses = max(0, len(voters & sound) - len(voters) // 2 - 1)
         for topic in self._topics:
-            few, most = False, 0
+            few, weak, most = False, False, 0
+            follows, minimum = follows_voters(topic), self._minimum(topic)
             for index, row in enumerate(topic.rows):
-                self._judge(topic, index, row)
-                few |= len(row.replicas) - len(row.removing) < DEFAULT_REPLICAS
-                most = max(most, len(row.replicas) - len(row.removing))
+                self._judge(topic, index, row, follows=follows)
+                copies = len(row.replicas) - len(row.removing)
+                few |= copies < DEFAULT_REPLICAS
+                most = max(most, min(copies, DEFAULT_REPLICAS) if follows else copies)
+                if info.bears_losses and not weak:
+                    weak = len(row.in_sync(sound)) - row.floor(minimum) < info.bears_losses
                 if turn.over():
                     await turn.next()
             if most > info.replicas_max:
                 info.replicas_max, info.most_copies = most, Affected()
             if most == info.replicas_max:
                 self._note(info.most_copies, topic, topic.name)
-            if few and topic.internal:  # The controller adds these replicas by itself.
-                growing = len(self._machines) >= DEFAULT_REPLICAS
+            if weak and topic.kept is None:
+                self._note(info.bear_fewer, topic, topic.name)
+            if topic.internal:
+                resizing = resizing or self._is_resizing(topic, follows=follows)
             elif few:
                 self._note(info.few_copies, topic, topic.name)
-        members = {member.node_id: member for member in quorum.members} if quorum else {}
-        info.nodes = [self._described(node, members.get(key)) for key, node in self._nodes.items()]
+        for node in info.nodes:
+            node.leads, node.stranded = self._leads[node.id], self._stranded[node.id]
         # An unknown node that waits for approval must not hold up a rolling restart.
-        expected = [node for node in info.nodes if node.version or node.state != "waiting"]
-        machines = sum(node.beside is None for node in expected)
+        expected = {node.id for node in info.nodes if node.version or node.state != "waiting"}
         info.whole = (
-            all(node.state == "up" for node in expected)
-            and sum(bool(node.voter) for node in expected) >= (3 if machines >= 3 else 1)
-            and not (growing or info.offline.count or info.under_replicated.count or info.moving.count)
+            expected <= sound
+            and len(voters) >= max(1, self._voter_count)
+            and not (resizing or info.offline.count or info.under_replicated.count or info.moving.count)
         )
 
-    def _judge(self, topic: Topic, index: int, row: PartitionRow) -> None:
+    def _minimum(self, topic: Topic) -> int:
+        if (own := topic.configs.get(MINIMUM)) not in self._minimums:
+            self._minimums[own] = rules_of(self._image, topic.configs).min_insync
+        return self._minimums[own]
+
+    def _is_resizing(self, topic: Topic, *, follows: bool) -> bool:
+        """Whether the controller is about to change an internal topic's replicas or its minimum."""
+        copies = self._internal_copies
+        return len(self._machines) >= DEFAULT_REPLICAS and (
+            any(len(row.target) != copies_of(row, copies, follows=follows) for row in topic.rows)
+            or bool(fitted_minimum(self._image, topic))
+        )
+
+    def _judge(self, topic: Topic, index: int, row: PartitionRow, *, follows: bool) -> None:
         info, name = self._info, f"{topic.name}-{index}"
         self._leads[row.leader] += 1
         if row.leader == NO_LEADER:
@@ -222,7 +285,8 @@ class _Survey:
                 self._note(info.stalled, topic, name)
         if self._draining and (leaving := self._draining.intersection(row.replicas)):
             taken = {self._nodes[node].machine for node in without(row.replicas, leaving)}
-            no_room = not row.moving and len(self._machines - taken) < len(leaving)
+            needed = min(len(row.replicas), self._internal_copies) if follows else len(row.replicas)
+            no_room = not row.moving and len(self._machines | taken) < needed
             if no_room or row.leader == NO_LEADER:
                 self._stranded.update(leaving)
                 self._note(info.stranded, topic, name)
@@ -243,8 +307,7 @@ class _Survey:
             state=_state(node, member),
             version=node.software,
             copies=self._copies[node.node_id],
-            leads=self._leads[node.node_id],
-            stranded=self._stranded[node.node_id],
+            leads=0,
             draining=node.draining,
             voter=bool(member and member.voter) if self._info.quorum else None,
             rack=node.rack,
@@ -266,6 +329,12 @@ class _Survey:
 
 def _clock(state: ClockState) -> ClockInfo:
     return ClockInfo(**structs.asdict(state))
+
+
+def _note_disk(node: NodeInfo, delay: SyncDelay | None) -> None:
+    if delay is not None:
+        node.disk = "hanging" if delay.hanging else "slow" if delay.ms else "ok"
+        node.sync_ms = delay.ms or None
 
 
 def _addresses(endpoints: Mapping[str, tuple[str, int]]) -> dict[str, str]:

@@ -1,0 +1,67 @@
+"""Internal topics follow the number of voters, so that they bear as many losses as the metadata does.
+
+The controller adds and removes their replicas, and fits `min.insync.replicas` to them. It leaves alone what
+the operator has set, except that every internal topic keeps three replicas.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS
+from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, Nodes
+from rivven.cluster.metadata.partition_state import PartitionRow
+from rivven.cluster.metadata.topics import MINIMUM, Topic, TopicConfigsChanged, TopicSized, rules_of
+
+WIDE_REPLICAS, WIDE_MINIMUM = 5, 3
+"""With this minimum, two losses neither stop writes to five replicas nor take all copies of a record."""
+
+
+def voter_count(nodes: Nodes, voters_max: int) -> int:
+    """Returns the number of voters while all nodes are up. `voters_max` is `cluster.voters`."""
+    machines = len({node.machine for node in nodes.by_id.values() if node.software})
+    return min(voters_max, machines - 1 + machines % 2)
+
+
+def internal_copies(nodes: Nodes, voters_max: int) -> int:
+    """Returns the replicas of a topic that follows the voters. A drained machine counts as gone, or it could
+    never be emptied. One that is down counts, so that a failure removes no replica."""
+    if nodes.level < INTERNAL_REPLICAS_LEVEL:
+        return DEFAULT_REPLICAS
+    hosts = len({node.machine for node in nodes.hosts})
+    return max(DEFAULT_REPLICAS, min(voter_count(nodes, voters_max), hosts))
+
+
+def follows_voters(topic: Topic) -> bool:
+    """Whether the controller chooses the number of replicas. Older versions chose three at most, so more
+    without a note are the operator's."""
+    if not topic.internal or topic.sizing.replicas_by:
+        return topic.sizing.replicas_by == "voters"
+    return all(len(row.target) <= DEFAULT_REPLICAS for row in topic.rows)
+
+
+def copies_of(row: PartitionRow, copies: int, *, follows: bool) -> int:
+    """Returns how many replicas a partition of an internal topic should have, given `internal_copies`."""
+    return copies if follows else max(DEFAULT_REPLICAS, len(row.target))
+
+
+def fitted_minimum(image: Image, topic: Topic) -> tuple[Any, ...]:
+    """Returns the events, if any are due, that fit an internal topic's minimum to its replicas."""
+    fitted, rows = topic.sizing.fitted_minimum, topic.rows
+    wide = all(len(row.replicas) - max(len(row.adding), len(row.removing)) >= WIDE_REPLICAS for row in rows)
+    fits = wide and rules_of(image, {}).min_insync < WIDE_MINIMUM
+    if fits == fitted:
+        return ()
+    if fitted:
+        configs = {name: value for name, value in topic.configs.items() if name != MINIMUM}
+    elif MINIMUM in topic.configs or not follows_voters(topic):
+        return ()
+    elif any(len(row.in_sync(image.of(Nodes).alive)) < WIDE_MINIMUM for row in rows):
+        return ()  # It would stop the writes.
+    else:
+        configs = {**topic.configs, MINIMUM: str(WIDE_MINIMUM)}
+    sizing = replace(topic.sizing, fitted_minimum=fits)
+    return TopicConfigsChanged(topic.topic_id, configs), TopicSized(topic.topic_id, sizing)

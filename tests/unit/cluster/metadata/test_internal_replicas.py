@@ -1,0 +1,131 @@
+"""Who chooses the replicas of an internal topic, and the minimum that goes with them."""
+
+from uuid import uuid4
+
+import pytest
+
+from rivven.cluster.metadata.commands import (
+    AlterBrokerConfigs,
+    AlterTopicConfigs,
+    ConfigChange,
+    ConfigOperation,
+    CreateTopic,
+)
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.internal_replicas import follows_voters, internal_copies
+from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
+from rivven.cluster.metadata.placement import ChooseReplicas, DrainNode, FitMinimums, Reassign
+from rivven.cluster.metadata.topics import MINIMUM
+from rivven.errors import RivvenError
+from tests.unit.cluster.metadata.controller import Controller
+
+NAME, FIVE = "__consumer_offsets", (1, 2, 3, 4, 5)
+
+
+class Cluster(Controller):
+    def __init__(self, nodes=5, upgraded=True):
+        super().__init__(nodes)
+        for node in range(1, nodes + 1):
+            self.register(node, levels=LEVELS)
+        if upgraded:
+            self.do(UpgradeCluster())
+        self.own = (
+            self.do(CreateTopic(NAME, uuid4(), assignments=((0, (1, 2, 3)),), internal=True)).topic_id,
+            0,
+        )
+
+    follows = property(lambda self: follows_voters(self.image.topics[NAME]))
+
+    def move(self, target, **how):
+        return self.do(Reassign(((self.own, target),), **how))[0]
+
+    def grow(self):
+        self.move(FIVE, supervised=True)
+        assert self.minimum() is None, "the three old replicas would all be needed"
+        self.alter(self.own, joining=(4, 5))
+
+    def minimum(self):
+        self.do(FitMinimums((self.own[0], uuid4())))
+        return self.image.topics[NAME].configs.get(MINIMUM)
+
+
+def setting(value, name=MINIMUM):
+    return (ConfigChange(name, ConfigOperation.SET, value),)
+
+
+def test_machines_count_and_not_their_processes():
+    cluster = Cluster(4)
+    for node in (11, 12, 13):
+        cluster.enrol(node, levels=LEVELS)
+        cluster.register(node, beside=node - 10)
+    assert internal_copies(cluster.image.nodes, 5) == 3
+    cluster.enrol(5, levels=LEVELS)
+    cluster.register(5)
+    cluster.do(DrainNode(11))
+    assert [internal_copies(cluster.image.nodes, voters) for voters in (3, 5)] == [3, 5]
+
+
+@pytest.mark.parametrize(
+    ("target", "follows"), [((5, 4, 3, 2, 1), True), ((1, 2, 3), False), (None, False), ((1, 9, 3), True)]
+)
+def test_only_another_number_of_replicas_is_the_operators_choice(target, follows):
+    cluster = Cluster()
+    cluster.move(FIVE, supervised=True)
+    cluster.move(target)
+    assert cluster.follows is follows
+    restored = MetadataImage()
+    for event in cluster.image.events():
+        restored.apply(event)
+    assert follows_voters(restored.topics[NAME]) is follows
+
+
+def test_a_plan_of_the_supervisor_yields_to_the_operator_but_keeps_three_replicas():
+    cluster = Cluster()
+    cluster.do(ChooseReplicas(cluster.own[0], "operator"))
+    assert "operator" in str(cluster.move(FIVE, supervised=True))
+    cluster.move((1,))
+    assert cluster.move((1, 2, 3), supervised=True) is None
+    assert (cluster.row(cluster.own).target, cluster.follows) == ((1, 2, 3), False)
+
+
+def test_the_choice_needs_an_internal_topic_and_the_level():
+    cluster = Cluster(upgraded=False)
+    cluster.move(FIVE)
+    assert not cluster.image.topics[NAME].sizing.replicas_by, "older nodes could not read the note"
+    with pytest.raises(RivvenError, match="cluster upgrade"):
+        cluster.do(ChooseReplicas(cluster.own[0], "voters"))
+    cluster.do(UpgradeCluster())
+    with pytest.raises(RivvenError, match="own topics"):
+        cluster.do(ChooseReplicas(cluster.topic().topic_id, "voters"))
+
+
+def test_the_minimum_waits_for_three_replicas_in_sync_and_yields_to_a_higher_default():
+    cluster = Cluster()
+    cluster.grow()
+    cluster.alter(cluster.own, leaving=(3, 4, 5))
+    assert cluster.minimum() is None
+    cluster.alter(cluster.own, joining=(3,))
+    assert cluster.minimum() == "3"
+    cluster.do(AlterBrokerConfigs("", setting("4")))
+    assert cluster.minimum() is None
+
+
+@pytest.mark.parametrize(
+    ("command", "at_five", "at_three"),
+    [
+        (AlterTopicConfigs(NAME, setting("2")), "2", "2"),
+        (AlterTopicConfigs(NAME, setting("3")), "3", "3"),
+        (AlterTopicConfigs(NAME, setting("2"), validate_only=True), "3", None),
+        (AlterTopicConfigs(NAME, setting("3"), replace=True), "3", None),
+        (AlterTopicConfigs(NAME, (), replace=True), "3", None),
+        (AlterTopicConfigs(NAME, setting("9999", "retention.ms")), "3", None),
+    ],
+)
+def test_the_controller_takes_back_only_its_own_minimum(command, at_five, at_three):
+    cluster = Cluster()
+    cluster.grow()
+    assert cluster.minimum() == "3"
+    cluster.do(command)
+    assert cluster.minimum() == at_five
+    cluster.move((1, 2, 3))
+    assert cluster.minimum() == at_three
