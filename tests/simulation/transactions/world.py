@@ -9,7 +9,7 @@ clock of each node drifts and leaps.
 import asyncio
 import itertools
 import random
-from collections import Counter, defaultdict
+from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
 from types import SimpleNamespace
@@ -26,12 +26,14 @@ from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
 from rivven.log.batch_search import ReadResult
 from rivven.log.producers import Producers
+from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import Record, build_batch, parse_header, patch_offset_and_epoch, read_records
 from rivven.records.control import read_marker
 from rivven.telemetry import Metrics
+from rivven.transactions import stored_records
 from rivven.transactions.markers import Markers
 from rivven.transactions.service import Transactions
-from rivven.transactions.state import NOBODY, AddPartitions, EndTransaction, InitProducer
+from rivven.transactions.state import NOBODY, AddPartitions, EndTransaction, InitProducer, State
 from tests.conformance.transactional import PASSING
 from tests.simulation.membership.machines import Loop
 from tests.unit.moments import RestlessClock
@@ -56,6 +58,8 @@ class Leader(Partition):
         log.acknowledgeable_end = log.log_start_offset = log.log_end_offset = log.written_end = 0
         super().__init__(topic, uuid5(NAMESPACE_OID, topic), 0, log)
         self.world, self.leader, self.batches = world, node, []
+        self.load = object()
+        """Another one whenever a coordinator has read the log."""
         for batch in batches:
             self.store(batch)
         self.high_watermark = log.written_end
@@ -76,6 +80,9 @@ class Leader(Partition):
             self.log.producers.check(header)
         patch_offset_and_epoch(batch, self.log_end_offset, self.leader_epoch)
         self.store(batch)
+        for record in read_records(batch, 0, header) if self.topic_name == TRANSACTION_TOPIC else ():
+            known = stored_records.decode(JournalRecord(record.key, record.value))
+            self.world.time_transaction(known, self.load)
         self.world.loop.call_later(self.world.delay(0.01), self.commit, self.log_end_offset)
         return self.log_end_offset - 1
 
@@ -94,6 +101,7 @@ class Leader(Partition):
             self._commit_waiters.fail(NotLeaderOrFollower())
 
     async def read_from(self, offset, max_bytes):
+        self.load = object()
         return ReadResult(list(self.batches), 1, offset, self.log_end_offset)
 
 
@@ -187,7 +195,7 @@ class World:
     def __init__(self, seed):
         self.seed, self.random, self.numbers = seed, random.Random(seed), itertools.count(1)
         self.attempts, self.stormy, self.tasks = {}, True, Tasks()
-        self.users, self.cut_short = Counter(), []
+        self.began, self.given_up, self.mistimed = {}, set(), []
 
     def run(self):
         """Returns the number of acknowledged commits. Raises Broken."""
@@ -263,28 +271,23 @@ class World:
                 await submit(AddPartitions(name, producer, frozenset({(topic, 0)})))
             await self.ask(topic, lambda node: node.write(name, producer, topic, value, protocol), 1)
 
-        self.users[name] += 1
-        began = self.loop.time()
-        try:
+        with suppress(RivvenError):
             producer = await submit(InitProducer(name, TIMEOUT_MS, NOBODY))
             for _ in range(self.random.randint(1, 4)):
-                value, began = f"{name}-{next(self.numbers)}", self.loop.time()
+                value = f"{name}-{next(self.numbers)}"
                 attempt = self.attempts[value] = Attempt()
                 for topic in self.random.sample(WRITTEN, self.random.randint(1, 3)):
                     await write(producer, topic, value)
                     attempt.topics.add(topic)
                 await asyncio.sleep(self.random.choice([0, 0, 0, 1, 2, 3, 4, 25]))
                 attempt.commit_asked = self.random.random() < 0.7
+                if not attempt.commit_asked:
+                    self.given_up.add(producer)
                 producer = await submit(EndTransaction(name, producer, attempt.commit_asked, protocol))
                 attempt.committed = attempt.commit_asked
                 if protocol == 1 and not attempt.committed:
                     # Clients raise their epoch when they abort with requests that were never answered.
                     producer = await submit(InitProducer(name, TIMEOUT_MS, producer))
-        except RivvenError as error:
-            # Only a timeout fences a producer that is alone with its id, and whose calls never come late.
-            alone = protocol == 1 and self.users[name] == 1
-            if alone and error.code is E.PRODUCER_FENCED and self.loop.time() - began < TIMEOUT_MS / 1000:
-                self.cut_short.append(name)
 
     async def history(self):
         self.leaders = {name: Leader(self, name, self.random.randrange(3), 0, []) for name in TOPICS}
@@ -305,6 +308,18 @@ class World:
         self.check()
 
     # -- promises --------------------------------------------------------------------------------------------
+
+    def time_transaction(self, known, load):
+        """No timeout comes early. None comes late either, unless a coordinator has loaded it since."""
+        key = known.transactional_id, known.started_ms
+        if known.state is State.ONGOING:
+            self.began.setdefault(key, (self.loop.time(), known.producer, load))
+        elif known.ending and key in self.began:
+            began, producer, first_load = self.began[key]
+            age_ms = 1000 * (self.loop.time() - began)
+            timed_out = not known.commits and known.former == producer and producer not in self.given_up
+            if (timed_out and age_ms < TIMEOUT_MS - 5) or (load is first_load and age_ms > TIMEOUT_MS + 5):
+                self.mistimed.append(f"{known.transactional_id} has ended after {age_ms:.0f} ms")
 
     def visible(self, topic):
         leader = self.leaders[topic]
@@ -330,8 +345,8 @@ class World:
             whole = attempt.commit_asked and found == attempt.topics
             if not whole and (found or attempt.committed):
                 raise Broken(f"seed {self.seed}: {value} is visible in {found}, but was {attempt}")
-        if self.cut_short:
-            raise Broken(f"seed {self.seed}: young transactions were aborted: {self.cut_short}")
+        if self.mistimed:
+            raise Broken(f"seed {self.seed}: {self.mistimed}")
         if self.tasks:
             raise Broken(f"seed {self.seed}: a producer still waits")
 
