@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.cluster.workload import SPREAD, Workload, roles, three_racks
+from tests.cluster.workload import SPREAD, Workload, roles, status, three_racks
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.file_systems import failing_ext4, fill, small_ext4
-from tests.shipped.tenants import rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(480)]
 
@@ -69,13 +67,9 @@ def goes_on_with(load, others):
         load.cluster.until(lambda: client.try_create_topic("meanwhile").error_code in (0, 36), "a new topic")
 
 
-def status(node):
-    return json.loads(rivven_as(node, None, "cluster", "status", "-o", "json", check=True).stdout)
-
-
-def is_named(asked, node_id, disk):
+def is_named(cluster, asked, node_id, disk):
     """Whether the status blames the node's disk, and not the network."""
-    found = status(asked)
+    found = status(cluster, via=asked)
     [node] = [node for node in found["nodes"] if node["id"] == node_id]
     advice = str(found["advice"])
     blamed = f"the disk of node {node_id} {'hangs' if disk == 'hanging' else 'is slow'}" in advice
@@ -89,8 +83,8 @@ def test_the_status_names_a_slow_disk_and_a_hanging_one(tmp_path):
         delay = cluster[2].directory / "delay"
         for seconds, disk in (("0.2", "slow"), ("inf", "hanging")):
             delay.write_text(seconds)
-            cluster.until(lambda disk=disk: is_named(cluster[1], 2, disk), f"a {disk} disk")
-        assert not status(cluster[1])["whole"]
+            cluster.until(lambda disk=disk: is_named(cluster, 1, 2, disk), f"a {disk} disk")
+        assert not status(cluster)["whole"]
         delay.unlink()
 
 
@@ -121,12 +115,12 @@ def test_a_slow_disk_is_waited_for_and_a_hanging_one_is_left_out(tmp_path, role)
         delay.write_text("0.2")
         load.wait_for_producers()
         node_id = next(key for key in cluster.nodes if key not in others)
-        cluster.until(lambda: is_named(cluster[others[0]], node_id, "slow"), "the status to name the disk")
+        cluster.until(lambda: is_named(cluster, others[0], node_id, "slow"), "the status to name the disk")
         delay.write_text("inf")
         goes_on_with(load, others)
-        for asked in cluster.nodes.values():
+        for asked in cluster.nodes:
             cluster.until(
-                lambda asked=asked: is_named(asked, node_id, "hanging"), "each node to name the disk"
+                lambda asked=asked: is_named(cluster, asked, node_id, "hanging"), "each node to name the disk"
             )
         delay.unlink()
         load.check()

@@ -1,15 +1,13 @@
 """Five voters lose two under librdkafka, aiokafka and a consumer group, and then one too many."""
 
-import json
 import re
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.cluster.workload import Workload, roles
+from tests.cluster.workload import Workload, roles, status, typed
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.tenants import rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -26,14 +24,6 @@ def refusal_of_new_topic(cluster, name, seconds):
 
 def topics_at(cluster, node):
     return {topic.name for topic in cluster.metadata(node).topics}
-
-
-def typed(cluster, *words, check=True):
-    return rivven_as(cluster[cluster.running[0]], None, *words, check=check)
-
-
-def status(cluster, *options):
-    return json.loads(typed(cluster, "cluster", "status", *options, "-o", "json").stdout)
 
 
 def internal_replicas(cluster):

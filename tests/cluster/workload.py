@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import random
 import threading
 import time
@@ -15,6 +16,7 @@ from tests.conformance.client import batch, read_all
 from tests.conformance.wire import Closed, Refused
 from tests.durability.ledger import Ledger
 from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN, execute
 
 SPREAD = ((1, 2, 3), (2, 3, 1), (3, 1, 2))
 UNANSWERED_MAX = 100
@@ -31,6 +33,23 @@ def three_racks(directory, *, settings=None, protocol="sasl_plaintext", **extra)
         cluster={"session_timeout_secs": 3},
         extra=lambda node_id: {"node": {"rack": f"rack-{node_id}"}, **extra},
     )
+
+
+def typed(cluster, *words, via=None, check=True):
+    """Runs the command line as the operator, against one node's Admin API."""
+    node = cluster[via or cluster.running[0]]
+    login = cluster.connection().with_ca(node.pki.ca)
+    where = [
+        "--admin-url",
+        node.admin_url(),
+        "--command-config",
+        login.librdkafka_file(node.directory / "login"),
+    ]
+    return execute([RIVVEN, *where, "--timeout", "60", *words], timeout=180, check=check)
+
+
+def status(cluster, *options, via=None):
+    return json.loads(typed(cluster, "cluster", "status", *options, "-o", "json", via=via).stdout)
 
 
 def roles(cluster):

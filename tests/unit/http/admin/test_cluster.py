@@ -121,6 +121,60 @@ async def test_a_recovery_is_mentioned_only_if_most_voters_do_not_answer(answers
     assert ("recover" in str(list(advice(found, others)))) is recover
 
 
+async def test_losses_are_counted_by_the_voters_and_topics_by_their_spare_replicas():
+    world = World()
+    for node in (4, 5):
+        world.enrol(node)
+        world.register(node)
+    world.members = [QuorumMember(node, True, 10, 0, ("a",), 0) for node in range(1, 6)]
+    five = (1, 2, 3, 4, 5)
+    sound = world.partition(*five, min_insync_replicas="3")
+    world.partition(1, 2, 3, min_insync_replicas="1")
+    weak = [world.partition(1, 2, 3), world.partition(*five, min_insync_replicas="4"), world.partition(1)]
+
+    async def borne(*partitions):
+        found = await world.status()
+        assert found["bear_fewer"]["names"] == [world.image.topics_by_id[key].name for key, _ in partitions]
+        return found["bears_losses"]
+
+    assert await borne(*weak) == 2
+    assert "--replication-factor 5" in str(list(advice(await world.status())))
+    world.alter(sound, leaving=(5,))
+    assert await borne(sound, *weak) == 2
+    world.fence(5)
+    assert await borne(*weak[1:]) == 1
+
+
+@pytest.mark.parametrize("fenced", [False, True])
+@pytest.mark.parametrize(
+    ("delay", "disk", "words"),
+    [(SyncDelay(400), "slow", "is slow: a sync takes 0.4 s"), (SyncDelay(9000, True), "hanging", "hangs")],
+)
+async def test_a_slow_or_hanging_disk_is_named_in_place_of_the_network(delay, disk, words, fenced):
+    world = World()
+    world.topic()
+    world.members[2] = QuorumMember(3, True, 10, 0, ("a",), 0, sync_delay=delay)
+    if fenced:
+        world.fence(3)
+    found = await world.status()
+    assert [node["disk"] for node in found["nodes"]] == ["ok", None, disk], "node 2 is too old to tell"
+    sound = disk == "slow" and not fenced
+    assert (found["whole"], found["bears_losses"]) == (sound, int(sound))
+    others = SimpleNamespace(statuses={3: {"quorum": disk == "slow"}})
+    [problem] = [problem for problem, _ in advice(found, others) if "node 3" in problem]
+    assert problem.startswith(f"the disk of node 3 {words}")
+
+
+@pytest.mark.parametrize(("hanging", "majority"), [((1,), True), ((1, 2), False), ((2, 3), False)])
+async def test_a_quorum_that_is_lost_to_hanging_disks_is_not_blamed_on_the_network(hanging, majority):
+    found = await World().status() | {"quorum": False}
+    for node in hanging:
+        found["nodes"][node - 1] |= {"disk": "hanging", "sync_ms": 9000}
+    statuses = {node: {"quorum": majority and node != 1} for node in (1, 2, 3)}
+    said = str(list(advice(found, SimpleNamespace(statuses=statuses, missing={}))))
+    assert "has no quorum" in said and "network" not in said and "cut off" not in said
+
+
 async def test_nodes_that_disagree_are_named():
     world = World()
     world.register(2, wants_approval=True, default_factor=2)
