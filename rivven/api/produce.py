@@ -22,6 +22,7 @@ from rivven.api.rules import Require, Split
 from rivven.api.topic_handle import Checked, Opening, TopicHandles, detached
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.api.transactions import known_code
+from rivven.api.untimely import UntimelyRecords
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
 from rivven.cluster.waiting import RequestWait
@@ -96,6 +97,7 @@ class ProduceHandler:
         self._admitting: dict[tuple[Partition, ProducerEpoch], asyncio.Task[RivvenError | None]] = {}
         """The newest batch of each transactional producer that is not appended yet."""
         self._gaps = handles.gaps
+        self._untimely = UntimelyRecords()
         self.timers = TimerWheel()
 
     def start(self, context: RequestContext, request: m.ProduceRequest, respond: _Respond) -> None:
@@ -127,7 +129,7 @@ class ProduceHandler:
                         self._gaps.refused(topic.name, indexes[at], batches[at], batch)
                     if topic_id is not None and name_problem(topic.name):
                         batch = RivvenError(str(batch), ErrorCode.UNKNOWN_TOPIC_ID)
-                    wait.settle(position, batch)
+                    self._refuse(context, topic.name, wait, position, batch)
                     continue
                 may_wait = transactional_id or batch[3] or batch[0].slots
                 if not may_wait or not self._defer(context, request, wait, position, batch):
@@ -139,6 +141,13 @@ class ProduceHandler:
         timed = acks and (request.timeout_ms > 0 or self._topology is not None)
         answer = partial(self._answer, context, acks, topics, wait, respond)
         wait.then(answer, self.timers, timeout_ms if timed else None)
+
+    def _refuse(
+        self, context: RequestContext, topic: str, wait: RequestWait, position: int, error: RivvenError
+    ) -> None:
+        if error.code == ErrorCode.INVALID_TIMESTAMP:
+            self._untimely.note(topic, context.principal, error, context.now_ms)
+        wait.settle(position, error)
 
     def _answer(
         self, context: RequestContext, acks: int, topics: list[_Topic], wait: RequestWait, respond: _Respond
@@ -189,7 +198,7 @@ class ProduceHandler:
         """Arrange the append of a batch that must wait for something. Returns False if it need not wait."""
         partition, _, header, opening = batch
         append = partial(self._append, context, request.acks, wait, position, partition)
-        refuse = partial(wait.settle, position)
+        refuse = partial(self._refuse, context, partition.topic_name, wait, position)
         if request.transactional_id and header.is_transactional:
             return self._defer_transactional(context, request.transactional_id, batch, append, refuse)
         if opening is not None:
