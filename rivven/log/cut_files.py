@@ -8,6 +8,8 @@ also goes with its segment, or when there are too many. All functions block.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from rivven.log.files import File, Files
 from rivven.log.scanning import CHUNK_BYTES
@@ -50,6 +52,15 @@ def keep_segment(files: Files, directory: str, names: list[str], path: str, base
     files.rename(path, f"{directory}/{name}")
     names.append(name)
     return size
+
+
+@contextmanager
+def keeping_time(files: Files, path: str) -> Iterator[None]:
+    """Retention may judge a segment by its file's time, which a cut would take from the machine's clock."""
+    written_ms = files.modified_ms(path)
+    yield
+    with suppress(OSError):
+        files.set_modified_ms(path, written_ms)
 
 
 def keep_tail(

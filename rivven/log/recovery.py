@@ -21,7 +21,7 @@ from rivven.log import partition_notes
 from rivven.log.aborted_files import unsaved_indexes
 from rivven.log.batch_order import batch_end, offset_fault
 from rivven.log.byte_source import FileSource
-from rivven.log.cut_files import cut_names, keep_segment, keep_tail, kept_bytes, remove_oldest
+from rivven.log.cut_files import cut_names, keep_segment, keep_tail, keeping_time, kept_bytes, remove_oldest
 from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.epoch_file import load_epochs, save_epochs
@@ -368,7 +368,8 @@ class _Recovery:
         base = segment.base_offset
         self._cut_bytes += keep_tail(self._files, self._directory, self._names, file, base, position, header)
         self._raise_epoch(kept, log_end)
-        file.truncate(position)
+        with keeping_time(self._files, segment.data.path):
+            file.truncate(position)
         file.sync()
 
     def _put_aside(self, kept: list[Segment], segments: list[Segment], log_end: int) -> None:

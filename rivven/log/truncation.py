@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 from typing import NamedTuple
 
-from rivven.log.cut_files import keep_segment, keep_tail, remove_oldest, replace_by_head
+from rivven.log.cut_files import keep_segment, keep_tail, keeping_time, remove_oldest, replace_by_head
 from rivven.log.files import FileCache, Files
 from rivven.log.partition_files import OpenedPartition, OpenPlan
 from rivven.log.recovery import recover
@@ -66,9 +66,10 @@ def cut_and_reopen(
     file = files.open(first.data.path, "write")
     header_bytes = first.start if cut.position else 0
     keep_tail(files, directory, names, file, first.base_offset, cut.position, header_bytes)
-    if shared:
-        replace_by_head(files, directory, first.data.path, file, cut.position)
-    else:
-        file.truncate(cut.position)
-        file.sync()
+    with keeping_time(files, first.data.path):
+        if shared:
+            replace_by_head(files, directory, first.data.path, file, cut.position)
+        else:
+            file.truncate(cut.position)
+            file.sync()
     return recover(files, cache, plan)

@@ -34,8 +34,6 @@ from rivven.remote.store import RemoteStore
 DELETE_DELAY_SECONDS = 600
 """How long an object is kept after it leaves the manifest, so that reads in progress can finish."""
 SWEEP_INTERVAL_MS = 24 * 3600 * 1000
-SKEW_MS = 600_000
-"""A last sweep that lies further in the future was dated by a wrong clock."""
 MISSING_SHOWN = 10
 
 
@@ -203,7 +201,7 @@ class HeadWriter(Archive):
 
     def day_is_over(self) -> bool:
         """Whether the daily work is due. It outlasts leaders, so it goes by dates. Too early does no harm."""
-        return not -SKEW_MS < self.store.clock.now_ms() - self.head.swept_ms < SWEEP_INTERVAL_MS
+        return not 0 <= self.store.clock.now_ms() - self.head.swept_ms < SWEEP_INTERVAL_MS
 
     async def sweep(self) -> None:
         """Reports listed objects that the bucket lacks, and schedules unlisted objects for deletion."""

@@ -152,7 +152,7 @@ class Mirroring:
                 )
             self._fetching[bridge.name].add(copy)
         elif bridge.state == "paused":
-            copy.paused_ms = self._context.clock.now_ms() - bridge.since_ms
+            copy.paused_ms = self._context.clock.expiry_ms() - bridge.since_ms
         elif bridge.state == "closing" and not copy.closed:
             self._once(copy, "close", copy.close)
         if copy.stopped:

@@ -36,7 +36,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
 from rivven.core.turns import this_turn
-from rivven.errors import RivvenError
+from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror
 from rivven.features.bridges.comparison import KeyComparison, batch_at, other_records
@@ -387,7 +387,7 @@ class PartitionCopy:
         if first < (asked.offset if passes_over else end):
             raise CannotMirror(str(other_records(first)), taken[0].last_offset + 1)
         if end <= self._begin and not passes_over:  # No record here can be stale, or that is accepted.
-            self._level_ms, self._interrupted = self._context.clock.now_ms(), False
+            self._level_ms, self._interrupted = self._latest(self._level_ms, context.clock.expiry_ms()), False
         elif taken:
             self._check_tombstones(asked.offset, taken)
             self._check_pause(paused_ms)
@@ -465,9 +465,13 @@ class PartitionCopy:
         the source may then have removed tombstones or markers that the mirror lacks.
         """
         config = self.partition.log.config
-        behind_ms = self._context.clock.now_ms() - self._latest(self._level_ms, self._saved_level_ms)
+        clock, level_ms = self._context.clock, self._latest(self._level_ms, self._saved_level_ms)
         allowed_ms = max(config.delete_retention_ms, 0 if self._interrupted else TRAILING_MS)
-        if config.compacted and behind_ms > allowed_ms:
+        if config.compacted and clock.now_ms() - level_ms > allowed_ms:
+            if clock.expiry_ms() - level_ms <= allowed_ms:
+                raise RivvenError(
+                    "the time is in doubt, so the mirror's lag is unknown", ErrorCode.REQUEST_TIMED_OUT
+                )
             raise CannotMirror(
                 f"{COMPACTED} records after offset {offset} while this mirror was behind for"
                 " longer than delete.retention.ms, so deletions may be missing here"
@@ -483,11 +487,11 @@ class PartitionCopy:
             )
 
     def _note_level(self, source_end: int) -> None:
-        now_ms, end = self._context.clock.now_ms(), self.partition.log_end_offset
+        reached_ms, end = self._context.clock.expiry_ms(), self.partition.log_end_offset
         if end >= source_end:
-            self._level_ms, self._interrupted = now_ms, False
+            self._level_ms, self._interrupted = self._latest(self._level_ms, reached_ms), False
         if end >= self._goal[0]:
-            self._level_ms, self._goal = self._latest(self._level_ms, self._goal[1]), (source_end, now_ms)
+            self._level_ms, self._goal = self._latest(self._level_ms, self._goal[1]), (source_end, reached_ms)
 
     @property
     def checkpoint_due(self) -> MirrorCheckpoint | None:

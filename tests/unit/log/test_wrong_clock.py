@@ -88,3 +88,16 @@ def test_a_producer_under_a_wrong_clock_is_kept_for_its_time_and_no_longer(wrong
                 b.log.usable()
                 after(b, step_ms)
                 assert len(b.log.usable().producers) == left
+
+
+def test_a_cut_at_recovery_does_not_date_a_segment():
+    with doubted(retention_ms=DAY) as first:
+        append(first, timestamp=-1)
+        files, path = first.files, first.log.usable().active.data.path
+        files.open(path, "write").write([b"torn"], files.size(path))
+        files.restart()
+        first.clock.leap(-8 * DAY)
+        with doubted(files, first.clock, retention_ms=DAY) as b:
+            assert b.log.log_end_offset == 1
+            b.clock.mend()
+            assert (after(b, DAY), after(b, 1)) == (0, 1)
