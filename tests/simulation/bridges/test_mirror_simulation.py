@@ -12,6 +12,7 @@ import pytest
 from rivven.cluster.metadata.mirrors.bridges import Bridges, Mirror
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
+from rivven.core.agreed_clock import AgreedClock
 from rivven.errors import RivvenError
 from rivven.features.bridges import batches, comparison
 from rivven.features.bridges.comparison import KeyComparison
@@ -348,6 +349,25 @@ async def idle(history):
     await history.expect_the_source()
 
 
+async def under_wrong_clocks(history):
+    """The nodes start days ahead and apart, and find that the source has compacted. They are not behind."""
+    world, source = history.world, history.source
+    await history.begin()
+    history.end_transactions()
+    source.produce(producer=-1)
+    await history.settle()
+    for node in world.ids:
+        world.kill(node)
+        world.clocks.machines[node].leap(200 * HOUR_MS * node)
+    for _ in range(60):
+        source.produce(producer=-1)
+    source.compact()
+    await world.start(*world.ids)
+    await asyncio.sleep(5)
+    await history.settle()
+    await history.expect_the_source()
+
+
 def truncate(source):
     """It grows again by batches of the same or other sizes. A single node keeps its leader epoch."""
     random, lost = source.random, source.batches[-source.random.randint(1, 3) :]
@@ -505,6 +525,7 @@ SCENARIOS = {
     ),
     "less compacted": (less_compacted, True),
     "idle": (idle, True),
+    "clock": (under_wrong_clocks, True),
     "purged": (purged, False),
     "retention": (
         lambda history: going_on(
@@ -540,7 +561,8 @@ def test_a_mirror_equals_its_source_or_stops_for_a_true_reason(scenario, seed):
     simulate(scenario, seed)
 
 
-def test_a_former_leaders_late_command_does_not_shrink_a_gap():
+def test_a_former_leaders_late_command_does_not_shrink_a_gap(monkeypatch):
+    monkeypatch.setattr(MirrorWorld, "wanders", False)
     simulate("format", 498753005)
 
 
@@ -596,6 +618,7 @@ SWITCHED_OFF = {
     "the aborts in a gap": ("purged", [(PartitionCopy, "_aborts", lambda _: [])]),
     "asking for a gap": ("retention", [(Bridges, "_resumed", _resume_accepts)]),
     "the age of tombstones": ("tombstones", [(PartitionCopy, "_check_outdated", lambda *_: None)]),
+    "doubt about the time": ("clock", [(AgreedClock, "expiry_ms", AgreedClock.now_ms)]),
     "the length of a pause": ("tombstones", [(PartitionCopy, "_check_pause", lambda *_: None)]),
     "the source's start": (
         "retention",
@@ -643,6 +666,7 @@ def test_it_fails_without_a_rule(rule, monkeypatch):
 @pytest.mark.nightly
 def test_it_fails_if_a_promotion_does_not_wait_for_followers(monkeypatch):
     """In this rare seed, a follower keeps the copies of an earlier leader, and then leads."""
+    monkeypatch.setattr(MirrorWorld, "wanders", False)
     simulate("promotion", seed := 721118024)
     monkeypatch.setattr(Replica, "follower_end", lambda replica, _: replica.log_end_offset)
     with pytest.raises(AssertionError):

@@ -25,6 +25,8 @@ from tests.simulation.replication.nodes import World
 class MirrorWorld(World):
     """Each topic has one partition, and a bridge of the same name."""
 
+    wanders = True
+
     def __init__(self, seed):
         super().__init__(seed)
         self.thread_write_bytes = (1, 500, 20_000)
@@ -51,7 +53,7 @@ class MirrorWorld(World):
             process.replicas,
             workers,
             process.tasks,
-            self,
+            process.clock,
             source_of,
             lambda _: self.quota,
             lambda *_: None,
@@ -109,6 +111,8 @@ class MirrorWorld(World):
 
     async def disturb(self, name):
         random, node = self.random, self.random.choice((*self.ids, self.row(0, name).leader))
+        if self.wanders:
+            self.clocks.wander()
         if (process := self.up.get(node)) is None:
             await asyncio.sleep(0.001)
             if node in self.ids:
@@ -149,6 +153,7 @@ class MirrorWorld(World):
 
     async def recover(self):
         self.loss = 0
+        self.clocks.mend()
         self.heal()
         for node in self.ids:
             self.disks[node].faults.clear()

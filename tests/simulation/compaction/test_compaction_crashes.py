@@ -38,6 +38,8 @@ from rivven.records.batch import (
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.seeds import seeds
+from tests.simulation.clocks import NodeClocks, believe_every_machine
+from tests.unit.clock import ManualClock
 
 SEEDS = seeds(150)
 DIRECTORY = "/log/partition"
@@ -100,7 +102,7 @@ MODES = (PLAIN, ENCRYPTED, MIXED)
 class Partition:
     """The closed part of one log on a crashable disk."""
 
-    def __init__(self, random_: random.Random, mode: Mode = PLAIN) -> None:
+    def __init__(self, random_: random.Random, mode: Mode = PLAIN, seed: int = 0) -> None:
         self.random = random_
         self.mode = mode
         self.keys = StaticSegmentKeys()
@@ -110,8 +112,19 @@ class Partition:
         self.files.make_directory(DIRECTORY)
         self.files.sync_directory("/log")
         self.model = Model()
-        self.now_ms = 10_000
+        self.world = ManualClock(1_700_000_000_000)
+        self.clocks = NodeClocks(self.world, [1], seed)
+        self.clock = self.clocks.start(1)
         self.sequences: dict[int, int] = {}
+
+    @property
+    def now_ms(self) -> int:
+        """The true time."""
+        return self.world.ms
+
+    @now_ms.setter
+    def now_ms(self, ms: int) -> None:
+        self.world.ms = ms
 
     # -- writing ---------------------------------------------------------------------------------------------
 
@@ -192,10 +205,19 @@ class Partition:
         producers = {producer: last[0] for producer, last in self.model.producers.items()}
         view = CleanableView(DIRECTORY, self.segments(), CONFIG, producers)
         first_dirty = swap.load_first_dirty_offset(self.files, DIRECTORY)
-        plan = plan_cleaning(view, first_dirty, self.now_ms)
+        self.clock.look()
+        expiry_ms = self.clock.expiry_ms()
+        plan = plan_cleaning(view, first_dirty, expiry_ms)
         if plan is None:
             return False
-        settings = PassSettings(self.now_ms, RETENTION_MS, map_slots * ENTRY_BYTES, producers, b"s" * 16)
+        settings = PassSettings(
+            expiry_ms,
+            RETENTION_MS,
+            map_slots * ENTRY_BYTES,
+            producers,
+            b"s" * 16,
+            current=self.clock.now_ms() <= expiry_ms,
+        )
         compaction = CompactionPass(self.files, settings)
         mapped = compaction.map_keys(self.sources(plan.segments), first_dirty, plan.end_offset)
         tag = f"{self.random.getrandbits(32):x}"
@@ -335,12 +357,13 @@ def crash_and_recover(partition: Partition, random_: random.Random) -> None:
 def test_random_histories_with_crashes(seed: int) -> None:
     print(f"seed {seed}")
     random_ = random.Random(seed)
-    partition = Partition(random_, MODES[seed % len(MODES)])
+    partition = Partition(random_, MODES[seed % len(MODES)], seed)
     for _ in range(random_.randrange(2, 6)):
         for _ in range(random_.randrange(1, 5)):
             partition.write_segment(random_.randrange(1, 8))
         partition.now_ms += random_.choice([1, 400, 1500])
         for _ in range(random_.randrange(1, 4)):
+            partition.clocks.wander(0.3)
             if random_.random() < 0.7:
                 partition.files.cut_power_at = partition.files.operations + random_.randrange(1, 40)
             try:
@@ -350,6 +373,13 @@ def test_random_histories_with_crashes(seed: int) -> None:
             partition.files.cut_power_at = None
             partition.check()
             partition.now_ms += random_.choice([1, 400, 1500])
+
+
+def test_tombstones_go_early_if_a_leap_is_believed(monkeypatch: pytest.MonkeyPatch) -> None:
+    believe_every_machine(monkeypatch)
+    with pytest.raises(AssertionError, match="went too early"):
+        for seed in range(300):
+            test_random_histories_with_crashes(seed)
 
 
 def rewrite_somehow(partition: Partition, random_: random.Random) -> None:

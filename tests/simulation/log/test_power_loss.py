@@ -10,6 +10,7 @@ import pytest
 from rivven.errors import StorageFailed
 from rivven.log.writer import LogWriter
 from tests.seeds import seeds
+from tests.simulation.clocks import believe_every_machine
 from tests.simulation.log.world import World
 
 SEEDS = seeds(300)
@@ -64,8 +65,16 @@ def test_nothing_acknowledged_is_lost(first: int) -> None:
     assert crashes > 0
 
 
-def test_a_recovery_point_inside_a_batch() -> None:
+def test_a_recovery_point_inside_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(World, "wanders", False)
     assert simulate(4263).crashes > 0
+
+
+def test_the_check_fails_if_a_leap_is_believed(monkeypatch: pytest.MonkeyPatch) -> None:
+    believe_every_machine(monkeypatch)
+    with pytest.raises(AssertionError, match="too early"):
+        for seed in range(100):
+            simulate(seed)
 
 
 def simulate_requests(numbers: range) -> None:

@@ -7,6 +7,7 @@ import dataclasses
 import errno
 import random
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any, TypeVar
 from uuid import UUID
 
@@ -16,11 +17,12 @@ from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
 from rivven.log.offline.verify import verify
 from rivven.log.partition_log import PartitionLog
-from rivven.log.retention import delete_records_before
+from rivven.log.retention import delete_expired, delete_records_before
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.testing.threads import StepThreads
+from tests.simulation.clocks import DAY_MS, NodeClocks
 from tests.unit.clock import ManualClock
 from tests.unit.log.harness import checker_of, only_replica
 
@@ -53,6 +55,7 @@ class Ledger:
 
 class World:
     replicated = False
+    wanders = True
 
     def __init__(self, seed: int, partitions: int = 2) -> None:
         self.seed, self.random = seed, random.Random(seed)
@@ -61,6 +64,7 @@ class World:
         self.files = CrashFiles()
         self.files.syncfs = self.random.random() < 0.5
         self.clock = ManualClock(1_700_000_000_000)
+        self.clocks = NodeClocks(self.clock, [1], seed)
         self.threads = StepThreads(self.random)
         self.loop = asyncio.new_event_loop()
         self.partitions = partitions
@@ -71,7 +75,7 @@ class World:
             segment_bytes=self.random.choice((600, 3000, 20_000)),
             index_interval_bytes=self.random.choice((0, 200, 4096)),
             message_timestamp_type=self.random.choice(("CreateTime", "CreateTime", "LogAppendTime")),
-            retention_ms=-1,
+            retention_ms=7 * DAY_MS,
             file_delete_delay_ms=self.random.choice((0, 5000)),
         )
         self.offline = False
@@ -122,7 +126,7 @@ class World:
             ROOT,
             self.files,
             self.threads,
-            self.clock,
+            self.clocks.start(1),
             node_id=1,
             limits=LogLimits(
                 open_files=self.random.choice((2, 100)),
@@ -213,7 +217,7 @@ class World:
         view = memoryview(batch)
         ledger.attempts.setdefault(log.log_end_offset, []).append(bytes(batch))
         try:
-            appended = log.writer.append(view, parse_header(view), self.clock.ms)
+            appended = log.writer.append(view, parse_header(view), log.context.clock.now_ms())
         except RivvenError as error:
             assert error.code == ErrorCode.KAFKA_STORAGE_ERROR, error
             return
@@ -243,6 +247,20 @@ class World:
     def let_time_pass(self) -> None:
         self.clock.ms += 11_000
         self.threads.advance(11)
+        if self.wanders:
+            self.clocks.report([1])
+            # What a single node dates while its clock is days behind does expire early.
+            self.clocks.wander(0.5, (8 * DAY_MS, 8 * DAY_MS, -DAY_MS // 2))
+            self.apply_retention()
+
+    def apply_retention(self) -> None:
+        """Nothing is a day old, so no record and no producer may go."""
+        for log in self.logs:
+            if log.online:
+                start = log.log_start_offset
+                with suppress(RivvenError):
+                    self.run(delete_expired(log, log.context.clock.expiry_ms()))
+                assert log.log_start_offset == start, "expired too early"
 
     def delete_records(self) -> None:
         number = self.random.randrange(self.partitions)

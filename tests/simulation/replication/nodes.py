@@ -39,6 +39,7 @@ from rivven.telemetry import Metrics
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.testing.threads import StepThreads
+from tests.simulation.clocks import NodeClocks
 
 SETTINGS = broker_defaults() | {
     "num.partitions": 1,
@@ -97,6 +98,7 @@ class Process:
     def __init__(self, world, node_id):
         self.world, self.node_id = world, node_id
         self.files, self.keys = world.disks[node_id], world.keys[node_id]
+        self.clock = clock = world.clocks.start(node_id)
         self.threads, self.tasks, self.metrics = Threads(world.random), Tasks(), Metrics()
         self.committed = MetadataMachine(BrokerValues(node_id, SETTINGS))
         self.on_commit, self.on_registered = [], []
@@ -107,12 +109,12 @@ class Process:
         self.catch_up()
         limits = LogLimits(thread_write_bytes=world.random.choice(world.thread_write_bytes))
         self.directory = LogDirectory.open(
-            "/data", self.files, self.threads, world, node_id=node_id, limits=limits, keys=self.keys
+            "/data", self.files, self.threads, clock, node_id=node_id, limits=limits, keys=self.keys
         )
         if self.clustered:
             self.directory.become_replicated()
         self.metadata = MetadataService(
-            self, world, self.tasks, node_id=node_id, broker=SETTINGS, entropy=world.random.randbytes
+            self, clock, self.tasks, node_id=node_id, broker=SETTINGS, entropy=world.random.randbytes
         )
         member = node_id if self.clustered else None
         self.replicas = Replicas(self.directory, self.metadata.topic_defaults, self.keys, member)
@@ -123,7 +125,7 @@ class Process:
         follow_metadata(self.metadata, self.replicas, self.tasks)
         await self.replicas.sync_with(self.metadata.image)
         await self.directory.retain_only(self.metadata.image.topics_by_id)
-        Replication(self.replicas, self.metadata, self, self, world, self.tasks, self.metrics).start()
+        Replication(self.replicas, self.metadata, self, self, self.clock, self.tasks, self.metrics).start()
         await world.started(self)
         while True:
             known = world.image.nodes.by_id[self.node_id]
@@ -196,6 +198,7 @@ class Process:
 
     def step(self):
         """The power goes only within the work of a thread, where nothing of the loop has to be unwound."""
+        self.world.clocks.report(self.world.up, self.world.cut)
         if self.disk_stalls:
             return False
         before = self.files.operations
@@ -223,6 +226,7 @@ class World:
         self.machine = MetadataMachine(BrokerValues(0, SETTINGS))
         self.image = self.machine.image
         self.ids = range(1, size + 1)
+        self.clocks = NodeClocks(self, self.ids, seed)
         self.disks = {node: CrashFiles() for node in self.ids}
         self.keys = {node: Keys(node) for node in self.ids}
         self.commits, self.up, self.cut, self.crashed, self.seen = [], {}, set(), set(), Counter()
@@ -355,7 +359,7 @@ class World:
     def append(self, copy, *pairs):
         """Append one batch of keys and values, and return its last offset."""
         records = [Record(index, self.now_ms(), key, value, ()) for index, (key, value) in enumerate(pairs)]
-        return copy.append_internal(build_batch(records), self.now_ms())
+        return copy.append_internal(build_batch(records), copy.log.context.clock.now_ms())
 
     async def produce(self, *pairs, index=0, name="t"):
         def leader():

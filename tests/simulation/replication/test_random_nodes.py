@@ -10,12 +10,14 @@ from contextlib import suppress
 import pytest
 
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
+from rivven.cluster.retention import run_retention
 from rivven.errors import RivvenError
 from rivven.log.offline.verify import verify
 from rivven.log.reader import LogReader
 from rivven.log.retention import delete_records_before
 from rivven.testing.files import Fault
 from tests.seeds import seeds
+from tests.simulation.clocks import believe_every_machine
 from tests.simulation.replication.nodes import World, table
 
 SEEDS = seeds(6)
@@ -24,6 +26,15 @@ CUT_INSIDE_A_BATCH = 605
 PLACES = ((0, "t"), (1, "t"), (0, "c"))
 EXCUSED = re.compile(r"by the test|No such file or directory: '[^']*-\d'|No space|is full")
 """Why a copy may be offline. Its directory is missing if the power went while it was being replaced."""
+
+
+class Expiring(World):
+    """Its records are far younger than the default retention of a week."""
+
+    async def started(self, process):
+        process.tasks.spawn(
+            run_retention(process.replicas, process.directory, process.clock, 0.5), "retention"
+        )
 
 
 class History:
@@ -120,6 +131,8 @@ class History:
         await world.topic((1, 3, 4), name="c", cleanup_policy="compact", **configs)
         world.loss = 0.03
         for _ in range(120):
+            if isinstance(world, Expiring):
+                world.clocks.wander()
             node, place = random.choice(world.ids), random.choice(PLACES)
             for each in random.choices(PLACES, k=2):
                 for sender in world.ids:
@@ -167,7 +180,7 @@ class History:
                 for offset, (key, value) in () if self.unclean else self.promised[place].items():
                     may_go = place[1] == "c" and (value is None or offset < self.last_sent[place, key])
                     if offset in records or not (may_go or offset < self.deleted[place]):
-                        assert records.get(offset) == (key, value)
+                        assert records.get(offset) == (key, value), "a promised record is lost"
                 kept = {offset: record for offset, record in records.items() if offset >= self.deleted[place]}
                 views.append(table(records) if place[1] == "c" else kept)
             assert all(view == views[0] for view in views), f"the copies of {place} differ"
@@ -186,7 +199,7 @@ class History:
 
 @pytest.mark.parametrize("seed", sorted({*SEEDS, CUT_INSIDE_A_BATCH}))
 def test_copies_agree_and_lose_nothing(seed, caplog, monkeypatch):
-    world, read = World(seed, size=4), LogReader.read
+    world, read = (World if seed == CUT_INSIDE_A_BATCH else Expiring)(seed, size=4), LogReader.read
     monkeypatch.setattr(
         LogReader, "read", lambda *args, **more: None if world.unlucky() else read(*args, **more)
     )
@@ -197,3 +210,11 @@ def test_copies_agree_and_lose_nothing(seed, caplog, monkeypatch):
         disk.syncfs = world.random.random() < 0.5
     world.run(History(world, seed).run)
     assert not [line for line in caplog.messages if " is offline: " in line and not EXCUSED.search(line)]
+
+
+def test_records_are_lost_if_every_machine_is_believed(monkeypatch):
+    believe_every_machine(monkeypatch)
+    with pytest.raises(AssertionError, match="a promised record is lost"):
+        for seed in range(0, 120, 6):
+            world = Expiring(seed, size=4)
+            world.run(History(world, seed).run)

@@ -187,6 +187,7 @@ class History:
                             self.produce(copy)
             await asyncio.sleep(random.choice((0.0003, 0.002, 0.02, 0.1, 0.3, 0.5)))
             self.check_tiers()
+            world.clocks.wander()
             node, index = random.choice(world.ids), random.choice(INDEXES)
             if node in world.up:
                 await self.disturb(node, index)
@@ -204,6 +205,7 @@ class History:
     async def recover(self):
         world = self.world
         world.loss = world.bucket.lose = world.bucket.delay = 0
+        world.clocks.mend()
         self.heal()
         if self.tiered:
             world.switch_tiering("true")

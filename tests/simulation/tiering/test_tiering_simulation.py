@@ -18,6 +18,7 @@ from rivven.remote.remote_log import RemoteLog
 from rivven.remote.store import RemoteStore
 from rivven.testing.bucket import FakeBucket
 from tests.seeds import seeds
+from tests.simulation.clocks import believe_every_machine
 from tests.simulation.tiering.history import History
 from tests.simulation.tiering.single import SingleWorld
 from tests.simulation.tiering.world import TieredWorld
@@ -153,6 +154,15 @@ def test_the_simulation_notices_a_rule_that_is_switched_off(monkeypatch, rule):
     with pytest.raises(AssertionError, match=complaint):
         for seed in range(150):
             live(seed)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kind", [TieredWorld, SingleWorld])
+def test_the_simulation_notices_that_a_wrong_clock_is_believed(monkeypatch, kind):
+    believe_every_machine(monkeypatch)
+    with pytest.raises(AssertionError, match=r"too early|stored twice"):
+        for seed in range(1, 150, 5):  # These have a retention.ms.
+            live(seed, kind)
 
 
 @pytest.mark.nightly

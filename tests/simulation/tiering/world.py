@@ -89,7 +89,7 @@ class TieredWorld(World):
         replicas.has_bucket, replicas.backs_up = True, self.backup
         replicas.era_of = lambda topic_id: metadata.image.of(RemoteFolders).era(topic_id)
         process.store = RemoteStore(
-            process.way, Faults(process), self, sizes=SIZES, random_bytes=self.random.randbytes
+            process.way, Faults(process), process.clock, sizes=SIZES, random_bytes=self.random.randbytes
         )
         process.store.cache = ReadCache(process.tasks, 100_000)
         process.tiering = Tiering(replicas, process.store, node, partial(use_folder, metadata), process.tasks)
@@ -122,7 +122,7 @@ class TieredWorld(World):
             for partition in list(process.replicas):
                 with suppress(RivvenError):
                     if partition.online:
-                        await partition.delete_expired(self.now_ms())
+                        await partition.delete_expired(process.clock.expiry_ms())
 
     def switch_tiering(self, value):
         self.decide(
