@@ -107,7 +107,7 @@ class Nodes(World):
     def __init__(self, seed):
         super().__init__(seed, size=(1, 3)[seed % 2])
         self.sealed, self.history = seed % 4 >= 2, History()
-        self.clocks = {
+        self.coordinator_clocks = {
             node: RestlessClock(lambda: 1000 * self.monotonic(), f"{seed} {node}") for node in self.ids
         }
         self.thread_write_bytes = (1, 20_000)
@@ -125,7 +125,7 @@ class Nodes(World):
     async def coordinate(self, node):
         await self.until(lambda: TRANSACTION_TOPIC in node.metadata.image.topics)
         parts = node.metadata, node.replicas
-        clock = self.clocks[node.node_id]
+        clock = self.coordinator_clocks[node.node_id]
         node.groups = await open_groups(*parts, clock, node.tasks)
         markers = Markers(*parts, node.groups.submit_to, node, node, clock, node.metrics)
         node.transactions = service.Transactions(*parts, markers, node, clock, node.tasks, node.metrics)
@@ -151,7 +151,7 @@ class Nodes(World):
     async def storm(self):
         while True:
             await asyncio.sleep(self.random.uniform(0, 0.08))
-            for clock in self.clocks.values():
+            for clock in self.coordinator_clocks.values():
                 clock.wander(0.5)
             victims = self.random.choice((self.ids, [self.random.choice(self.ids)]))
             for node in victims:
