@@ -1,8 +1,12 @@
 """The `Clock` interface and its system implementation.
 
-Pure code takes `now_ms`; only drivers hold a Clock. Wall time is for records and expiry that must survive a
-restart, monotonic time for deadlines. Use `counted_from_now` where a date becomes a deadline, such as the
-expiry of a login's credential.
+Pure code takes the time as a value; only drivers hold a Clock. It has three readings, each for one purpose:
+
+- `monotonic` measures every duration: sessions, timeouts, locks, pauses, rates.
+- `now_ms` dates things, and judges credentials.
+- `expiry_ms` decides what is destroyed because of its age.
+
+Use `counted_from_now` where a date becomes a deadline, such as the expiry of a login's credential.
 """
 
 from __future__ import annotations
@@ -19,16 +23,25 @@ class Clock(Protocol):
         """Wall clock, milliseconds since the Unix epoch."""
         ...
 
+    def expiry_ms(self) -> int:
+        """A date that has certainly been reached. It is `now_ms` while the time is beyond doubt, and
+        otherwise earlier: it may stand still, go back, or be 0. Never store it, and never wait for it
+        with a timer that assumes that it runs."""
+        ...
+
     def monotonic(self) -> float:
         """Seconds from an arbitrary origin, never going back."""
         ...
 
 
 class SystemClock:
-    """The machine's clocks."""
+    """The machine's clocks, taken at their word. A running broker has an `AgreedClock` instead."""
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
+
+    def expiry_ms(self) -> int:
+        return self.now_ms()
 
     monotonic = staticmethod(time.monotonic)
 

@@ -43,14 +43,14 @@ class ClockState(Struct, frozen=True, omit_defaults=True):
     leap_age_seconds: int = 0
 
 
-class _Reading(NamedTuple):
+class _ClockReading(NamedTuple):
     """A clock's offset in milliseconds, and the elapsed seconds at which it was read."""
 
     offset: float
     at: float
 
 
-_NEVER = _Reading(0, -math.inf)
+_NEVER = _ClockReading(0, -math.inf)
 
 
 def seconds_with_sleep() -> float:
@@ -79,8 +79,8 @@ class AgreedClock:
         self._lowest = deque([self._last])
         """The own clock's readings during the hold that no later one undercuts, so the first is lowest."""
         self._leap = _NEVER
-        self._heard: dict[int, _Reading] = {}
-        self._refused: dict[int, _Reading] = {}
+        self._heard: dict[int, _ClockReading] = {}
+        self._refused: dict[int, _ClockReading] = {}
         self._told = _NEVER
         self._deaf_until = -math.inf
         self._majority: float | None = None
@@ -122,7 +122,7 @@ class AgreedClock:
     def note_refused(self, node_id: int, own_ms: int) -> None:
         """Records the clock for which a member was refused. It has no vote, but the status names it."""
         now = self._elapsed()
-        self._refused[node_id] = _Reading(own_ms - now * 1000, now)
+        self._refused[node_id] = _ClockReading(own_ms - now * 1000, now)
 
     def note_majority(self, agreed_ms: int) -> None:
         """Records a voter's `majority_ms`. Only voters hear all machines."""
@@ -144,14 +144,14 @@ class AgreedClock:
         now = self._elapsed()
         offset, at = reached_ms - now * 1000, now - self.hold_seconds + min(seconds, self.hold_seconds)
         if offset < self._lowest[0].offset:
-            self._lowest.appendleft(_Reading(offset, at))
+            self._lowest.appendleft(_ClockReading(offset, at))
         self.look()
 
-    def _reported(self, ms: int) -> _Reading | None:
+    def _reported(self, ms: int) -> _ClockReading | None:
         now = self._elapsed()
         if now - self._last.at > HEARD_SECONDS:
             self.look()
-        return _Reading(ms - now * 1000, now) if now >= self._deaf_until else None
+        return _ClockReading(ms - now * 1000, now) if now >= self._deaf_until else None
 
     # -- what this node says ---------------------------------------------------------------------------------
 
@@ -194,11 +194,11 @@ class AgreedClock:
             self._hold_leaps(heard, bool(others))
             self.skew_ms = round(self._last.offset - heard[0]) if heard else 0
 
-    def _read(self) -> _Reading:
+    def _read(self) -> _ClockReading:
         while True:
             before, own_ms, now = self._elapsed(), self.own.now_ms(), self._elapsed()
             if now - before < 1:  # Otherwise a pause between the readings would pass for a leap.
-                return _Reading(own_ms - now * 1000, now)
+                return _ClockReading(own_ms - now * 1000, now)
 
     def _follow_own(self) -> None:
         before, lowest = self._last, self._lowest
@@ -206,12 +206,12 @@ class AgreedClock:
         if now - before.at > HEARD_SECONDS:
             self._deaf_until = now + BACKLOG_SECONDS
         if abs(offset - before.offset) > LEAP_MS:
-            self._leap, self.leaps = _Reading(offset - before.offset, now), self.leaps + 1
+            self._leap, self.leaps = _ClockReading(offset - before.offset, now), self.leaps + 1
         # The previous offset counts until now, so that a hold begins when its leap is seen.
         for each in (before.offset, offset):
             while lowest and lowest[-1].offset >= each - 1:
                 each = min(each, lowest.pop().offset)
-            lowest.append(_Reading(each, now))
+            lowest.append(_ClockReading(each, now))
         while len(lowest) > 1 and now - lowest[0].at >= self.hold_seconds:
             lowest.popleft()
 

@@ -165,6 +165,7 @@ RULES = (
             "rivven.identity.token_service": "the hashes of a new token's secret, one token at a time",
             "rivven.telemetry.*": "writes logs and watches the loop, which must not do it itself",
             "rivven.app.encryption": "key stores and providers at start",
+            "rivven.app.clock_watch": "saves a hold, once a minute while there is one",
             "rivven.app.serve": "ends a stop that takes too long, when it may be the loop that hangs",
             "rivven.features.data_rules.enforcer": "imports the engine and prepares one small plan at a time",
             "rivven.app.storage": "statvfs may hang with the disk",
