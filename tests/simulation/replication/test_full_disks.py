@@ -9,8 +9,8 @@ from rivven.app.kept_topics import GracePeriods
 from rivven.cluster.metadata.commands import DeleteTopic, RestoreTopic
 from rivven.cluster.metadata.nodes import LEVELS, PURGED_REPLICAS_LEVEL, UpgradeCluster
 from rivven.cluster.metadata.partition_state import NO_LEADER, pack_rows, unpack_rows
-from rivven.cluster.metadata.placement import ElectLeaders, Reassign, RemoveNode
-from rivven.errors import ErrorCode
+from rivven.cluster.metadata.placement import ElectLeaders, PurgeReplicas, Reassign, RemoveNode
+from rivven.errors import ErrorCode, RivvenError
 from tests.seeds import seeds
 from tests.simulation.replication.nodes import World
 
@@ -99,6 +99,38 @@ def test_full_disks_purge_only_their_own_replicas(full):
         await asyncio.sleep(5)
         assert world.holders() == {1, 2, 3} - full, "a kept topic is not copied again"
         assert not any(keys.forgotten for keys in world.keys.values())
+        await world.is_back_on_every_node()
+
+    Disks().run(scenario)
+
+
+def test_a_start_finishes_a_purge_that_a_crash_has_interrupted():
+    async def scenario(world):
+        await world.deleted()
+        world.kill(2)
+        world.decide(PurgeReplicas(world.id, world.stored.kept.deleted_ms, 2))
+        await world.start(2)
+        await world.until(lambda: world.holders() == {1, 3})
+        await world.is_back_on_every_node()
+
+    Disks().run(scenario)
+
+
+def test_a_replica_that_is_about_to_go_does_not_join_the_isr_of_the_restored_topic():
+    async def scenario(world):
+        await world.deleted()
+        late = PurgeReplicas(world.id, world.stored.kept.deleted_ms, 3)
+        async with world.up[2].replicas._lock:  # The node is slow to delete, and misses the restore.
+            world.decide(PurgeReplicas(world.id, world.stored.kept.deleted_ms, 2))
+            await asyncio.sleep(1)
+            world.up[2].deaf = True
+            world.restore()
+            await asyncio.sleep(1)
+        await world.until(lambda: world.holders() == {1, 3})
+        assert world.row().synced == (1, 3)
+        with pytest.raises(RivvenError, match="not kept any more"):
+            world.decide(late)
+        world.up[2].deaf = False
         await world.is_back_on_every_node()
 
     Disks().run(scenario)

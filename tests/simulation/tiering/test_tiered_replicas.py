@@ -7,8 +7,8 @@ import asyncio
 import msgspec
 import pytest
 
-from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange
-from rivven.cluster.metadata.placement import ElectLeaders, Reassign
+from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, DeleteTopic, RestoreTopic
+from rivven.cluster.metadata.placement import ElectLeaders, PurgeReplicas, Reassign
 from rivven.cluster.replication.messages import Part, Position, Restart, Skipped, encode
 from rivven.cluster.retention import run_retention
 from rivven.cluster.tiering import replica_bootstrap
@@ -333,3 +333,24 @@ def test_a_node_of_level_5_reads_past_the_new_fields():
         back = msgspec.msgpack.decode(encode(read), type=type(message))
         assert msgspec.structs.astuple(back)[:-added] == msgspec.structs.astuple(message)[:-added]
         assert not any(msgspec.structs.astuple(back)[-added:])
+
+
+def test_a_purged_replica_of_a_kept_topic_leaves_the_bucket_alone():
+    async def scenario(world):
+        topic_id = await world.topic(**TIERED)
+        await fill(world)
+        await on_disk_from(world, 9, 1, 2, 3)
+        objects = set(world.objects)
+        world.decide(DeleteTopic(topic_id, grace_ms=10**9))
+        deleted_ms = world.image.topics_by_id[topic_id].kept.deleted_ms
+        assert world.decide(PurgeReplicas(topic_id, deleted_ms, 1)) == [0]
+        await world.until(lambda: not world.disks[1].list("/data/partitions"))
+        await asyncio.sleep(5)
+        world.decide(RestoreTopic(topic_id, deleted_ms, "t"))
+        await world.whole()
+        await move(world, 1, 2, 3)
+        copy = world.copy(1)
+        assert (copy.log_start_offset, copy.local_start_offset, copy.high_watermark) == (0, 9, 10)
+        assert objects and objects <= set(world.objects) and not world.alarms
+
+    TieredWorld().run(scenario)
