@@ -22,7 +22,7 @@ from rivven.log.batch_opener import WorkerBatchOpener
 from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.context import LogLimits
 from rivven.log.directory import PARTITIONS_NAME, LogDirectory
-from rivven.log.files import OsFiles, WatchedFiles
+from rivven.log.files import OsFiles, SyncGuardedFiles
 from rivven.log.identity import (
     IDENTITY_NAME,
     DirectoryNotPermitted,
@@ -67,13 +67,13 @@ class Storage:
         self._clock = clock
         self._metrics = metrics
         self._workers = workers
-        files = WatchedFiles(OsFiles(), self.sync_failed)
+        files = SyncGuardedFiles(OsFiles(), self.sync_failed)
         self.reserve = DiskReserve(files, str(config.data_dir), CHECKPOINT_NAME, os.urandom)
         self.files = ReservedFiles(files, self.reserve)
         self.directory: LogDirectory | None = None
         self.encryption: Encryption | None = None
         """The keys, where anything in the directory is, was or is to be encrypted."""
-        self._private = ReservedFiles(WatchedFiles(PrivateOsFiles(), self.sync_failed), self.reserve)
+        self._private = ReservedFiles(SyncGuardedFiles(PrivateOsFiles(), self.sync_failed), self.reserve)
         self.secrets = Secrets(self._private, str(config.data_dir), os.urandom)
         """The secrets that the broker generates once. They are in the key store, if there is one."""
 

@@ -40,7 +40,7 @@ from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import SegmentKeys
 from rivven.log.epoch_file import save_epochs
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.files import FileCache, Files, Lock, PatientFiles, SharingFiles, WatchedFiles
+from rivven.log.files import FileCache, Files, Lock, PatientFiles, SharingFiles, SyncGuardedFiles
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.free_space import FreeSpaceWatch
 from rivven.log.identity import (
@@ -137,19 +137,11 @@ class LogDirectory:
             if committer is not None:  # Until then, the error refuses the start.
                 committer.sync_failed(synced, error)
 
-        files = WatchedFiles(files, sync_failed)
-        records = files
+        files = SyncGuardedFiles(files, sync_failed)
+        records: Files = files
         if reserve is not None:
             records, files = ReservedFiles(files, reserve, contents=False), ReservedFiles(files, reserve)
-        lock = lock_directory(files, path)
-        try:
-            state = _read_state(files, path, load_or_create(files, path, node_id, cluster_id, entropy))
-        except OSError as error:
-            lock.release()
-            raise refusal(path, error) from error
-        except BaseException:
-            lock.release()
-            raise
+        lock, state = _lock_and_read(files, path, node_id, cluster_id, entropy)
         events = NoEvents() if events is None else events
         if limits is None:
             limits = LogLimits()
@@ -464,6 +456,20 @@ class LogDirectory:
             self.committer.close()
             self._context.close()
             self._lock.release()
+
+
+def _lock_and_read(
+    files: Files, path: str, node_id: int, cluster_id: str | None, entropy: Callable[[int], bytes]
+) -> tuple[Lock, _StartState]:
+    lock = lock_directory(files, path)
+    try:
+        return lock, _read_state(files, path, load_or_create(files, path, node_id, cluster_id, entropy))
+    except OSError as error:
+        lock.release()
+        raise refusal(path, error) from error
+    except BaseException:
+        lock.release()
+        raise
 
 
 def _read_state(files: Files, path: str, identity: DirectoryIdentity) -> _StartState:

@@ -17,7 +17,7 @@ from rivven.errors import DiskFull
 from rivven.log.committer import SYNCFS_FROM, Committer
 from rivven.log.epoch_file import EPOCHS_NAME, epochs_file
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.files import NO_SPACE, Files, WatchedFiles
+from rivven.log.files import NO_SPACE, Files, SyncGuardedFiles
 from rivven.log.framed_file import write_whole
 from rivven.log.threads import Cancellable, Threads
 
@@ -46,7 +46,7 @@ class EpochSaver:
 
     def __init__(self, files: Files, root: str, threads: Threads, committer: Committer) -> None:
         # Its syncfs takes the errors of all files, which the next round then no longer gets.
-        self._files = WatchedFiles(files, committer.sync_failed)
+        self._files = SyncGuardedFiles(files, committer.sync_failed)
         self._root = root
         self._threads = threads
         self._committer = committer

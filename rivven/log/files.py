@@ -642,7 +642,7 @@ SyncListener = Callable[[str, OSError], None]
 """Gets the path and the error of a failed sync, on the thread that made the call."""
 
 
-class WatchedFiles(WrappedFiles):
+class SyncGuardedFiles(WrappedFiles):
     """Tells `failed` of every failed sync before its caller gets the error, so that no caller can hide one.
 
     The kernel reports a lost write only once, and syncfs reports those of any file. ENOSPC and EDQUOT count
@@ -654,7 +654,7 @@ class WatchedFiles(WrappedFiles):
         self._failed = failed
 
     def open(self, path: str, mode: OpenMode) -> File:
-        return _WatchedFile(self._files.open(path, mode), path, self._failed)
+        return _SyncGuardedFile(self._files.open(path, mode), path, self._failed)
 
     def sync_directory(self, path: str) -> None:
         self._sync(self._files.sync_directory, path)
@@ -671,7 +671,7 @@ class WatchedFiles(WrappedFiles):
             raise
 
 
-class _WatchedFile(WrappedFile):
+class _SyncGuardedFile(WrappedFile):
     __slots__ = ("_failed",)
 
     def __init__(self, file: File, path: str, failed: SyncListener) -> None:

@@ -90,12 +90,12 @@ failed_syncs: list[OSError] = []
 
 def watched(files: Files) -> Files:
     """Wrap the file system of a job that writes, so that its failed syncs reach the broker."""
-    from rivven.log.files import WatchedFiles
+    from rivven.log.files import SyncGuardedFiles
 
     def failed(path: str, error: OSError) -> None:
         failed_syncs.append(OSError(error.errno or 0, error.strerror or str(error), path))
 
-    return WatchedFiles(files, failed)
+    return SyncGuardedFiles(files, failed)
 
 
 def answer_ready() -> None:

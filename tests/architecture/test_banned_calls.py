@@ -116,7 +116,7 @@ RULES = (
         {
             "rivven.log.files": "is the place",
             "rivven.keys.key_file": "the same for key files",
-            "rivven.app.storage": "wraps them in WatchedFiles",
+            "rivven.app.storage": "wraps them in SyncGuardedFiles",
             "rivven.log.compaction.jobs": "wraps them with `watched`",
             "rivven.log.encryption.reencryption_jobs": "the same",
             "rivven.log.*_check_jobs": "only reads",

@@ -105,9 +105,9 @@ refused. The audit log records the first 500 logins and authorisation decisions,
 With `audit.overflow: block` it records all of them, until the space in `disk-reserve` is used up.
 
 After a full disk, Produce works again once the broker has refilled `disk-reserve` and another 1 MiB is free.
-A restart is unnecessary but harmless. A full disk alone does not make `/readyz` fail. A failed fsync does, and
-takes the data directory offline until a restart. So does a lack of space that only the fsync reports, as on
-thin volumes and NFS, because written data may be lost by then.
+A restart is unnecessary but harmless. A full disk alone does not make `/readyz` fail. A failed fsync does,
+and takes the data directory offline until a restart. So does a lack of space that only the fsync reports, as
+on thin volumes and NFS, because written data may be lost by then.
 
 `disk-reserve` does not cover an audit log on a separate disk: while that disk is full, administrative changes
 are refused. A data directory without `disk-reserve` needs a few MiB free for the first start.
