@@ -23,6 +23,10 @@ Status = dict[str, Any]
 
 POLL_SECONDS = 0.25
 NAMES_SHOWN = 5
+STALLING_MS = 2_000
+"""Syncs that take this long can cost a node its quorum."""
+FOLLOWING_LEVEL = 9
+"""From this cluster level on, internal topics follow the voters."""
 
 _COLUMNS = ("id", "state", "role", "address", "rack", "version", "leads", "replicas", "secret_ids", "clients")
 _NO_ANSWER = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT)
@@ -159,7 +163,13 @@ def _with_own_disk(node: dict[str, Any], others: NodeFinder | None) -> dict[str,
     own: Status = next(
         (each for each in others.statuses[node["id"]]["nodes"] if each["id"] == node["id"]), {}
     )
+    if not (_stalls(own) or others.statuses[node["id"]]["quorum"]):
+        return node  # The node is cut off, whatever its disk does.
     return node | {key: own[key] for key in ("disk", "sync_ms") if key in own}
+
+
+def _stalls(node: dict[str, Any]) -> bool:
+    return (node.get("sync_ms") or 0) >= STALLING_MS
 
 
 def node_in(found: Status, node_id: int) -> dict[str, Any]:
@@ -217,16 +227,16 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
     for number, node in lagging.items():
         problem, step = _OF_DISKS[node["disk"]]
         yield problem.format(id=number, seconds=node["sync_ms"] / 1000), step
-    hanging = [number for number, node in lagging.items() if node["disk"] == "hanging"]
+    stalled = [node["id"] for node in nodes if _stalls(node)]
     if not found["clustered"]:
-        if not found["whole"] and not hanging:
+        if not found["whole"] and nodes[0].get("disk") != "hanging":
             yield "the data directory or a partition is offline", "see the broker's log"
         yield from full
         yield from clock_advice(nodes, found["leader"])
         yield "this is a single node", "to grow it, add the section cluster to its configuration"
         return
     if not found["quorum"]:
-        yield _without_quorum(found, others, hanging)
+        yield _without_quorum(found, others, stalled)
         if others is not None and any(seen["quorum"] for seen in others.statuses.values()):
             yield from full
             return  # A node that is cut off has a stale view, so advise no repairs from it.
@@ -237,14 +247,15 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         if others is not None and state in ("silent", "down") and node["id"] in others.statuses:
             # A node that is only slow has a quorum. Replacing its disk would help in neither case.
             state = "silent" if others.statuses[node["id"]]["quorum"] else "cut off"
-        # A hanging disk costs a node its quorum too. One with a slow disk has to be cut off for that.
-        if node["id"] in hanging or (node["id"] in lagging and state in ("silent", "down")):
-            continue
+        if node["id"] in lagging and state in ("silent", "down", "cut off"):
+            continue  # The disk explains it.
         if state in _OF_NODES:
             problem, step = _OF_NODES[state]
             yield problem.format(**node), step.format(**node)
     for key, (problem, step) in _OF_PARTITIONS.items():
         repeats = key == "bear_fewer" and found.get(key) == found.get("few_copies")
+        if key == "bear_fewer" and found["level"] < FOLLOWING_LEVEL and len(found.get("voters", ())) > 3:
+            step = f"for internal topics: rivven cluster upgrade; for others, {step}"
         if found.get(key, {}).get("count") and not repeats:
             yield f"{problem}: {listed(**found[key])}", step.format(voters=len(found.get("voters", ())))
     if (balance := found.get("balance")) and balance["state"] in _OF_BALANCING:
@@ -255,7 +266,7 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
     yield from _upkeep(nodes, found["level"])
 
 
-def _without_quorum(found: Status, others: NodeFinder | None, hanging: list[int]) -> tuple[str, str]:
+def _without_quorum(found: Status, others: NodeFinder | None, stalled: list[int]) -> tuple[str, str]:
     """Returns the problem and advice for a lost quorum. Recovery beside a live majority would split the
     cluster, so it is advised only if most voters do not answer."""
     own, by_id = found["node_id"], {node["id"]: node for node in found["nodes"]}
@@ -264,7 +275,7 @@ def _without_quorum(found: Status, others: NodeFinder | None, hanging: list[int]
         return problem, "see `rivven cluster status`"
     if majority := sorted(key for key, seen in others.statuses.items() if seen["quorum"]):
         url = next((by_id[key]["admin"] for key in majority if by_id.get(key, {}).get("admin")), "URL")
-        cause, mend = ("its disk hangs", "disk") if own in hanging else ("it is cut off", "network")
+        cause, mend = ("it waits for its disk", "disk") if own in stalled else ("it is cut off", "network")
         return (
             f"node {own} has no quorum because {cause}, and its view is outdated;"
             f" the cluster goes on with {_named(majority)}",
@@ -275,10 +286,10 @@ def _without_quorum(found: Status, others: NodeFinder | None, hanging: list[int]
     voters = found.get("voters") or list(by_id)
     if 2 * len(set(voters).difference(silent)) > len(voters):
         running = sorted(set(voters).difference(silent))
-        if 2 * len(set(running).difference(hanging)) <= len(voters):
+        if 2 * len(set(running).difference(stalled)) <= len(voters):
             return (
                 f"{problem}; most voters run, but too many wait for their disks",
-                f"mend the disk of {_named(hanging)}",
+                f"mend the disk of {_named(stalled)}",
             )
         return (
             f"{problem}; most voters run ({_named(running)}),"

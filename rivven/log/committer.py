@@ -90,7 +90,7 @@ class Committer:
         on_failed: Callable[[OSError], None],
         on_round: Callable[[int, float], None] | None = None,
         notes: RoundNotes | None = None,
-        monotonic: Callable[[], float] = time.monotonic,
+        monotonic: Callable[[], float] = time.perf_counter,
     ) -> None:
         self._files = files
         self._root = root

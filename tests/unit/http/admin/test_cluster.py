@@ -16,7 +16,7 @@ from rivven.core.agreed_clock import ClockState
 from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata
 from rivven.log.sync_times import SyncDelay
-from rivven_cli.cluster_status import advice
+from rivven_cli.cluster_status import _with_own_disk, advice
 from rivven_client.failures import ClientFailed, FailureKind
 from tests.unit.cluster.metadata.controller import Controller
 
@@ -160,19 +160,33 @@ async def test_a_slow_or_hanging_disk_is_named_in_place_of_the_network(delay, di
     assert [node["disk"] for node in found["nodes"]] == ["ok", None, disk], "node 2 is too old to tell"
     sound = disk == "slow" and not fenced
     assert (found["whole"], found["bears_losses"]) == (sound, int(sound))
-    others = SimpleNamespace(statuses={3: {"quorum": disk == "slow"}})
+    others = SimpleNamespace(statuses={3: {"quorum": False}})
     [problem] = [problem for problem, _ in advice(found, others) if "node 3" in problem]
     assert problem.startswith(f"the disk of node 3 {words}")
 
 
-@pytest.mark.parametrize(("hanging", "majority"), [((1,), True), ((1, 2), False), ((2, 3), False)])
-async def test_a_quorum_that_is_lost_to_hanging_disks_is_not_blamed_on_the_network(hanging, majority):
+@pytest.mark.parametrize("disk", ["slow", "hanging"])
+@pytest.mark.parametrize(("stalled", "majority"), [((1,), True), ((1, 2), False), ((2, 3), False)])
+async def test_a_quorum_that_is_lost_to_disks_is_not_blamed_on_the_network(stalled, majority, disk):
     found = await World().status() | {"quorum": False}
-    for node in hanging:
-        found["nodes"][node - 1] |= {"disk": "hanging", "sync_ms": 9000}
+    for node in stalled:
+        found["nodes"][node - 1] |= {"disk": disk, "sync_ms": 9000}
     statuses = {node: {"quorum": majority and node != 1} for node in (1, 2, 3)}
     said = str(list(advice(found, SimpleNamespace(statuses=statuses, missing={}))))
     assert "has no quorum" in said and "network" not in said and "cut off" not in said
+
+
+@pytest.mark.parametrize(("sync_ms", "blamed"), [(300, "cut off"), (8000, "disk")])
+async def test_a_node_that_nobody_hears_is_asked_about_its_disk(sync_ms, blamed):
+    world = World()
+    world.topic()
+    world.fence(3)
+    found = await world.status()
+    own = {"quorum": False, "nodes": [{"id": 3, "disk": "slow", "sync_ms": sync_ms}]}
+    others = SimpleNamespace(statuses={3: own})
+    found["nodes"] = [_with_own_disk(node, others) for node in found["nodes"]]
+    [problem] = [problem for problem, _ in advice(found, others) if "node 3" in problem]
+    assert blamed in problem
 
 
 async def test_nodes_that_disagree_are_named():
