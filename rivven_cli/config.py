@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from rivven_cli.data_directory import has_data, load_config, load_with_data
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one
 
@@ -40,8 +40,6 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
         _advise(file)
     loaded = load_config(file, dev)
     if not keys_only:
-        from rivven_cli.data_directory import has_data, load_with_data
-
         _check_start(loaded if has_data(loaded.data_dir) else load_with_data(file, None, dev=dev))
     facts = {
         "valid": True,
@@ -133,24 +131,6 @@ def _check_start(loaded: Config) -> None:
             click.echo(f"rivven: {failure.reason}", err=True)
     if last is not None:
         raise CommandFailed(last.reason, last.hint, Exit.CONFIG)
-
-
-def load_config(
-    file: Path | None,
-    dev: bool,
-    overrides: dict[str, object] | None = None,
-    dev_port: int | None = None,
-) -> Config:
-    """The configuration as the server reads it; raises CommandFailed with every problem."""
-    from rivven.config.load import ConfigError, load
-
-    try:
-        return load(file, os.environ, overrides, dev=dev, dev_port=dev_port)
-    except ConfigError as error:
-        *others, last = [str(problem) for problem in error.problems]
-        for problem in others:
-            click.echo(f"rivven: {problem}", err=True)
-        raise CommandFailed(last, "see `rivven config defaults` for every key", Exit.CONFIG) from None
 
 
 def _flat(value: Any, path: str = "") -> list[tuple[str, str]]:

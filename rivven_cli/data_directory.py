@@ -1,4 +1,4 @@
-"""Finds the data directory, so that the service and the commands that an operator types agree on it.
+"""Loads the configuration and finds its data directory, so that the service and typed commands agree on it.
 
 The systemd unit runs the broker on /var/lib/rivven/data, whatever its file says, and many files say
 /var/lib/rivven. Either may hold the data. A directory that holds data is never passed over for another.
@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rivven_cli.config import load_config
 from rivven_cli.exits import CommandFailed, Exit
 
 if TYPE_CHECKING:
@@ -23,6 +22,24 @@ UNIT_CONFIG, UNIT_DATA = Path("/etc/rivven/rivven.yaml"), Path("/var/lib/rivven/
 data_dir_option = click.option(
     "--data-dir", type=click.Path(path_type=Path, file_okay=False), metavar="DIR", help="Overrides data_dir."
 )
+
+
+def load_config(
+    file: Path | None,
+    dev: bool,
+    overrides: dict[str, object] | None = None,
+    dev_port: int | None = None,
+) -> Config:
+    """The configuration as the server reads it; raises CommandFailed with every problem."""
+    from rivven.config.load import ConfigError, load
+
+    try:
+        return load(file, os.environ, overrides, dev=dev, dev_port=dev_port)
+    except ConfigError as error:
+        *others, last = [str(problem) for problem in error.problems]
+        for problem in others:
+            click.echo(f"rivven: {problem}", err=True)
+        raise CommandFailed(last, "see `rivven config defaults` for every key", Exit.CONFIG) from None
 
 
 def load_with_data(

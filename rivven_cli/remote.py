@@ -10,8 +10,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.config import load_config
-from rivven_cli.data_directory import data_dir_option, load_with_data
+from rivven_cli.data_directory import data_dir_option, load_config, load_with_data
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, warn
 from rivven_cli.server import start_failures

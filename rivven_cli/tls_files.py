@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from rivven_cli.amounts import DURATION_DAYS
-from rivven_cli.config import load_config
+from rivven_cli.data_directory import load_config
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 
