@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import itertools
-from types import SimpleNamespace
 
 import pytest
 from msgspec import msgpack
@@ -114,8 +113,8 @@ async def test_a_deposed_leader_that_wakes_gets_no_lease(world):
 async def test_a_suspended_machine_has_no_lease_although_its_monotonic_clock_stood_still(world):
     _, second, _ = await world.grow(3)
     second.membership._heartbeats.send(second.membership.epoch, 0)  # Its answers wait in the socket.
-    woken_ms, informed = world.now_ms() + 20_000, world.loop.now
-    second.membership._heartbeats._clock = SimpleNamespace(monotonic=world.monotonic, now_ms=lambda: woken_ms)
+    informed = world.loop.now
+    second.clock.leap(20_000)
     assert not second.membership.leased
     sending, second.membership._heartbeats.send = second.membership._heartbeats.send, lambda *_, **__: []
     await world.wait(0.2)
