@@ -15,6 +15,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.shares import Ledger
 from rivven.errors import ErrorCode, RivvenError
+from rivven.log.retention import forget_producers
 
 ENTRIES_MAX = 2_000_000
 """The most producer state entries on a node. Each covers one producer and partition, in 0.4 to 1 KB."""
@@ -71,8 +72,8 @@ class ProducerShares:
         for key, added in list(self._added.items()):
             partition = self._replicas.partition(*key)
             loaded = None if partition is None else partition.log.loaded
-            if loaded is not None and full in added and loaded.producers.expire(clock.expiry_ms() - IDLE_MS):
-                loaded.touched = True
+            if partition is not None and full in added:
+                forget_producers(partition.log, clock.expiry_ms(), IDLE_MS)
             counted, alive = added.total(), 0 if loaded is None else len(loaded.producers)
             if alive >= counted:
                 continue

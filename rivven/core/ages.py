@@ -13,8 +13,8 @@ BACK_MS = 10_000
 class Ages:
     """Watches a changing set of dates. Ask it regularly, and always about all of them.
 
-    A date in the future, or one that was written after the clock was set back, ages on the monotonic clock
-    from its first sight. No date is corrected, because the present clock may be the wrong one.
+    A date in the future, or one that was written while the clock was set back or in doubt, ages on the
+    monotonic clock from its first sight. No date is corrected, as the present clock may be the wrong one.
     """
 
     __slots__ = ("_asked_at", "_clock", "_doubted", "_reached_ms")
@@ -29,12 +29,12 @@ class Ages:
     def of(self, dates: Iterable[int], expiry_ms: int) -> dict[int, int]:
         """Returns the least age of each date, in milliseconds."""
         now_ms, now = self._clock.now_ms(), self._clock.monotonic()
-        set_back = now_ms < self._reached_ms - BACK_MS
+        unsure = now_ms < self._reached_ms - BACK_MS or expiry_ms < now_ms - BACK_MS
         new_ms = now_ms - 1000 * (now - self._asked_at) - BACK_MS
         ages, doubted = {}, {}
         for date in dates:
             ages[date] = expiry_ms - date
-            if date in self._doubted or date > now_ms or (set_back and date >= new_ms):
+            if date in self._doubted or date > now_ms or (unsure and date >= new_ms):
                 seen_at, early = doubted[date] = self._doubted.get(date, (now, date <= now_ms))
                 watched_ms = round(1000 * (now - seen_at))
                 ages[date] = watched_ms if early else max(watched_ms, ages[date])

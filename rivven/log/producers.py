@@ -77,6 +77,10 @@ class ProducerEntry(NamedTuple):
         return max(self.batches[-1].last_offset if self.batches else -1, self.transaction.marker_offset)
 
 
+def _active_ms(entry: ProducerEntry) -> int:
+    return entry.active_ms
+
+
 class SequenceRefused(RivvenError):
     """A batch that is refused: out of order (45), fenced (47, 52) or outside its transaction (48)."""
 
@@ -221,11 +225,9 @@ class Producers:
         if entry.in_transaction:
             self.with_transactions().open[producer_id] = entry.transaction.first_offset
 
-    def expire(self, before_ms: int, latest: Callable[[int], int] = int) -> int:
+    def expire(self, before_ms: int, latest: Callable[[ProducerEntry], int] = _active_ms) -> int:
         """Forget producers not active since `before_ms`; returns how many. `latest` corrects their dates."""
-        gone = [
-            key for key, entry in self if latest(entry.active_ms) < before_ms and not entry.in_transaction
-        ]
+        gone = [key for key, entry in self if latest(entry) < before_ms and not entry.in_transaction]
         for producer_id in gone:
             del self._entries[producer_id]
         return len(gone)

@@ -17,11 +17,15 @@ from rivven.core.ages import Ages
 from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log.context import LogContext
 from rivven.log.partition_log import PartitionLog
+from rivven.log.producers import ProducerEntry
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import load_index
 from rivven.log.store import LoadedLog
 from rivven.log.threads import on_worker
+
+SKEW_MS = 60_000
+"""How far a producer's clock may be ahead of the broker's without either being wrong."""
 
 
 async def delete_records_before(log: PartitionLog, offset: int) -> int:
@@ -72,7 +76,15 @@ def forget_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> None:
         return
     loaded.producer_ages = loaded.producer_ages or Ages(log.context.clock)
     ages = loaded.producer_ages.of((entry.active_ms for _, entry in loaded.producers), expiry_ms)
-    if loaded.producers.expire(expiry_ms - idle_ms, lambda active_ms: expiry_ms - ages[active_ms]):
+
+    def latest(entry: ProducerEntry) -> int:
+        # A clock that was behind has dated the entry before its records.
+        behind = entry.active_ms + SKEW_MS < entry.timestamp and not _is_future(
+            log, entry.timestamp - SKEW_MS
+        )
+        return max(expiry_ms - ages[entry.active_ms], entry.timestamp if behind else -LONG_MAX)
+
+    if loaded.producers.expire(expiry_ms - idle_ms, latest):
         loaded.touched = True
 
 

@@ -48,3 +48,14 @@ def test_a_right_date_keeps_its_age_through_a_clock_that_was_behind():
     assert watch.after(0, date) == 0
     watch.clock.mend()
     assert watch.after(500, date) == DAY_MS + 500
+
+
+def test_a_date_from_a_time_in_doubt_ages_from_its_first_sight():
+    world = ManualClock(1000 * DAY_MS)
+    clock = WanderingClock(world)
+    clock.leap(-8 * DAY_MS)
+    ages, date = Ages(clock), clock.now_ms()
+    ages.of([date], 0)
+    clock.mend()
+    world.ms += 500
+    assert ages.of([date], world.ms) == {date: 500}

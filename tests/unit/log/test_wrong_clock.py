@@ -72,7 +72,8 @@ def test_a_segment_that_began_in_the_future_rolls_after_segment_ms():
             assert len(b.log.usable().segments) == segments
 
 
-@pytest.mark.parametrize(("wrong_ms", "restart"), [(8 * DAY, False), (8 * DAY, True), (-8 * DAY, False)])
+@pytest.mark.parametrize("wrong_ms", [8 * DAY, -8 * DAY])
+@pytest.mark.parametrize("restart", [False, True])
 def test_a_producer_under_a_wrong_clock_is_kept_for_its_time_and_no_longer(wrong_ms, restart):
     with doubted() as first:
         append(first, producer_id=1)
