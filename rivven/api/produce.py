@@ -145,7 +145,7 @@ class ProduceHandler:
     def _refuse(
         self, context: RequestContext, topic: str, wait: RequestWait, position: int, error: RivvenError
     ) -> None:
-        if error.code == ErrorCode.INVALID_TIMESTAMP:
+        if error.code == ErrorCode.INVALID_TIMESTAMP and context.principal is not None:
             self._untimely.note(topic, context.principal, error, context.now_ms)
         wait.settle(position, error)
 
