@@ -1,0 +1,116 @@
+"""The places of the broker that may decide something by the wall clock. Merely dating needs no entry.
+
+A duration belongs on `monotonic`, and what is destroyed by age on `expiry_ms`: see `rivven/clock.py`.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Callable, Iterator
+from fnmatch import fnmatch
+
+import pytest
+
+from tests.architecture.source import Module, select
+
+READ_THE_MACHINE = {
+    "is the clock": "core.agreed_clock",
+    "report the machine's clock, or warn of it": """
+        app.clock_watch app.host_checks app.serve cluster.membership.heartbeats peers.login""",
+    "run without a broker, and delete nothing by age": """
+        app.cluster_setup app.dev_cluster app.metadata app.password_reset app.processes.supervisor
+        features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory testing.*""",
+    "judges a certificate, as OpenSSL does": "peers.securing",
+    "date a figure": "http.exposition telemetry.stalls",
+    "use only the monotonic clock": "api.topology features.registry.record_codec",
+    "notices that a file has changed": "core.watched_files",
+    "keep or judge a segment's time, which `date_file` has taken from the broker's clock": """
+        log.compaction.swap log.cut_files log.files log.retention""",
+    "judge the bucket server's times against `expiry_ms`": "remote.probe remote.remote_log",
+}
+"""By reason: the modules that read a time on which no majority has agreed."""
+
+JUDGE_BY_THE_DATE = {
+    "judge credentials, whose ends are dates": """
+        api.session cluster.metadata.tenants.realms cluster.metadata.token_records cluster.metadata.tokens
+        features.tenants.exchanged_tokens features.tenants.routes.token_exchange features.transforms.service
+        http.admin.authentication http.admin.tokens http.console.logins identity.*
+        peers.credentials server.listener tls.*""",
+    "apply dates that clients, policies or operators have given; a mistake is undone with the clock": """
+        api.share.partition_reader api.topic_handle api.transaction_admin api.untimely features.caches.index
+        http.admin.transactions records.validation rights.cedar.engine""",
+    "show an age or a period": """
+        api.quorum app.history features.tenants.usage.audit_events features.tiered_storage.backup.survey
+        features.tiered_storage.backup.writer http.admin.sources http.console.transactions http.exposition
+        telemetry.history transactions.service""",
+    "notice a wrong clock, or a date that one has written": """
+        audit.file_sink core.ages core.agreed_clock features.bridges.partition_mirror groups.offsets
+        groups.share.groups log.compaction.compactor log.retention records.cache_entries
+        transactions.markers""",
+    "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
+    "roll, rotate or sweep by a stored date; too early does no harm": """
+        cluster.metadata.remote_folders keys.keks log.partition_log log.writer remote.head_writer""",
+    "are pure, and get another reading under this name": """
+        log.compaction.batch log.compaction.plan machine.timers""",
+}
+"""By reason: the modules that compare `now_ms` with something, or subtract it."""
+
+_RAW = re.compile(
+    r"time\.time(_ns)?|datetime\.(datetime|date)\.(now|utcnow|today)|.*\.SystemClock|.*\.own\.now_ms"
+)
+_FILE_TIMES = ("st_mtime", "st_mtime_ns", "getmtime", "modified_ms")
+
+
+def raw_reads(module: Module) -> Iterator[int]:
+    yield from (line for line, name in module.uses() if _RAW.fullmatch(name))
+    yield from (n.lineno for n in module.nodes if isinstance(n, ast.Attribute) and n.attr in _FILE_TIMES)
+
+
+def _is_the_date(node: ast.AST) -> bool:
+    match node:
+        case ast.Call(func=ast.Name(id="abs" | "min" | "max" | "round" | "int"), args=arguments):
+            return any(map(_is_the_date, arguments))
+        case ast.Call(func=inner):
+            return _is_the_date(inner)
+        case ast.BinOp(left=left, right=right):
+            return _is_the_date(left) or _is_the_date(right)
+        case ast.Name(id=name) | ast.Attribute(attr=name):
+            return name.lstrip("_") in ("now_ms", "date_ms")
+    return False
+
+
+def judgements(module: Module) -> Iterator[int]:
+    for node in module.nodes:
+        match node:
+            case ast.Compare(ops=[ast.Is() | ast.IsNot()]):
+                pass
+            case ast.Compare(left=left, comparators=others) if any(map(_is_the_date, (left, *others))):
+                yield node.lineno
+            case ast.BinOp(op=ast.Sub()) if _is_the_date(node):
+                yield node.lineno
+
+
+@pytest.mark.parametrize(("find", "listed"), [(raw_reads, READ_THE_MACHINE), (judgements, JUDGE_BY_THE_DATE)])
+def test_exactly_the_listed_places_do(
+    find: Callable[[Module], Iterator[int]], listed: dict[str, str]
+) -> None:
+    patterns = [f"rivven.{name}" for names in listed.values() for name in names.split()]
+    found = {name: lines for name, module in select("rivven").items() if (lines := sorted(set(find(module))))}
+    assert not {name: found[name] for name in found if not any(fnmatch(name, each) for each in patterns)}
+    assert not [each for each in patterns if not any(fnmatch(name, each) for name in found)], "remove them"
+
+
+@pytest.mark.parametrize(
+    ("text", "raw", "judges"),
+    [
+        ("import time\nstamp = time.time()", True, False),
+        ("age = os.stat(path).st_mtime", True, False),
+        ("due = self._clock.now_ms() + PAUSE_MS > until_ms", False, True),
+        ("limit = now_ms - keep_ms", False, True),
+        ("event = Event(at_ms=clock.now_ms())\nlimit = clock.expiry_ms() - keep_ms", False, False),
+    ],
+)
+def test_what_counts(text: str, raw: bool, judges: bool) -> None:
+    module = Module("rivven.example", "rivven/example.py", text)
+    assert (any(raw_reads(module)), any(judgements(module))) == (raw, judges)
