@@ -21,15 +21,15 @@ from rivven.cluster.membership.handshake import Handshaker
 from rivven.cluster.membership.heartbeats import LEASE_SECONDS, Heartbeats
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.membership.voters import choose_voters
-from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
-from rivven.cluster.metadata.balance import fewer
+from rivven.cluster.metadata.assignment import Assigner
 from rivven.cluster.metadata.internal_replicas import (
     copies_of,
     fitted_minimum,
     follows_voters,
     internal_copies,
+    resized,
 )
-from rivven.cluster.metadata.nodes import Node, Nodes, node_of
+from rivven.cluster.metadata.nodes import Node, node_of
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.placement import (
     ElectLeaders,
@@ -288,7 +288,7 @@ class Supervisor:
         kept = Counter[int]()
         async for partition, row in _rows(internal):
             wanted = copies_of(row, copies, follows=partition[0] in following)
-            if target := _resized(nodes, assigner, row, wanted, partition[1], kept):
+            if target := resized(nodes, assigner, row, wanted, partition[1], kept):
                 moves[partition] = target
         if any(topics.replica_counts[node] for node in nodes.draining):
             room = MOVES_AT_ONCE - sum(
@@ -319,23 +319,6 @@ class Supervisor:
         ]
         for start in range(0, len(due), ELECTIONS_AT_ONCE):
             await self._log.runner.submit(ElectLeaders(tuple(due[start : start + ELECTIONS_AT_ONCE])))
-
-
-def _resized(
-    nodes: Nodes, assigner: Assigner, row: PartitionRow, wanted: int, index: int, kept: Counter[int]
-) -> tuple[int, ...]:
-    """Returns the next replicas of an internal topic's partition on its way to `wanted`, or none for now."""
-    count = len(row.replicas)
-    if row.moving or count == wanted:
-        return ()
-    usable = nodes.alive - nodes.draining
-    if count > wanted:  # A replica goes only while no other is missing.
-        return fewer(nodes, row, wanted, kept) if row.in_sync(usable) == row.replicas else ()
-    if len(nodes.machines(usable)) < DEFAULT_REPLICAS:
-        return ()
-    target = assigner.filled(row.replicas, wanted)
-    turn = index % len(target) if count < DEFAULT_REPLICAS else 0  # The founder must not lead them all.
-    return target[turn:] + target[:turn] if len(target) > count else ()
 
 
 def _state(node: Node) -> tuple[int, int, bool]:

@@ -6,11 +6,13 @@ the operator has set, except that every internal topic keeps three replicas.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from msgspec.structs import replace
 
-from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS
+from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, Assigner
+from rivven.cluster.metadata.balance import fewer
 from rivven.cluster.metadata.family import Image
 from rivven.cluster.metadata.nodes import INTERNAL_REPLICAS_LEVEL, Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow
@@ -46,6 +48,23 @@ def follows_voters(topic: Topic) -> bool:
 def copies_of(row: PartitionRow, copies: int, *, follows: bool) -> int:
     """Returns how many replicas a partition of an internal topic should have, given `internal_copies`."""
     return copies if follows else max(DEFAULT_REPLICAS, len(row.target))
+
+
+def resized(
+    nodes: Nodes, assigner: Assigner, row: PartitionRow, wanted: int, index: int, kept: Counter[int]
+) -> tuple[int, ...]:
+    """Returns the next replicas of an internal topic's partition on its way to `wanted`, or none for now."""
+    count = len(row.replicas)
+    if row.moving or count == wanted:
+        return ()
+    usable = nodes.alive - nodes.draining
+    if count > wanted:  # A replica goes only while no other is missing.
+        return fewer(nodes, row, wanted, kept) if row.in_sync(usable) == row.replicas else ()
+    if len(nodes.machines(usable)) < DEFAULT_REPLICAS:
+        return ()
+    target = assigner.filled(row.replicas, wanted)
+    turn = index % len(target) if count < DEFAULT_REPLICAS else 0  # The founder must not lead them all.
+    return target[turn:] + target[:turn] if len(target) > count else ()
 
 
 def fitted_minimum(image: Image, topic: Topic) -> tuple[Any, ...]:

@@ -1,9 +1,11 @@
 """Who chooses the replicas of an internal topic, and the minimum that goes with them."""
 
+from collections import Counter
 from uuid import uuid4
 
 import pytest
 
+from rivven.cluster.metadata.assignment import Assigner
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
     AlterTopicConfigs,
@@ -12,8 +14,9 @@ from rivven.cluster.metadata.commands import (
     CreateTopic,
 )
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.internal_replicas import follows_voters, internal_copies
+from rivven.cluster.metadata.internal_replicas import follows_voters, internal_copies, resized
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
+from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.placement import ChooseReplicas, DrainNode, FitMinimums, Reassign
 from rivven.cluster.metadata.topics import MINIMUM
 from rivven.errors import RivvenError
@@ -129,3 +132,23 @@ def test_the_controller_takes_back_only_its_own_minimum(command, at_five, at_thr
     assert cluster.minimum() == at_five
     cluster.move((1, 2, 3))
     assert cluster.minimum() == at_three
+
+
+def test_replicas_come_and_go_by_racks_and_machines():
+    cluster, racks = Cluster(7), dict(enumerate("aaabbcc", 1))
+    for node, rack in racks.items():
+        cluster.register(node, rack=rack)
+    for node in (4, 6):
+        cluster.enrol(10 + node, levels=LEVELS)
+        cluster.register(10 + node, beside=node, rack=racks[node])
+    nodes = cluster.image.nodes
+
+    def planned(replicas, wanted, synced=None):
+        row = PartitionRow(replicas, synced or replicas, replicas[0])
+        return resized(nodes, Assigner(nodes, {5: 9, 7: 9}, {}), row, wanted, 0, Counter())
+
+    five = planned((1, 4, 6), 5)
+    assert len(nodes.machines(five)) == 5
+    assert sorted(Counter(racks[node % 10] for node in five).values()) == [1, 2, 2]
+    assert {racks[node] for node in planned((1, 2, 4, 5, 6), 3)} == set("abc")
+    assert not planned(five, 3, synced=five[:4]), "a replica is missing already"
