@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -41,6 +42,39 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # Only the newest click 
         return int(number) if self.whole else number
 
 
+class Moment(click.ParamType):  # type: ignore[type-arg]
+    """A moment, given to the command in milliseconds since 1970. With `ahead`, `90d` lies in the future."""
+
+    name = "time"
+    compact_dates = False
+
+    def __init__(self, *, ahead: bool = False) -> None:
+        self.ahead = ahead
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        from rivven.config.moments import YEAR_2000_MS, moment_in, moment_text
+
+        try:
+            moment = moment_in(value, _now_ms(ctx), ahead=self.ahead, compact_dates=self.compact_dates)
+        except ValueError as error:
+            self.fail(f"{error}.", param, ctx)
+        if value == str(moment) and 0 < moment < YEAR_2000_MS:
+            taken = f"{value} counts as milliseconds, so as {moment_text(moment)}"
+            click.echo(f"rivven: {taken}: a length of time needs a unit, as in 90s", err=True)
+        return moment
+
+
+class AuditMoment(Moment):
+    """A moment, given to the command as audit events spell it. An empty text sets no bound."""
+
+    compact_dates = True
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        from rivven.config.moments import moment_text
+
+        return value and moment_text(super().convert(value, param, ctx), exact=True)
+
+
 class Size(click.IntRange):
     """A number of bytes."""
 
@@ -60,6 +94,28 @@ DURATION_MS = Time("ms", whole=True, bare=False)
 DURATION_DAYS = Time("d", 0, 99_999, bare=False)
 
 
+def say_moment(option: str, moment_ms: int, *, future: str = "", past: str = "") -> None:
+    """Says on standard error how an option was understood, and what follows if it is `future` or `past`."""
+    from rivven.config.moments import moment_text
+
+    ahead_ms = moment_ms - _now_ms(click.get_current_context(silent=True))
+    minutes, seconds = divmod(round(abs(ahead_ms) / 1000), 60)
+    parts = zip((minutes // 1440, minutes // 60 % 24, minutes % 60, seconds), "dhms", strict=True)
+    length = "".join([f"{count}{unit}" for count, unit in parts if count][:2])
+    distance = "now" if not length else f"in {length}" if ahead_ms > 0 else f"{length} ago"
+    click.echo(f"{option} is {moment_text(moment_ms)} (UTC), {distance}", err=True)
+    if ahead_ms > 0 and future:
+        click.echo(f"rivven: that is in the future, so {future}. A time without a zone is UTC.", err=True)
+    elif ahead_ms <= 0 and past:
+        click.echo(f"rivven: that has passed, so {past}.", err=True)
+
+
+def warn_of_empty_range(since: Any, until: Any) -> None:
+    """Warns if no moment lies between two bounds of one kind, of which either may be None."""
+    if since is not None and until is not None and since >= until:
+        click.echo("rivven: the range is empty: --since is not before --until", err=True)
+
+
 def plain_settings(settings: Mapping[str, str]) -> dict[str, str]:
     """Converts times and sizes in settings to plain numbers, since Kafka and librdkafka take no units."""
     from rivven.config.amounts import plain_amount
@@ -76,6 +132,12 @@ def size_text(size: int, *, exact: bool = False) -> str:
         if size >= step and not exact:
             return f"{size / step:.1f}{unit}"
     return str(size)
+
+
+def _now_ms(ctx: click.Context | None) -> int:
+    """The present, which is the same for all options of a command."""
+    now_ms = time.time_ns() // 1_000_000
+    return now_ms if ctx is None else int(ctx.meta.setdefault("rivven.now_ms", now_ms))
 
 
 def _bare(text: str) -> float | None:

@@ -6,13 +6,13 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
 from rivven.text import cell
+from rivven_cli.amounts import AuditMoment, warn_of_empty_range
 from rivven_cli.audit_follow import following_all
 from rivven_cli.audit_remote import remote_events, verify_remote
 from rivven_cli.audit_tenant import download, is_tenant, tenant_events
@@ -46,8 +46,8 @@ _files = click.argument("files", nargs=-1, type=click.Path(path_type=Path, exist
 def _filters(command: Command) -> Command:
     """Adds the options that filter audit events. Their values may use the wildcards * and ?."""
     for option in (
-        click.option("--until", metavar="TIME", help="Before this time or this long ago."),
-        click.option("--since", metavar="TIME", help="From this time on, or since 15m, 7d ...; UTC."),
+        click.option("--until", type=AuditMoment(), help="Before this time or this long ago."),
+        click.option("--since", type=AuditMoment(), help="From this time on, or since 15m, 7d ...; UTC."),
         click.option(
             "--result", metavar="RESULT", help="allowed, denied, success, failure, intent, unknown."
         ),
@@ -420,9 +420,7 @@ def _wanted(filters: dict[str, str | None]) -> EventFilter:
 
 def _conditions(filters: dict[str, str | None]) -> dict[str, str]:
     given = {name: value for name, value in filters.items() if value}
-    for name in ("since", "until"):
-        if name in given:
-            given[name] = moment_of(given[name], name)
+    warn_of_empty_range(given.get("since"), given.get("until"))
     return given
 
 
@@ -432,25 +430,6 @@ def _is_remote(remote: bool, files: tuple[Path, ...], only: tuple[int, ...]) -> 
     if only and not remote:
         raise click.UsageError("--node goes with --remote.")
     return remote
-
-
-def moment_of(text: str, option: str) -> str:
-    """Converts an ISO time, or a duration ago such as `15m`, to the timestamp format of audit events."""
-    from rivven.config.amounts import time_in
-
-    ago = time_in("s", text)
-    if ago is not None:
-        now = datetime.now(UTC)
-        moment = now - timedelta(seconds=min(ago, now.timestamp()))
-    else:
-        try:
-            moment = datetime.fromisoformat(text.replace("Z", "+00:00"))
-        except ValueError:
-            raise click.UsageError(
-                f"--{option} {text}: neither a time nor a length of time like 15m"
-            ) from None
-        moment = moment.replace(tzinfo=UTC) if moment.tzinfo is None else moment.astimezone(UTC)
-    return f"{moment:%Y-%m-%dT%H:%M:%S}.{moment.microsecond // 1000:03d}Z"
 
 
 def _show(output: str, event: dict[str, Any]) -> None:

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from rivven_cli.audit import log_paths, moment_of
+from rivven_cli.amounts import AuditMoment
+from rivven_cli.audit import log_paths
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 
@@ -96,7 +97,9 @@ def test(
 
 
 @click.command("replay")
-@click.option("--since", metavar="TIME", default="7d", show_default=True, help="15m, 7d, or a time in UTC.")
+@click.option(
+    "--since", type=AuditMoment(), default="7d", show_default=True, help="15m, 7d, or a time in UTC."
+)
 @_candidate_options
 @click.option(
     "--audit-log",
@@ -128,7 +131,7 @@ def replay(
     from rivven.rights.replay import CANNOT_TELL, CHANGES, SAME, Replay
 
     run = Replay(_candidate(policies, rbac, acls, roles, schema))
-    wanted = EventFilter(event_type=AUTHORIZATION, since=moment_of(since, "since"), root_only=True)
+    wanted = EventFilter(event_type=AUTHORIZATION, since=since, root_only=True)
     unreadable = 0
     try:
         for event in events_of(OsFiles(), log_paths(logs), wanted):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import sys
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -13,8 +12,8 @@ import click
 
 from rivven.text import json_shown, json_text, visible
 from rivven_cli import completing
+from rivven_cli.amounts import Moment
 from rivven_cli.output import output_option, show_next, text_or_base64, warn
-from rivven_cli.pairs import point_in_time
 from rivven_cli.progress import Progress
 from rivven_cli.record_format import RecordFormat
 from rivven_cli.session import CliSession, pass_session
@@ -34,7 +33,7 @@ _NO_IDS: Ids = {}
     "--offset", type=int, help="Start at this offset of every partition; -3 is three before its end."
 )
 @click.option(
-    "--since", metavar="TIME", help="Start at a time: 15m (ago), 2026-01-31T12:00:00Z or milliseconds."
+    "--since", type=Moment(), help="Start at a time: 15m (ago), 2026-01-31T12:00:00Z or milliseconds."
 )
 @click.option(
     "--group",
@@ -76,7 +75,7 @@ def consume(
     topics: tuple[str, ...],
     from_beginning: bool,
     offset: int | None,
-    since: str | None,
+    since: int | None,
     group: str | None,
     partition: int | None,
     count: int | None,
@@ -143,7 +142,7 @@ def _warn_of_lost_headers(record: Received) -> None:
         warn(f"{place}: its headers are left out, because a name is not UTF-8")
 
 
-def _start(from_beginning: bool, offset: int | None, since: str | None) -> Start:
+def _start(from_beginning: bool, offset: int | None, since: int | None) -> Start:
     from rivven_client.consuming import Start
 
     if from_beginning:
@@ -151,7 +150,7 @@ def _start(from_beginning: bool, offset: int | None, since: str | None) -> Start
     if offset is not None:
         return Start("offset", offset) if offset >= 0 else Start("before_end", -offset)
     if since is not None:
-        return Start("time", point_in_time(since, time.time_ns() // 1_000_000))
+        return Start("time", since)
     return Start("latest")
 
 

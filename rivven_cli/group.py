@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import signal
-import time
 from contextlib import closing, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from rivven_cli.amounts import plain_settings
+from rivven_cli.amounts import Moment, plain_settings, say_moment
 from rivven_cli.completing import groups
 from rivven_cli.completing import topics as topics_known
 from rivven_cli.every_node import EveryNode
@@ -26,7 +25,7 @@ from rivven_cli.output import (
     warn,
     yes_option,
 )
-from rivven_cli.pairs import name_values, point_in_time
+from rivven_cli.pairs import name_values
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
@@ -186,7 +185,11 @@ def _warn_if_unusable(session: CliSession, topic: str) -> None:
 @click.option("--to-earliest", is_flag=True, help="To the oldest record.")
 @click.option("--to-latest", is_flag=True, help="To the end.")
 @click.option("--to-offset", type=click.IntRange(0), metavar="OFFSET")
-@click.option("--to-time", metavar="TIME", help="To a time: 15m (ago), 2026-01-31T12:00:00Z or milliseconds.")
+@click.option(
+    "--to-time",
+    type=Moment(),
+    help="To a time: 15m (ago), or 2026-01-31T12:00, in UTC unless a zone follows.",
+)
 @click.option("--shift-by", type=int, metavar="N", help="Forwards, or with a negative number backwards.")
 @click.option("--share", is_flag=True, help="If the group does not exist, create it as a share group.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be set.")
@@ -200,7 +203,7 @@ def reset_offsets(
     to_earliest: bool,
     to_latest: bool,
     to_offset: int | None,
-    to_time: str | None,
+    to_time: int | None,
     shift_by: int | None,
     share: bool,
     dry_run: bool,
@@ -231,8 +234,10 @@ def reset_offsets(
     if shift_by is not None:
         targets = shifted_offsets(connection, name, wanted, shift_by)
     elif to_time is not None:
-        moment = point_in_time(to_time, time.time_ns() // 1_000_000)
-        targets = target_offsets(connection, wanted, to="time", value=moment)
+        say_moment("--to-time", to_time, future="the group skips what it has not read")
+        targets = target_offsets(connection, wanted, to="time", value=to_time)
+        if targets == target_offsets(connection, wanted, to="latest"):
+            warn("the range is empty: no record is that new, so the group goes to the end")
     elif to_offset is not None:
         targets = target_offsets(connection, wanted, to="offset", value=to_offset)
     else:

@@ -6,7 +6,6 @@ import os
 import signal
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -14,10 +13,9 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.amounts import Size
+from rivven_cli.amounts import Moment, Size, warn_of_empty_range
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import FORMATS, warn
-from rivven_cli.pairs import point_in_time
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import WrongArgument
@@ -32,10 +30,10 @@ _FORMATS = (*FORMATS, "csv", "parquet")
 @click.argument("sql")
 @click.option(
     "--since",
-    metavar="TIME",
+    type=Moment(),
     help="Only records from then on: 15m (ago), 2026-01-31T12:00:00Z or milliseconds.",
 )
-@click.option("--until", metavar="TIME", help="Only records before that time.")
+@click.option("--until", type=Moment(), help="Only records before that time.")
 @click.option("--latest-per-key", is_flag=True, help="Only each key's last record; a tombstone removes it.")
 @click.option("--raw", is_flag=True, help="Decode nothing: the value is the column `value`.")
 @click.option(
@@ -63,8 +61,8 @@ _FORMATS = (*FORMATS, "csv", "parquet")
 def query(
     session: CliSession,
     sql: str,
-    since: str | None,
-    until: str | None,
+    since: int | None,
+    until: int | None,
     latest_per_key: bool,
     raw: bool,
     context: str,
@@ -84,8 +82,7 @@ def query(
         raise click.UsageError("The ending of --file names no format: add -o.")
     if output == "parquet" and file is None and sys.stdout.isatty():
         raise click.UsageError("Parquet is not for a terminal: add --file.")
-    now_ms = time.time_ns() // 1_000_000
-    since_ms, until_ms = (None if text is None else point_in_time(text, now_ms) for text in (since, until))
+    warn_of_empty_range(since, until)
     try:
         with importing("query"):
             from rivven_cli.query_output import WRITERS
@@ -98,7 +95,7 @@ def query(
     engine = QueryEngine(session.connection, memory_limit, progress.bar)
     try:
         with _ending_cleanly(), progress, _destination(file) as stream, closing(engine):
-            engine.start(sql, (), TableOptions(since_ms, until_ms, latest_per_key, raw, context), each)
+            engine.start(sql, (), TableOptions(since, until, latest_per_key, raw, context), each)
             write(engine, _batches(engine, progress if stream.isatty() else None), stream)
     except WrongArgument as wrong:
         raise click.UsageError(wrong.reason) from None

@@ -5,11 +5,11 @@ Rivven's own users and tokens are revoked with `rivven user delete` and `rivven 
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import click
 
+from rivven_cli.amounts import Moment, say_moment
 from rivven_cli.output import (
     confirm,
     done,
@@ -20,7 +20,6 @@ from rivven_cli.output import (
     would,
     yes_option,
 )
-from rivven_cli.pairs import point_in_time
 from rivven_cli.session import CliSession, pass_session
 
 
@@ -41,9 +40,13 @@ def revocation() -> None:
 @click.option("--jti", metavar="ID", help="The JWT with this id.")
 @click.option("--subject", metavar="NAME", help="JWTs of this subject; needs --issuer and --issued-before.")
 @click.option("--issuer", metavar="NAME", help="The authority's name (RFC 2253), or the issuer of the JWT.")
-@click.option("--issued-before", metavar="TIME", help="JWTs issued before this time.")
+@click.option(
+    "--issued-before", type=Moment(), help="JWTs issued before this time: now, 1h (ago), or a date."
+)
 @click.option("--reason", default="", metavar="TEXT", help="For people and the log.")
-@click.option("--forget-after", metavar="TIME", help="When it has ended by itself: a time, or 90d from now.")
+@click.option(
+    "--forget-after", type=Moment(ahead=True), help="When it has ended by itself: a time, or 90d from now."
+)
 @output_option
 @pass_session
 def create(
@@ -54,9 +57,9 @@ def create(
     jti: str | None,
     subject: str | None,
     issuer: str | None,
-    issued_before: str | None,
+    issued_before: int | None,
     reason: str,
-    forget_after: str | None,
+    forget_after: int | None,
     output: str,
 ) -> None:
     """Revoke one credential; sessions that rest on it end within a second."""
@@ -73,12 +76,12 @@ def create(
         raise click.UsageError("Give one of --certificate, --fingerprint, --serial, --jti and --subject.")
     [(kind, value)] = given
     times = {}
-    now_ms = time.time_ns() // 1_000_000
     if issued_before is not None:
-        times["issued_before_ms"] = point_in_time(issued_before, now_ms)
+        say_moment("--issued-before", issued_before, future="new JWTs are refused too until then")
+        times["issued_before_ms"] = issued_before
     if forget_after is not None:
-        moment = point_in_time(forget_after, 0)
-        times["forget_after_ms"] = moment if moment > 0 else now_ms - moment  # 90d: from now on
+        say_moment("--forget-after", forget_after, past="the revocation may be forgotten at once")
+        times["forget_after_ms"] = forget_after
     entry = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
     show_one(output, entry)
 

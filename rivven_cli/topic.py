@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -10,7 +9,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import plain_settings
+from rivven_cli.amounts import Moment, plain_settings, say_moment
 from rivven_cli.completing import topics
 from rivven_cli.output import (
     confirm,
@@ -24,7 +23,7 @@ from rivven_cli.output import (
     would,
     yes_option,
 )
-from rivven_cli.pairs import name_values, point_in_time
+from rivven_cli.pairs import name_values
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
@@ -338,7 +337,11 @@ def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
 @topic.command("trim")
 @click.argument("name", shell_complete=topics)
 @click.option("--offset", type=click.IntRange(0), metavar="N", help="Delete the records before this offset.")
-@click.option("--before", metavar="TIME", help="Those before a time: 7d (ago), or 2026-01-31T12:00:00Z.")
+@click.option(
+    "--before",
+    type=Moment(),
+    help="Those before a time: 7d (ago), or 2026-01-31T12:00, in UTC unless a zone follows.",
+)
 @click.option("--all", "everything", is_flag=True, help="All records that there are now.")
 @click.option(
     "--partition",
@@ -357,7 +360,7 @@ def trim(
     session: CliSession,
     name: str,
     offset: int | None,
-    before: str | None,
+    before: int | None,
     everything: bool,
     partitions: tuple[int, ...],
     yes: bool,
@@ -369,8 +372,11 @@ def trim(
 
     if sum((offset is not None, before is not None, everything)) != 1:
         raise click.UsageError("Give exactly one of --offset, --before and --all.")
-    moment = None if before is None else point_in_time(before, time.time_ns() // 1_000_000)
-    plan = trimming.plan_trim(session.connection, name, partitions, offset, moment)
+    if before is not None:
+        say_moment("--before", before, future="even the newest records go")
+    plan = trimming.plan_trim(session.connection, name, partitions, offset, before)
+    if before is not None and all(each.after == each.before for each in plan):
+        warn(f"the range is empty: {name} begins with no record before that time")
     if dry_run:
         trials.trim_topic(session.connection, name)
     else:

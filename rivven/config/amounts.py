@@ -3,10 +3,13 @@ words for true and false. Pure."""
 
 from __future__ import annotations
 
+import math
 import re
 from typing import Any
 
 _AMOUNT = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,6}))?\s*([a-z]{1,7})", re.ASCII | re.IGNORECASE)
+_AMOUNTS = re.compile(rf"(?:{_AMOUNT.pattern}\s*){{1,6}}", _AMOUNT.flags)
+_ISO_TIME = re.compile(r"P([0-9.]+W)?([0-9.]+D)?(?:T(?=.)([0-9.]+H)?([0-9.]+M)?([0-9.]+S)?)?", re.IGNORECASE)
 _MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _TIME_WORDS = {"sec": "s", "second": "s", "min": "m", "minute": "m", "hour": "h", "day": "d", "week": "w"}
 _TIME_KEYS = (
@@ -43,13 +46,22 @@ def plain_amount(key: str, text: str, *, any_case: bool = False) -> str:
 
 
 def time_in(unit: str, text: str) -> float | None:
-    """A time such as `7d` in ms, s, m, h or d. None for any other text, also for a bare number."""
-    found = _AMOUNT.fullmatch(text.strip())
-    if found is None or found[3] == "M":  # `M` may mean months, so it is not read as minutes.
+    """A time such as `7d`, `1h30m` or `PT1H` in ms, s, m, h or d. None for other text or a bare number."""
+    text = text.strip()
+    if iso := _ISO_TIME.fullmatch(text):
+        text = "".join(part.lower() for part in iso.groups(""))
+    if not _AMOUNTS.fullmatch(text):
         return None
-    given = found[3].lower()
-    given = _TIME_WORDS.get(given, _TIME_WORDS.get(given.removesuffix("s"), given))
-    return _scaled(found, _MS[given], _MS[unit]) if given in _MS else None
+    total, last = 0.0, math.inf
+    for found in _AMOUNT.finditer(text):
+        given = found[3].lower()
+        given = _TIME_WORDS.get(given, _TIME_WORDS.get(given.removesuffix("s"), given))
+        # `M` may mean months, so it is not read as minutes. Units fall: `1m1m` is a slip.
+        if found[3] == "M" or _MS.get(given, math.inf) >= last:
+            return None
+        last = _MS[given]
+        total += _scaled(found, _MS[given], 1)
+    return total / _MS[unit]
 
 
 def size_in_bytes(text: str) -> int | None:

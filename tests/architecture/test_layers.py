@@ -12,7 +12,6 @@ from tests.architecture.source import ROOT, modules, modules_imported, select
 # The command line starts a broker and reads its files offline; for everything else it is a Kafka client.
 CLI_MAY_IMPORT = {
     "rivven_cli.amounts": "times and sizes have one parser",
-    "rivven_cli.pairs": "times and sizes have one parser",
     "rivven_cli.applying": "judges a whole file by the broker's rules before the first change",
     "rivven_cli.audit": "reads audit logs offline",
     "rivven_cli.audit_follow": "reads audit logs while they grow",

@@ -63,6 +63,10 @@ def test_the_last_records_are_read_and_the_first_trimmed(rivven, make_topic):
     assert "up to 5 records" in rivven("topic", "trim", topic, "--all", code=2).stderr
     assert f"{topic}-1 ends at 0" in rivven("topic", "trim", topic, "--offset", "1", "-y", code=16).stderr
     rivven("topic", "trim", topic, "--all", "-p", "2", "-y", code=13)
+    assert "2612" in rivven("topic", "trim", topic, "--before", "20261226040000", "-y", code=2).stderr
+    assert "range is empty" in rivven("topic", "trim", topic, "--before", "P9D", "-y").stderr
+    moved = rivven("group", "reset-offsets", topic, "--topic", topic, "--to-time", "2100-01-01", "-y")
+    assert all(said in moved.stderr for said in ("2100-01-01T00:00:00Z", "in the future", "range is empty"))
     assert trim("--before", "3000w", "-y") == [(0, 0), (0, 0)]
     assert trim("--offset", "1", "-p", "0", "-y") == [(0, 1)]
     assert trim("--before", "60h", "-y") == [(1, 3), (0, 0)]

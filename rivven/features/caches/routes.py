@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from string import ascii_lowercase, digits
 from typing import TYPE_CHECKING
 
-from pydantic import Field
+from pydantic import Field, field_validator
 
 from rivven.api.rules import Permission, Reach
+from rivven.config.amounts import time_in
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.types import Operation, ResourceType
@@ -18,16 +18,26 @@ if TYPE_CHECKING:
 
 KEY_BYTES_MAX = 1_024
 
-_UNITS_MS = {"ms": 1, "": 1_000, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _BYTES = Media("application/octet-stream")
 
 
 class PutQuery(Input):
     ttl: str | None = Field(
         default=None,
-        pattern=r"^[1-9][0-9]{0,14}(ms|s|m|h|d)?$",
-        description="Seconds, or a number with ms, s, m, h or d. At most and by default the cache's own.",
+        max_length=40,
+        description="Seconds, or a time such as 30m or 1h30m. At most and by default the cache's own.",
     )
+
+    @field_validator("ttl")
+    @classmethod
+    def _is_a_time(cls, ttl: str | None) -> str | None:
+        if ttl is not None and not _milliseconds(ttl):
+            raise ValueError("write seconds, or a time such as 30m")
+        return ttl
+
+
+def _milliseconds(ttl: str) -> int:
+    return round(time_in("ms", f"{ttl}s" if ttl.isdigit() else ttl) or 0)
 
 
 def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]:
@@ -43,8 +53,7 @@ def routes(entry_of: Callable[[AdminRequest, bytes], CacheEntry]) -> list[Route]
 
     async def put(call: AdminRequest) -> None:
         ttl = call.query.ttl
-        ttl_ms = ttl and int(ttl.rstrip(ascii_lowercase)) * _UNITS_MS[ttl.lstrip(digits)]
-        await entry(call).put(call.body, ttl_ms)
+        await entry(call).put(call.body, None if ttl is None else _milliseconds(ttl))
 
     async def delete(call: AdminRequest) -> None:
         found = entry(call)

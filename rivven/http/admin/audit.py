@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -10,6 +11,8 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.rules import Permission, Reach
 from rivven.audit.event_reader import EventFilter
+from rivven.config.moments import moment_in, moment_text
+from rivven.errors import InvalidRequest
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Route
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
@@ -159,6 +162,16 @@ async def _head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
     )
 
 
+def _bound(text: str, now_ms: int) -> str:
+    """Spells a time as the lines do, since they are compared as text. A year or a month begins theirs."""
+    if re.fullmatch(r"(\d{4}(-\d\d)?)?", text):
+        return text
+    try:
+        return moment_text(moment_in(text, now_ms, compact_dates=True), exact=True)
+    except ValueError as error:
+        raise InvalidRequest(str(error)) from None
+
+
 def _wanted(call: AdminRequest) -> EventFilter:
     query = call.query
     return EventFilter(
@@ -167,8 +180,8 @@ def _wanted(call: AdminRequest) -> EventFilter:
         query.action,
         query.resource,
         query.result,
-        query.since,
-        query.until,
+        _bound(query.since, call.now_ms),
+        _bound(query.until, call.now_ms),
         query.after,
         call.realm is None and root_only(call),
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 
 from rivven.api.rules import Permission, Reach
 from rivven.cluster.metadata.revocations import (
@@ -19,6 +19,7 @@ from rivven.cluster.metadata.revocations import (
     normal_serial,
 )
 from rivven.cluster.metadata.service import MetadataService
+from rivven.config.moments import check_milliseconds
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.types import Operation
@@ -63,6 +64,13 @@ class RevocationRequest(Input):
         ge=0,
         le=2**53,
     )
+
+    @field_validator("issued_before_ms", "forget_after_ms")
+    @classmethod
+    def _in_milliseconds(cls, value: int | None) -> int | None:
+        if value is not None:
+            check_milliseconds(value, in_numbers=True)
+        return value
 
     @model_validator(mode="after")
     def _normalize(self) -> Self:

@@ -14,7 +14,7 @@ MAY_IMPORT_THE_BROKER = {
     "hints.py",
     "actions.py",
     "amounts.py",
-    "pairs.py",
+    "cluster_clocks.py",
     "version.py",
     "audit.py",
     "audit_follow.py",

@@ -10,7 +10,7 @@ from click.shell_completion import BashComplete
 
 from rivven.config.amounts import plain_amount
 from rivven.config.topic_settings import TOPIC_SETTINGS
-from rivven_cli.amounts import DURATION_MS, Size, Time, plain_settings
+from rivven_cli.amounts import DURATION_MS, Moment, Size, Time, plain_settings
 from rivven_cli.connecting import connection_options
 from rivven_cli.main import cli, run
 from rivven_cli.session import session_of
@@ -22,8 +22,6 @@ A_TIME = re.compile(
     r"\b(time|timeout|duration|ms|secs|seconds|minutes|hours|days|ttl|within|interval|after)\b"
 )
 A_SIZE = re.compile(r"\b(size|bytes|throttle)\b")
-POINTS_IN_TIME = {"--since", "--until", "--before", "--to-time", "--issued-before", "--forget-after"}
-"""These take a date as well, so their commands read them."""
 
 
 def parsed(*words):
@@ -78,7 +76,7 @@ def test_every_option_for_a_time_or_a_size_takes_a_unit():
     seen = 0
     for path, command in COMMANDS.items():
         for option in command.params:
-            if getattr(option, "is_flag", False) or POINTS_IN_TIME & set(option.opts):
+            if getattr(option, "is_flag", False) or isinstance(option.type, Moment):
                 continue
             words = f"{' '.join(option.opts)} {option.metavar or ''}".lower().replace("_", " ")
             wanted = Time if A_TIME.search(words) else Size if A_SIZE.search(words) else None

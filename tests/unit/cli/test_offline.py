@@ -16,7 +16,6 @@ from rivven.protocol.scram import parse_verifier
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_cli.output import show_one, show_rows, visible
-from rivven_cli.pairs import point_in_time
 from rivven_cli.produce import _headers, _split
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -131,28 +130,6 @@ def test_a_password_can_come_from_standard_input(
     monkeypatch.setattr(sys, "stdin", TextIOWrapper(BytesIO(PASSWORD.encode() + b"\r\n")))
     assert run(["auth", "hash-password", "--password-file", "-", "--iterations", "4096"]) == 0
     assert capsys.readouterr().out.startswith("$scram-sha-256$4096$")
-
-
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ("15m", 1_000_000_000_000 - 900_000),
-        ("2d", 1_000_000_000_000 - 172_800_000),
-        ("500ms", 1_000_000_000_000 - 500),
-        ("1767225600000", 1_767_225_600_000),
-        ("2026-01-01T00:00:00Z", 1_767_225_600_000),
-        ("2026-01-01T01:00:00+01:00", 1_767_225_600_000),
-        ("2026-01-01", 1_767_225_600_000),
-    ],
-)
-def test_points_in_time(text: str, expected: int) -> None:
-    assert point_in_time(text, 1_000_000_000_000) == expected
-
-
-@pytest.mark.parametrize("text", ["", "soon", "5 m", "2026-13-01", "-5m", "٣m"])
-def test_what_is_no_time_is_refused(text: str) -> None:
-    with pytest.raises(click.UsageError):
-        point_in_time(text, 0)
 
 
 def test_separators_and_headers_are_read() -> None:

@@ -83,6 +83,9 @@ async def test_fingerprints_in_any_spelling_are_one() -> None:
         {"kind": "jwt-id", "value": "x", "other": 1},
         {"kind": "certificate-fingerprint", "value": "ab"},
         {"kind": "jwt-subject", "value": "a", "issued_before_ms": -1},
+        {"kind": "jwt-subject", "value": "a", "issued_before_ms": 1_767_225_600},
+        {"kind": "jwt-subject", "value": "a", "issued_before_ms": 20261226040000},
+        {"kind": "jwt-id", "value": "a", "forget_after_ms": 1_767_225_600},
     ],
 )
 async def test_what_is_no_revocation(body: dict[str, Any]) -> None:
