@@ -30,6 +30,72 @@ _BREAKS: Final = ("\t", "\r", "\n")
 _QUOTED: Final = re.compile(r'[",\r\n]')
 """What makes quotes necessary; Python's own writer overlooks line breaks before 3.13."""
 
+HIDDEN: Final = "[hidden]"
+
+API_TOKEN: Final = r"(?i:(rvn_[0-9a-z]{16})([0-9a-z]+))"  # noqa: S105 - a pattern
+"""An API token or its beginning. The first group ends with the token's id, which is no secret."""
+INVITATION: Final = r"rvi_(?=[\w-]{0,42}[A-Z])[\w-]{16,43}"
+JWT: Final = r"eyJ(?<![\w-]eyJ)[\w-]{8,}\.[\w.-]+"
+"""Where a word runs into the header, this matches from the claims on, and so includes the signature."""
+BASE64_SECRET: Final = r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]="  # noqa: S105 - a pattern
+"""32 bytes: a delegation token's HMAC, an API token's SCRAM password, or a cluster's secret."""
+_GENERATED: Final = r"(?=.{0,46}[A-Z])(?:[A-HJ-NP-Za-km-z2-9]{11}-){3}[A-HJ-NP-Za-km-z2-9]{11}"
+"""A password that Rivven has made."""
+
+_TOKENS: Final = (
+    ("rvn_", API_TOKEN, rf"\1{HIDDEN}"),
+    ("rvi_", INVITATION, f"rvi_{HIDDEN}"),
+    ("eyj", JWT, HIDDEN),
+)
+_SECRETS: Final = (
+    *_TOKENS,
+    ("private key-", r"(PRIVATE KEY-----)(?:[A-Za-z0-9+/=\s]|\\n){16,}", rf"\1{HIDDEN}"),
+    ("basic ", r"(?i:(basic ))[A-Za-z0-9+/]{16,}={0,2}", rf"\1{HIDDEN}"),
+    ("=", BASE64_SECRET, HIDDEN),
+    ("-", _GENERATED, HIDDEN),
+    ("password=", r"(?i:(password=))(?:\"[^\"]+\"|'[^']+'|[^\s,;)}\]]+\]?)", rf"\1{HIDDEN}"),
+    ("://", r"(://[^\s/:@]{0,256}:)[^\s/]{1,1024}@", rf"\1{HIDDEN}@"),
+)
+"""What a secret has in lower case, its pattern, and its replacement. Most texts need no pattern at all."""
+
+_SECRET_CHARACTERS_MIN: Final = 12
+_PASSWORD_CHARACTERS: Final = 47
+_LOOK_AHEAD: Final = 64
+"""Enough characters to recognise any secret that begins before a cut."""
+
+
+def hide_secrets(text: str) -> str:
+    """The text without tokens, and without other secrets that their form gives away."""
+    if len(text) < _SECRET_CHARACTERS_MIN:
+        return text
+    lower = text.lower()
+    for mark, pattern, replacement in _SECRETS:
+        if mark in lower and (mark != "-" or len(text) >= _PASSWORD_CHARACTERS):
+            text = re.sub(pattern, replacement, text)
+    return text
+
+
+def hide_tokens(document: bytes) -> bytes:
+    """Metrics or JSON without the tokens that a name may be. The document's syntax stays intact."""
+    lower = document.lower()
+    for mark, pattern, replacement in _TOKENS:
+        if mark.encode() in lower:
+            document = re.sub(pattern.encode(), replacement.encode(), document)
+    return document
+
+
+def cut_short(text: str, characters: int) -> str:
+    """The text's beginning. It never ends within a secret, whose first part nobody would recognise."""
+    if len(text) <= characters:
+        return text
+    near = text[: characters + _LOOK_AHEAD]
+    lower, end = near.lower(), characters
+    for mark, pattern, _ in _SECRETS:
+        for found in re.finditer(pattern, near) if mark in lower else ():
+            if found.start() < characters < found.end():
+                end = min(end, found.start())
+    return text[:characters] if end == characters else (text[:end] + HIDDEN)[:characters]
+
 
 def visible(text: str) -> str:
     """The text for people, on one line: what does not print or turns the direction stands as an escape."""

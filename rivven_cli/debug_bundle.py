@@ -13,7 +13,7 @@ from typing import IO, Any
 
 import click
 
-from rivven.text import json_text
+from rivven.text import hide_tokens, json_text
 from rivven_cli.debug_nodes import DebugNodes
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_client.failures import FailureKind
@@ -40,7 +40,7 @@ def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, 
             raise failure
     # An older node still serves its metrics, and so does one that isolation has stopped.
     metrics, _ = nodes.ask_directly(failures, lambda api: api.get_bytes("/metrics"))
-    files, rows = {"cluster.json": _json(nodes.status)}, []
+    files, rows = {"cluster.json": hide_tokens(_json(nodes.status))}, []
     for node in nodes.ids:
         own, problems, member = {}, [], nodes.members.get(node, {})
         if member.get("state", "up") != "up":
@@ -56,7 +56,7 @@ def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, 
             problems.append(f"its log and configuration are missing: {failures[node].reason}")
             if node in metrics:
                 own["metrics.txt"] = metrics[node]
-        files |= {f"node-{node:d}/{name}": content for name, content in own.items()}
+        files |= {f"node-{node:d}/{name}": hide_tokens(content) for name, content in own.items()}
         rows.append(
             {"id": node, "version": member.get("version"), "problems": problems, "files": sorted(own)}
         )

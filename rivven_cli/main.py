@@ -176,11 +176,12 @@ def run(arguments: Sequence[str] | None = None) -> int:
 
 
 def _fail(failed: CommandFailed) -> int:
-    from rivven.text import visible
+    from rivven.text import hide_secrets, visible
 
-    click.echo(visible(f"rivven: {' '.join(from_system(failed.reason).split())}"), err=True)
+    reason = hide_secrets(" ".join(from_system(failed.reason).split()))
+    click.echo(visible(f"rivven: {reason}"), err=True)
     if failed.hint:
-        click.echo(visible(f"  hint: {failed.hint}"), err=True)
+        click.echo(visible(f"  hint: {hide_secrets(failed.hint)}"), err=True)
     return failed.code
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from rivven.text import hide_secrets
 from rivven_cli.amounts import DURATION_MS
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
@@ -74,7 +75,7 @@ def list_(session: CliSession, owner: str | None, all_: bool, output: str) -> No
 @output_option
 @pass_session
 def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: str) -> None:
-    """End a token for good; its connections are closed."""
+    """End a token for good; its connections are closed. The token's own text names it too."""
     from rivven_client.admin import path
 
     found = _find(session, token_)
@@ -107,12 +108,13 @@ def rotate(session: CliSession, token_: str, overlap: int, output: str) -> None:
 
 
 def _find(session: CliSession, wanted: str) -> dict[str, Any]:
-    """The one active token of this id or name; raises CommandFailed."""
-    found = [
-        token
-        for token in session.admin.listing("/v1/tokens")
-        if token["state"] == "active" and wanted in (token["id"], token["name"])
-    ]
+    """The one active token of this id, name or text; raises CommandFailed."""
+    from rivven.identity.token_text import id_in
+
+    active = [token for token in session.admin.listing("/v1/tokens") if token["state"] == "active"]
+    if all(token["name"] != wanted for token in active) or hide_secrets(wanted) != wanted:
+        wanted = id_in(wanted)
+    found = [token for token in active if wanted in (token["id"], token["name"])]
     by_id = [token for token in found if token["id"] == wanted]
     found = by_id or found
     if not found:

@@ -8,6 +8,7 @@ write raises OutcomeUnknown.
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from types import TracebackType
@@ -242,8 +243,12 @@ class Admin(
 
     @changes
     def revoke_token(self, id_: str) -> list[int]:
-        """Revokes a token and ends its sessions. Returns the nodes that have not confirmed this."""
-        return self._revoked(path("tokens", id_))
+        """Revokes a token and ends its sessions. Returns the nodes that have not confirmed this.
+
+        `id_` may be the token's text, of which only the id is sent.
+        """
+        text = re.search(r"rvn_([a-z2-7]{16})", id_)
+        return self._revoked(path("tokens", text[1] if text else id_))
 
     @reads
     def roles(self) -> list[Item]:

@@ -19,6 +19,7 @@ from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Refusal, Sessions
 from rivven.rights.authorizer import Subject
 from rivven.rights.quotas import RateBucket
+from rivven.text import cut_short
 from rivven.types import ANONYMOUS, Principal
 
 CLIENT_ID_CHARACTERS_MAX = 256
@@ -115,7 +116,8 @@ class Session:
 
     def subject_of(self, client_id: str) -> Subject | None:
         """The subject of a request that says it comes from `client_id`."""
-        client_id = client_id[:CLIENT_ID_CHARACTERS_MAX]
+        if len(client_id) > CLIENT_ID_CHARACTERS_MAX:
+            client_id = cut_short(client_id, CLIENT_ID_CHARACTERS_MAX)
         subject = self.subject
         if subject is not None and subject.client_id != client_id:
             subject = self.subject = replace(subject, client_id=client_id)

@@ -31,6 +31,7 @@ from rivven.audit.events import (
     resource_text,
     subject_details,
 )
+from rivven.text import cut_short
 from rivven.types import ANONYMOUS, WILDCARD, Operation, ResourceType
 
 DENIALS_PER_PERIOD: Final = 60
@@ -176,7 +177,7 @@ class Decisions:
             return None
         name = action.resource_name
         if len(name) > TEXT_CHARS_MAX:
-            action = _Shortened(action.operation, action.resource_type, name[:TEXT_CHARS_MAX])
+            action = _Shortened(action.operation, action.resource_type, cut_short(name, TEXT_CHARS_MAX))
         key = _key(subject, action, decision)
         count = self._counts.get(key)
         if count is None:

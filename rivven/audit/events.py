@@ -1,7 +1,7 @@
 """An audit event, its vocabulary, and its line of JSON.
 
-This module is pure. An event carries names, never payloads or secrets. Names are untrusted, so texts and
-lists are cut to fixed limits. docs/formats.md describes the format of a line.
+This module is pure. An event carries names, never payloads or secrets. Names are untrusted, so tokens in
+them are hidden, and texts and lists are cut to fixed limits. docs/formats.md describes the format of a line.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Final, Protocol
 import orjson
 
 from rivven.protocol.namespaces import local, realm_of
+from rivven.text import cut_short, hide_secrets
 from rivven.types import AUDITED_CHANGES, CLUSTER_NAME, Operation, Principal, ResourceType
 
 Fact = str | int | bool | None | Sequence[str]
@@ -251,13 +252,18 @@ def json_line(value: object) -> bytes:
 
 
 def _text(text: str) -> str | None:
-    return text[:TEXT_CHARS_MAX] or None
+    return _clean(text) if text else None
+
+
+def _clean(text: str) -> str:
+    """Every text of every trail passes here, once for each line and not for each request."""
+    return hide_secrets(cut_short(text, TEXT_CHARS_MAX))[:TEXT_CHARS_MAX]
 
 
 def _fact(fact: Fact) -> Fact:
     if fact is None or isinstance(fact, bool | int):
         return fact
     if isinstance(fact, str):
-        return fact[:TEXT_CHARS_MAX]
-    items = [item[:TEXT_CHARS_MAX] for item in fact[:LIST_ITEMS_MAX]]
+        return _clean(fact)
+    items = [_clean(item) for item in fact[:LIST_ITEMS_MAX]]
     return [*items, f"and {len(fact) - LIST_ITEMS_MAX} more"] if len(fact) > LIST_ITEMS_MAX else items

@@ -8,6 +8,7 @@ of those that tools produce. Nothing that can be observed from outside may depen
 from __future__ import annotations
 
 import hmac
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -40,6 +41,21 @@ DEFAULT_SHAPES = (
 SHAPES_MAX = 16
 """The most verifier shapes that a decoy chooses from. Each costs one hash per login attempt."""
 
+NAME_SHOWN_MAX = 64
+"""Characters of a user's name that reach a log line."""
+
+_NAMESPACE = re.compile(r"(@[a-z0-9-]{1,30})/[a-z0-9-]{1,30}\Z")
+
+
+def without_namespace(login: str) -> str:
+    """`alice@acme` for `alice@acme/prod`: a user is the same in all namespaces of its tenant."""
+    return _NAMESPACE.sub(r"\1", login)
+
+
+def shown_name(name: str, digest: str, *, exists: bool) -> str:
+    """How a failed login's reason names the user. A name that nobody has may be a password."""
+    return repr(name[:NAME_SHOWN_MAX]) if exists else digest
+
 
 class Decoys:
     """Verifiers that no known password matches. `key` is the secret `scram-decoy`."""
@@ -51,7 +67,7 @@ class Decoys:
         self._shapes = tuple(shapes)
 
     def rekey(self, key: bytes) -> None:
-        """Switch to a new key. This changes the challenge of every unknown user."""
+        """Switch to a new key. This changes the challenge and the name digest of every unknown user."""
         self._key = key
 
     def verifier(
@@ -88,6 +104,11 @@ class Decoys:
             return ScramPassword(scram)
         salt, tag = self._derive(b"argon2 salt", name, 16), self._derive(b"argon2 tag", name, 32)
         return Argon2Password(kind.phc(salt, tag))
+
+    def name_digest(self, login: str) -> str:
+        """What stands for an unknown user's name. Without the key, nobody can test guesses against it."""
+        name = without_namespace(login).encode("utf-8", errors="surrogatepass")
+        return "#" + self._derive(b"name digest", name, 8).hex()
 
     def _derive(self, purpose: bytes, name: bytes, length: int) -> bytes:
         """`length` bytes of a keyed hash of purpose and name, in counter mode."""

@@ -26,7 +26,6 @@ from rivven.identity.authenticator import (
     Step,
 )
 from rivven.identity.bearer import BearerAuthentication
-from rivven.identity.jwt_format import shown
 from rivven.identity.jwt_verifier import Verdict
 
 if TYPE_CHECKING:
@@ -120,7 +119,8 @@ class OAuthBearerAuthenticator:
             name = verdict.principal.name
             if message.authzid in (None, name):
                 return verdict
-            verdict = Rejected(f"authorisation identity {shown(message.authzid)} is not the principal {name}")
+            # The identity is left out, because it may be a password.
+            verdict = Rejected(f"the authorisation identity is not the principal {name}")
         self._failure = verdict.reason
         return Challenge(INVALID_TOKEN.encode(), failure=verdict.reason)
 

@@ -22,6 +22,8 @@ from rivven.identity.authenticator import (
     Rejected,
     Step,
 )
+from rivven.identity.credentials import NAME_SHOWN_MAX
+from rivven.identity.services import AuthenticationServices
 from rivven.identity.token_text import TOKEN_USER, is_token_id
 from rivven.identity.tokens import TokenAuthentication
 from rivven.protocol.exceptions import ScramError
@@ -35,12 +37,10 @@ from rivven.protocol.scram import (
     server_first,
     verify_client_final,
 )
+from rivven.text import HIDDEN
 
 NONCE_BYTES = 24
 """192 random bits, 32 characters on the wire."""
-
-NAME_SHOWN_MAX = 64
-"""Characters of a claimed user name that reach a log line."""
 
 
 class ScramLogins(Protocol):
@@ -50,6 +50,10 @@ class ScramLogins(Protocol):
 
     def verifiers(self, name: str, now_ms: int) -> Sequence[ScramVerifier]:
         """The accepted verifiers, which share a salt and iteration count; empty for an unknown name."""
+        ...
+
+    def shown(self, name: str) -> str:
+        """How the reason of a failed login gives the name, which may be a secret in the wrong field."""
         ...
 
     def decoy(self, name: str) -> ScramVerifier:
@@ -74,6 +78,10 @@ class UserLogins:
         stored = self._credentials.scram_verifier(name, self._mechanism)
         return () if stored is None else (stored,)
 
+    def shown(self, name: str) -> str:
+        known = self._credentials
+        return known.shown(name) if isinstance(known, AuthenticationServices) else HIDDEN
+
     def decoy(self, name: str) -> ScramVerifier:
         return self._credentials.decoy_verifier(name, self._mechanism)
 
@@ -97,6 +105,9 @@ class TokenLogins:
 
     def verifiers(self, name: str, now_ms: int) -> Sequence[ScramVerifier]:
         return self._tokens.scram_verifiers(name, self._mechanism, now_ms)
+
+    def shown(self, name: str) -> str:
+        return repr(name) if is_token_id(name) else HIDDEN
 
     def decoy(self, name: str) -> ScramVerifier:
         return self._tokens.decoy_verifier(name, self._mechanism)
@@ -166,7 +177,7 @@ class ScramAuthenticator:
 
 def _conclude(token: bytes, offer: _Offer, now_ms: int) -> Step:
     name, logins = offer.name, offer.logins
-    shown = f"{logins.what} {name[:NAME_SHOWN_MAX]!r}"
+    shown = f"{logins.what} {logins.shown(name)}"
     final = parse_client_final(token)
     proved: tuple[ScramVerifier, bytes] | None = None
     failure = ScramError("no verifier")

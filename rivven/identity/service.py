@@ -49,7 +49,11 @@ class Authentication:
         decoys = self.decoys = Decoys(decoy_key, shapes)
         self.clock = clock
         self.passwords = PasswordVerifications(
-            self.users, lambda user: decoys.password(user, self.users.argon2), clock, os.urandom
+            self.users,
+            lambda user: decoys.password(user, self.users.argon2),
+            clock,
+            os.urandom,
+            name_digest=decoys.name_digest,
         )
         metrics.watch_passwords(
             lambda: self.passwords.waiting,

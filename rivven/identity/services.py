@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar
 from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.identity.bearer import BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
-from rivven.identity.credentials import Decoys, VerifierShape
+from rivven.identity.credentials import Decoys, VerifierShape, shown_name
 from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
@@ -58,6 +58,14 @@ class AuthenticationServices:
 
     def identity(self, user: str) -> Authenticated | None:
         return self.users.identity(user)
+
+    def name_digest(self, login: str) -> str:
+        """What logs and audit trails have instead of this name, if no user has it."""
+        return self._decoys.name_digest(login)
+
+    def shown(self, user: str) -> str:
+        """How the reason of a failed login names this user."""
+        return shown_name(user, self.name_digest(user), exists=self.users.find(user) is not None)
 
     def admit(self, identity: Authenticated, host: str) -> Authenticated | Rejected:
         """The final check of an authenticated identity. This class admits only the root realm."""

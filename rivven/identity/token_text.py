@@ -78,6 +78,12 @@ def is_token_id(text: str) -> bool:
     return _ID.fullmatch(text) is not None
 
 
+def id_in(text: str) -> str:
+    """The id within a token's text, even if its end is missing. Any other text is returned as it is."""
+    found = re.search(rf"{PREFIX}({_ID.pattern})", text)
+    return found[1] if found else text
+
+
 def new_token(entropy: Entropy) -> NewToken:
     """Generate a random id and secret."""
     return NewToken(b32encode(entropy(_ID_BYTES)).decode().lower(), entropy(SECRET_BYTES))

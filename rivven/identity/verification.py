@@ -26,9 +26,11 @@ from rivven.core.shares import step_back, tenant_of_holder
 from rivven.errors import ErrorCode
 from rivven.identity.admission import peer_of
 from rivven.identity.authenticator import Authenticated, Entropy, Rejected
+from rivven.identity.credentials import shown_name
 from rivven.identity.password_verifiers import PasswordVerifier
 from rivven.identity.tokens import TokenAuthentication
 from rivven.identity.users import Users
+from rivven.text import HIDDEN
 
 THREADS = 2
 """Threads for key derivation. Each keeps a core busy, and the event loop needs one too."""
@@ -48,9 +50,6 @@ REMEMBERED_MAX = 10_000
 PASSWORD_CHARACTERS_MAX = 1_024
 USER_CHARACTERS_MAX = 256
 """Longer user names cannot be right, because names are limited when they are set."""
-
-NAME_SHOWN_MAX = 64
-"""Characters of a claimed user name that reach a log line."""
 
 NO_ROOM_TEXT = "too many passwords wait to be checked; try again"
 """The refusal for a full queue. It reveals nothing about the user."""
@@ -160,7 +159,9 @@ class PasswordVerifications:
         *,
         per_address_max: int = WAITING_PER_ADDRESS_MAX,
         total_max: int = WAITING_MAX,
+        name_digest: Callable[[str], str] = lambda _login: HIDDEN,
     ) -> None:
+        self._name_digest = name_digest
         self._users = users
         self._decoy = decoy
         self._clock = clock
@@ -194,11 +195,11 @@ class PasswordVerifications:
     ) -> Authenticated | Rejected:
         """As `verify`, for a password alone. The name and number of a `tenant` keep its users' places in the
         queue, and their remembered passwords, apart from those of all others."""
-        shown = repr(user[:NAME_SHOWN_MAX])
+        whole = user if tenant is None else f"{user}@{tenant[0]}"
+        shown = shown_name(user, self._name_digest(whole), exists=users.find(user) is not None)
         if not _plausible(user, USER_CHARACTERS_MAX) or not _plausible(password, PASSWORD_CHARACTERS_MAX):
             return Rejected(f"a user name or password longer than any, or not a text (user {shown})")
         identity = users.identity(user)
-        whole = user if tenant is None else f"{user}@{tenant[0]}"
         verifier = users.password_verifier(user) or self._decoy(whole)
         key = user if tenant is None else f"@{tenant[0]}/{user}\0{tenant[1]}"  # No name has a zero.
         # A decoy's result is ignored, but it is awaited like a real one.

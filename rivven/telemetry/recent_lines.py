@@ -15,7 +15,7 @@ from collections.abc import Callable
 from itertools import count
 
 from rivven.telemetry.log_levels import is_ours
-from rivven.telemetry.redaction import HIDDEN
+from rivven.text import HIDDEN
 
 RECENT_BYTES = 256 << 10
 """For each severity, so that a flood of debug lines does not push out the last error."""

@@ -1,7 +1,7 @@
 """Removes secrets from log lines, as a last defence in case one is logged by mistake.
 
 This module is pure. It hides the values of fields with sensitive names, and any text that looks like a
-password assignment, a private key, a stored verifier, a SCRAM proof, a JWT, or a URL's login or query.
+password assignment, a private key, a stored verifier, a SCRAM proof, a token, or a URL's login or query.
 """
 
 from __future__ import annotations
@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-HIDDEN = "[hidden]"
+from rivven.text import HIDDEN, cut_short, hide_secrets
+
 TEXT_CHARACTERS_MAX = 8192  # of one message or field: a client must not be able to fill the log with one name
 
 _SECRET_NAMES = re.compile(
@@ -30,16 +31,11 @@ _PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
         ),
         rf"\1{HIDDEN}",
     ),
-    (
-        re.compile(r"rvn_([a-z2-7]{16})[0-9A-Za-z]{1,64}"),
-        rf"rvn_\1{HIDDEN}",
-    ),  # API token; its id is no secret
     (re.compile(r"(?i)\b(bearer|basic)\s{1,8}[A-Za-z0-9+/=._~-]{8,}"), rf"\1 {HIDDEN}"),
     (
         re.compile(r"(\bc=[A-Za-z0-9+/=]{1,64},r=[^,\s]{1,512},p=)[A-Za-z0-9+/=]+"),
         rf"\1{HIDDEN}",
     ),  # SCRAM proof
-    (re.compile(r"eyJ(?<![\w-]eyJ)[\w-]{8,}\.[\w.-]+"), HIDDEN),  # JWT
     (re.compile(r"://[^\s/]+@"), f"://{HIDDEN}@"),
     # A URL's query may have an API key or a signature. Some libraries print it without the host.
     (re.compile(r"(://[^\s?]{1,256}+)\?\S+"), rf"\1?{HIDDEN}"),
@@ -51,10 +47,10 @@ _PATTERNS: tuple[tuple[re.Pattern[str], str], ...] = (
 def redact_text(text: str) -> str:
     """The text without what looks like a secret, at most TEXT_CHARACTERS_MAX long."""
     if len(text) > TEXT_CHARACTERS_MAX:
-        text = text[:TEXT_CHARACTERS_MAX] + "..."
+        text = cut_short(text, TEXT_CHARACTERS_MAX) + "..."
     for pattern, replacement in _PATTERNS:
         text = pattern.sub(replacement, text)
-    return text
+    return hide_secrets(text)
 
 
 def redact_fields(fields: Mapping[str, object]) -> dict[str, object]:

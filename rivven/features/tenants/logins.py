@@ -23,7 +23,7 @@ from rivven.features.tenants.exchanged_tokens import tenant_claimed_by
 from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
 from rivven.identity.bearer import OWN_PREFIX, BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
-from rivven.identity.credentials import VerifierShape
+from rivven.identity.credentials import VerifierShape, shown_name
 from rivven.identity.jwt_verifier import Finish, Verdict
 from rivven.identity.principal_rules import Unmapped
 from rivven.identity.service import Authentication
@@ -174,6 +174,11 @@ class RealmLogins(AuthenticationServices):
         identity = users.identity(name)
         return identity and placed(identity, realm)
 
+    def shown(self, user: str) -> str:
+        users, name, realm = self.claim(user)
+        digest = self.name_digest(f"{name}@{tenant_of(realm)}" if realm else name)
+        return shown_name(name, digest, exists=users.find(name) is not None)
+
     def problem(self, realm: str, host: str) -> str | None:
         """Returns why this login may not enter the realm, or None."""
         if self.selected and joined(realm, self.selected) != realm:
@@ -225,6 +230,8 @@ class _Passwords:
         step = await root.passwords.verify_among(among, name, password, host, owner)
         if isinstance(step, Authenticated):
             return placed(step, realm)
+        if problem is not None and not owner[1]:  # What looks like a tenant may be the end of a password.
+            problem = f"there is no such tenant (unknown user {logins.shown(user)})"
         return step if problem is None or step.code is ErrorCode.REQUEST_TIMED_OUT else Rejected(problem)
 
     def work(self, derivation: Callable[[], Result]) -> Awaitable[Result]:

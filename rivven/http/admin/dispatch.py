@@ -30,6 +30,7 @@ from rivven.http.admin.routes import AdminRequest, Raw, Route, filled, lacks
 from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.authorizer import Subject
+from rivven.text import cut_short
 from rivven.types import ANONYMOUS, ResourceType
 
 LISTENER = "admin"
@@ -92,7 +93,7 @@ class AdminDispatch:
                 groups=identity.groups,
                 mechanism=mechanism,
                 tls=peer.tls,
-                client_id=user_agent[:CLIENT_ID_LENGTH_MAX],
+                client_id=cut_short(user_agent, CLIENT_ID_LENGTH_MAX),
                 scope=identity.scope,
             )
         return self.authorize(route, subject, identity, parameters)

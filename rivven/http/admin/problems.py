@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field
 
 from rivven.config.wording import from_pydantic
 from rivven.errors import ErrorCode, RivvenError
-from rivven.text import json_shown
+from rivven.text import cut_short, hide_secrets, json_shown
 
 MEDIA_TYPE = "application/problem+json"
 _WRONG_FIELDS = "a value is wrong or missing"
@@ -68,7 +68,7 @@ class Problem(Exception):
         document = ProblemDocument(
             title=HTTPStatus(self.status).phrase,
             status=self.status,
-            detail=self.detail[:DETAIL_CHARACTERS_MAX],
+            detail=hide_secrets(cut_short(self.detail, DETAIL_CHARACTERS_MAX))[:DETAIL_CHARACTERS_MAX],
             error=self.error,
             fields=self.fields or None,
         )

@@ -26,7 +26,7 @@ from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Route, denied, of_tenants
 from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
-from rivven.identity.token_text import NewToken
+from rivven.identity.token_text import NewToken, id_in
 from rivven.identity.tokens import canonical_range
 from rivven.rights.rbac import parse_scope
 from rivven.types import Operation, Principal, ResourceType
@@ -261,7 +261,7 @@ def _require(call: AdminRequest, operation: Operation, owner: Principal) -> None
 
 def _changeable(call: AdminRequest, tokens: TokenService) -> Token:
     _refuse_tokens(call)
-    token = tokens.find(call.path["id"])
+    token = tokens.find(id_in(call.path["id"]))
     if token is None:
         raise _missing(call)
     _require(call, Operation.CREATE_TOKENS, token.owner)
@@ -269,7 +269,7 @@ def _changeable(call: AdminRequest, tokens: TokenService) -> Token:
 
 
 async def _seen(call: AdminRequest, tokens: TokenService) -> Token:
-    token = tokens.find(call.path["id"])
+    token = tokens.find(id_in(call.path["id"]))
     if token is None:
         raise _missing(call)
     call.access.about_oneself()
@@ -280,7 +280,7 @@ async def _seen(call: AdminRequest, tokens: TokenService) -> Token:
 
 def _missing(call: AdminRequest) -> Exception:
     """Returns 404 for an unknown token id, or raises 403 if the caller could not see such a token."""
-    call.require(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, call.path["id"])
+    call.require(Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, id_in(call.path["id"]))
     return not_found("there is no such token")
 
 

@@ -65,13 +65,11 @@ def test_the_bundle_has_no_secret_and_no_record(tmp_path, seaweed, monkeypatch):
 
     assert problems == {1: ""}
     assert leaks(secrets, files) == []
-    # The node's own log names unknown users, which shows that the search finds what is there.
-    found = leaks(secrets, {"log": node.logged()})
-    assert found
-    assert all(f"secret {KINDS.index('swapped')} in" in each for each in found)
+    assert leaks(secrets, {"log": node.logged()}) == []
+    assert leaks(secrets, {"log": node.logged() + CANARY["swapped"]})  # The search finds what is there.
     lines = [json.loads(line) for line in files["node-1/log.txt"].splitlines()]
     assert {line["logger"].partition(".")[0] for line in lines if line["level"] == "debug"} == {"rivven"}
-    assert "(unknown user [hidden])" in files["node-1/log.txt"]
+    assert "(unknown user #" in files["node-1/log.txt"]
     assert "env:VAULT_LOGIN" in files["node-1/configuration.json"]
 
 

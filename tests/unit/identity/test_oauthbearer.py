@@ -111,8 +111,8 @@ def test_the_authorisation_identity_is_the_principal_or_nothing(authzid: str) ->
         (message(token(key=FOREIGN)), "signature: "),
         (message(token(aud="else")), "aud: "),
         (message("garbage"), "not a signed JWT"),
-        (message(token(), "a=alice"), "authorisation identity 'alice' is not the principal kc-alice"),
-        (message(token(), "a=root"), "authorisation identity 'root'"),
+        (message(token(), "a=alice"), "authorisation identity is not the principal kc-alice"),
+        (message(token(), "a=root"), "authorisation identity is not"),
     ],
 )
 def test_a_bad_token_is_answered_alike_whatever_is_wrong(data: bytes, reason: str) -> None:

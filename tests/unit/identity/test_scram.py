@@ -94,7 +94,8 @@ def test_a_wrong_password_is_rejected_with_a_reason_for_the_operator_only() -> N
 
 def test_an_unknown_user_is_rejected_at_the_same_point() -> None:
     step = log_in(conversation(Directory(("alice", verifier()))), "mallory", PASSWORD)
-    assert step == Rejected("client-final: wrong proof (unknown user 'mallory')")
+    digest = services(Directory()).name_digest("mallory")
+    assert step == Rejected(f"client-final: wrong proof (unknown user {digest})")
 
 
 def test_a_credential_of_the_other_mechanism_does_not_count() -> None:

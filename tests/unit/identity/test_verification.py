@@ -51,6 +51,9 @@ class Directory:
             return None
         return Authenticated(Principal("User", name), credential=Credential("password", name, self.version))
 
+    def find(self, name: str) -> str | None:
+        return name if name in self.names else None
+
     def password_verifier(self, name: str) -> Gate | None:
         return self.gate if name in self.names else None
 
@@ -112,7 +115,7 @@ async def test_right_wrong_and_unknown(world: World) -> None:
     assert isinstance(right, Authenticated)
     assert right.principal == Principal("User", "ann")
     assert await world.verify("ann", "wrong") == Rejected("wrong password (user 'ann')")
-    assert await world.verify("eve", "right") == Rejected("wrong password (unknown user 'eve')")
+    assert await world.verify("eve", "right") == Rejected("wrong password (unknown user [hidden])")
     assert (world.directory.gate.checked, world.directory.decoy.checked) == (["right", "wrong"], ["right"])
 
 

@@ -1,0 +1,79 @@
+"""No line of a trail has a secret that its form gives away, wherever it stands and wherever a text is cut."""
+
+from __future__ import annotations
+
+import random
+from base64 import b64encode, urlsafe_b64encode
+
+import pytest
+
+from rivven.audit.events import TEXT_CHARS_MAX, AuditEvent, encode
+from rivven.identity.credentials import Decoys
+from rivven.identity.passwords import generate_password
+from rivven.identity.token_text import new_token
+from rivven.telemetry.redaction import redact_text
+from rivven.text import cut_short, hide_secrets, hide_tokens
+
+_random = random.Random(1).randbytes
+TOKEN = new_token(_random)
+_WORD = urlsafe_b64encode(_random(32)).decode().rstrip("=")
+_BASIC = b64encode(b"alice:correct horse").decode()
+SECRETS = {
+    "API token": ("rvn_" + TOKEN.token_id, TOKEN.text[20:], ""),
+    "in capitals": (TOKEN.text[:20].upper(), TOKEN.text[20:].upper(), ""),
+    "delegation token": ("", TOKEN.kafka_password, ""),
+    "invitation": ("rvi_", _WORD, ""),
+    "JWT": ("eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhbGljZSJ9.", _WORD, ""),
+    "generated password": ("", generate_password(_random), ""),
+    "header": ("Basic ", _BASIC, ""),
+    "setting": ("sasl.password=", "correct-horse-battery", ""),
+    "URL": ("https://alice:", "correct-horse-battery", "@host"),
+}
+TEXTS = ("action", "resource", "principal", "reason", "listener", "mechanism", "request_id", "tenant")
+
+
+def pieces(secret: str) -> list[str]:
+    return [secret[at : at + 8] for at in range(len(secret) - 7)]
+
+
+@pytest.mark.parametrize("kind", SECRETS)
+@pytest.mark.parametrize("before", ["", "app", "app-", "'", "x" * (TEXT_CHARS_MAX - 40)], ids=len)
+def test_no_field_keeps_a_secret(kind: str, before: str) -> None:
+    text = before + "".join(SECRETS[kind])
+    event = AuditEvent("session", **dict.fromkeys(TEXTS, text), details={"one": text, "many": [text]})
+    written = encode(event, 0, 0, "").decode() + redact_text(text)
+    assert [piece for piece in pieces(SECRETS[kind][1]) if piece in written] == []
+
+
+@pytest.mark.parametrize("kind", SECRETS)
+def test_no_cut_leaves_a_part_that_is_not_recognised(kind: str) -> None:
+    text = "client " + "".join(SECRETS[kind])
+    for characters in range(len(text)):
+        short = cut_short(text, characters)
+        assert len(short) <= characters
+        assert not any(piece in hide_secrets(short) for piece in pieces(SECRETS[kind][1]))
+
+
+def test_ordinary_names_stay() -> None:
+    for text in (
+        "topic:rvi_customer_orders_v1",
+        "surveyJanuaryResults.v1",
+        "secret:token-hash",
+        "Basic credentials without user or password",
+        "user:CN=alice,OU=payments",
+        "consumer-shop-1-0b7e3c1e-52a4-4b7e-9d3e-7f1f0c6a9b21",
+        "0123456789abcdef" * 4,
+    ):
+        assert hide_secrets(text) == text
+
+
+def test_metrics_keep_a_tokens_id_and_their_syntax() -> None:
+    assert hide_tokens(b'm{topic="%s"} 1' % TOKEN.text.encode()) == (
+        b'm{topic="rvn_%s[hidden]"} 1' % TOKEN.token_id.encode()
+    )
+
+
+def test_a_digest_depends_on_the_key_and_the_tenant_but_not_the_namespace() -> None:
+    digest = Decoys(b"k" * 32).name_digest
+    assert digest("bob@acme/prod") == Decoys(b"k" * 32).name_digest("bob@acme")
+    assert len({digest("bob"), digest("bob@acme"), Decoys(b"j" * 32).name_digest("bob")}) == 3
