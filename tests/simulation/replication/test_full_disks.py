@@ -14,6 +14,8 @@ from rivven.errors import ErrorCode, RivvenError
 from tests.seeds import seeds
 from tests.simulation.replication.nodes import World
 
+SEEDS = seeds(4)
+
 DISK_BYTES = 100_000
 """On such a disk a purge matters from 1,000 bytes on."""
 
@@ -217,7 +219,7 @@ def test_a_move_waits_for_no_purged_replica_and_keeps_the_records():
     Disks(size=4).run(scenario)
 
 
-@pytest.mark.parametrize("seed", seeds(4))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_the_undo_outlives_crashes_races_and_two_full_disks(seed):
     async def scenario(world):
         random, roomy = world.random, seed % 3 + 1

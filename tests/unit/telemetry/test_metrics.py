@@ -115,12 +115,16 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.policy_reload_failed()
     metrics.shadow_compared("same")
     metrics.shadow_dropped()
+    metrics.watch_clock(skew=lambda: -12.5, leaps=lambda: 2, held=lambda: 1)
     metrics.watch_checking(lambda: 8, lambda: 9)
     for bridge in ("west", "gone"):
         metrics.bridges.show(bridge, paused=False, up=True, lag=7, stopped=2, skipped=3)
         metrics.bridges.copied(bridge, 100)
     metrics.bridges.keep(["west"], ["west"])
     expected: dict[str, dict[tuple[str, ...], float]] = {
+        "rivven_clock_skew_seconds": {(): -12.5},
+        "rivven_clock_leaps_total": {(): 2},
+        "rivven_clock_expiry_held": {(): 1},
         "rivven_bridge_paused": {("west",): 0},
         "rivven_bridge_source_up": {("west",): 1},
         "rivven_bridge_lag_records": {("west",): 7},
