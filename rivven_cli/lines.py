@@ -72,7 +72,7 @@ def blocks_of_lines(stream: BufferedIOBase) -> Iterator[list[bytes]]:
     """
     has_line_feed = False
     begun: list[bytes] = []  # the chunks of an unfinished line
-    for content in _content(stream):
+    for content in chunks_of_text(stream):
         if not content:
             yield []
             continue
@@ -84,7 +84,9 @@ def blocks_of_lines(stream: BufferedIOBase) -> Iterator[list[bytes]]:
             yield _without_returns(lines) if b"\r" in content or lines[0].endswith(b"\r") else lines
         begun.append(rest)
         if sum(map(len, begun)) > LINE_BYTES_MAX:
-            raise click.UsageError(f"a line is longer than {LINE_BYTES_MAX} bytes.")
+            raise click.UsageError(
+                f"a line is longer than {LINE_BYTES_MAX} bytes; a JSON array needs --input-format json."
+            )
     if rest := b"".join(begun):
         rest = rest.removesuffix(b"\r")
         yield [rest] if has_line_feed or b"\0" in rest or not _is_utf8(rest) else rest.split(b"\r")
@@ -94,7 +96,8 @@ def _without_returns(lines: list[bytes]) -> list[bytes]:
     return [line.removesuffix(b"\r") for line in lines]
 
 
-def _content(stream: BufferedIOBase) -> Iterator[bytes]:
+def chunks_of_text(stream: BufferedIOBase) -> Iterator[bytes]:
+    """Yields the stream without its byte-order mark. An empty chunk means that input paused."""
     first = stream.read1(READ_BYTES)
     while first and any(mark.startswith(first) for mark in _MARKS):  # The BOM may be incomplete.
         more = stream.read1(READ_BYTES)

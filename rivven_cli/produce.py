@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from functools import cache, partial
 from io import BufferedIOBase
 from pathlib import Path
@@ -13,9 +14,10 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from rivven_cli.completing import topics
+from rivven_cli.documents import csv_rows, json_values, with_notice
 from rivven_cli.exits import CommandFailed, from_client
 from rivven_cli.json_records import record_from_json
-from rivven_cli.lines import blocks_of_lines, with_warnings
+from rivven_cli.lines import blocks_of_lines, chunks_of_text, with_warnings
 from rivven_cli.output import done, output_option, warn
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
@@ -36,6 +38,11 @@ if TYPE_CHECKING:
     multiple=True,
     metavar="FILE",
     help="Take the lines of a file instead of standard input; repeatable.",
+)
+@click.option(
+    "--input-format",
+    type=click.Choice(["lines", "json", "csv"], case_sensitive=False),
+    help="What a record is: a line (the default), a JSON value or array element, or a CSV row as JSON.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Each line is a record as `consume -o json` prints it.")
 @click.option(
@@ -74,6 +81,7 @@ def produce(
     topic: str,
     values: tuple[str, ...],
     files: tuple[Path, ...],
+    input_format: str | None,
     as_json: bool,
     keep_partitions: bool,
     key: str | None,
@@ -98,6 +106,7 @@ def produce(
         raise click.UsageError("With --json the lines say what keys, values and headers there are.")
     if keep_partitions and (not as_json or partition is not None):
         raise click.UsageError("--keep-partitions goes with --json, and without --partition.")
+    source = _Input(values, files, input_format, keyed=key_separator is not None)
     pairs = _headers(headers)
     from rivven_client.bulk import ANY_PARTITION, record
 
@@ -106,12 +115,12 @@ def produce(
     blocks: Iterator[list[Record]]
     if encoders is None:
         records_of = _from_lines(_encoded(key), key_separator, place, pairs)
-        blocks = map(records_of, _blocks(values, files))
+        blocks = map(records_of, source.blocks())
     elif as_json:
-        blocks = _line_by_line(values, files, _from_json(place, keep_partitions, encoders), each_file=chosen)
+        blocks = _line_by_line(source, _from_json(place, keep_partitions, encoders), each_file=chosen)
     else:
         made = _by_schema(_encoded(key), key_separator, place, pairs, encoders)
-        blocks = _line_by_line(values, files, made, each_file=True)
+        blocks = _line_by_line(source, made, each_file=True)
     if tombstone:
         own_key = (
             _encoded(key) if encoders is None else encoders.encoded("key", _encoded(key), pairs, "--key")
@@ -215,40 +224,66 @@ def records_of_files(files: tuple[Path, ...], as_json: bool, separator: str | No
 
     if separator == "" or (as_json and separator is not None):
         raise click.UsageError("--key-separator must not be empty, and does not go with --json.")
+    source = _Input((), files, "lines")
     if as_json:
         made = partial(record_from_json, partition=ANY_PARTITION, keep_partition=False, warn=cache(warn))
-        return _line_by_line((), files, made, each_file=True)
+        return _line_by_line(source, made, each_file=True)
     if separator is None:
-        return ([record(line) for line in lines] for lines in _blocks((), files))
-    return map(_from_lines(None, separator, ANY_PARTITION, []), _blocks((), files))
+        return ([record(line) for line in lines] for lines in source.blocks())
+    return map(_from_lines(None, separator, ANY_PARTITION, []), source.blocks())
 
 
-def _streams(values: tuple[str, ...], files: tuple[Path, ...]) -> Iterator[tuple[str, Iterator[list[bytes]]]]:
-    """Yields the name and the lines of each input. The name is empty for command-line values."""
-    if values:
-        yield "", iter([[value.encode() for value in values]])
-    for file in files:
-        with file.open("rb") as stream:
-            yield str(file), blocks_of_lines(stream)
-    if not values and not files:
-        yield "standard input", blocks_of_lines(cast(BufferedIOBase, sys.stdin.buffer))
+@dataclass(frozen=True)
+class _Input:
+    """Where records come from. Without a `form` they are lines, with a warning if they look otherwise."""
 
+    values: tuple[str, ...]
+    files: tuple[Path, ...]
+    form: str | None
+    keyed: bool = False
 
-def _blocks(values: tuple[str, ...], files: tuple[Path, ...]) -> Iterator[list[bytes]]:
-    for name, blocks in _streams(values, files):
-        yield from with_warnings(blocks, name) if name else blocks
+    def __post_init__(self) -> None:
+        if self.is_document and (self.values or self.keyed):
+            raise click.UsageError(f"--input-format {self.form} takes neither values nor --key-separator.")
+
+    @property
+    def is_document(self) -> bool:
+        return self.form in ("json", "csv")
+
+    def streams(self) -> Iterator[tuple[str, Iterator[list[bytes]]]]:
+        """Yields the name and the lines of each input. The name is empty for command-line values."""
+        if self.values:
+            yield "", iter([[value.encode() for value in self.values]])
+        for file in self.files:
+            with file.open("rb") as stream:
+                yield str(file), self._read(stream, str(file))
+        if not self.values and not self.files:
+            yield "standard input", self._read(cast(BufferedIOBase, sys.stdin.buffer), "standard input")
+
+    def blocks(self) -> Iterator[list[bytes]]:
+        for name, blocks in self.streams():
+            yield from with_warnings(blocks, name) if name else blocks
+
+    def _read(self, stream: BufferedIOBase, name: str) -> Iterator[list[bytes]]:
+        if self.form == "json":
+            return json_values(chunks_of_text(stream), name)
+        lines = blocks_of_lines(stream)
+        if self.form == "csv":
+            return csv_rows(lines, name)
+        return lines if self.form else with_notice(lines, name, keyed=self.keyed)
 
 
 def _line_by_line(
-    values: tuple[str, ...], files: tuple[Path, ...], made: Callable[[bytes, str], Record], *, each_file: bool
+    source: _Input, made: Callable[[bytes, str], Record], *, each_file: bool
 ) -> Iterator[list[Record]]:
     """Records of the lines that are not blank.
 
     With `each_file`, lines count from the start of their file, and all before a bad one are written.
     """
     number = 0
-    for name, blocks in _streams(values, files):
-        what = "value" if values else f"{name}, line" if files and each_file else "line"
+    for name, blocks in source.streams():
+        what = "value" if source.values else "record" if source.is_document else "line"
+        what = f"{name}, {what}" if source.files and each_file else what
         number = 0 if each_file else number
         for lines in blocks:
             records: list[Record] = []

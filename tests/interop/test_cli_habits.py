@@ -105,3 +105,13 @@ def test_refusals_say_what_to_do(rivven, stranger, make_topic):
     )
     explain = ("authz", "explain", "--action", "delete", "--resource", f"topic:{topic}")
     assert "mallory" in rivven(*explain, login=stranger).stdout
+
+
+def test_documents_are_produced_as_records(rivven, make_topic):
+    topic = make_topic(1)
+    rivven("produce", topic, "--input-format", "json", text=json.dumps([{"id": 1}, {"id": 2}], indent=2))
+    refused = rivven("produce", topic, "--input-format", "csv", text="id;n\n3;a\n4\n", code=2)
+    assert "line 3" in refused.stderr and "1 records before it are written" in refused.stderr
+    assert "--input-format json" in rivven("produce", topic, text="[\n]\n").stderr
+    read = rivven("consume", topic, "--from-beginning", "--exit-at-end").stdout.split()
+    assert read == ['{"id":1}', '{"id":2}', '{"id":"3","n":"a"}', "[", "]"]

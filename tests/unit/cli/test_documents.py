@@ -1,0 +1,106 @@
+"""`produce` notices JSON and CSV documents, and takes them as records."""
+
+import json
+from io import BytesIO
+
+import click
+import pytest
+
+from rivven_cli.documents import csv_rows, json_values, with_notice
+from rivven_cli.lines import blocks_of_lines, chunks_of_text
+
+ORDERS = [{"id": 1, "note": 'a "b" ], \\ ä 😀'}, [1.5e30, None], -12.25, True, "x y"]
+SAVED = [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")]
+
+
+def flat(blocks):
+    return [each for block in blocks for each in block]
+
+
+def lines(text, encoding="utf-8", newline="\n"):
+    return blocks_of_lines(BytesIO(text.replace("\n", newline).encode(encoding)))
+
+
+@pytest.mark.parametrize(("encoding", "newline"), SAVED)
+@pytest.mark.parametrize("indent", [None, 2])
+def test_json_is_split_into_elements_wherever_its_chunks_end(encoding, newline, indent):
+    saved = json.dumps(ORDERS, indent=indent).replace("\n", newline).encode(encoding)
+    text = b"".join(chunks_of_text(BytesIO(saved)))
+    for size in (1, 2, 7, len(text)):
+        chunks = (text[at : at + size] for at in range(0, len(text), size))
+        assert list(map(json.loads, flat(json_values(chunks, "f")))) == ORDERS
+
+
+def test_json_values_keep_their_spelling_and_come_before_the_input_ends():
+    chunks = iter([b'{\n "a": 1.10\n}\n{"b": "x  y"} [{}, ', b"never read"])
+    assert next(json_values(chunks, "f")) == [b'{"a":1.10}', b'{"b":"x  y"}', b"{}"]
+    assert next(chunks) == b"never read"
+
+
+@pytest.mark.parametrize(
+    "text", [b"[1", b"[1,]", b"[1 2]", b'[1,{"a":', b"[1]]", b'[1,"a', b"[1," + b"[" * 10**5]
+)
+def test_broken_json_is_refused_after_what_is_whole(text):
+    blocks = json_values(iter([text]), "f")
+    written = []
+    with pytest.raises(click.UsageError, match="f is not JSON after 1 values"):
+        written.extend(each for block in blocks for each in block)
+    assert written == [b"1"]
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [*SAVED, ("utf-8", "\r")])
+@pytest.mark.parametrize("separator", ",;\t")
+@pytest.mark.parametrize("first", ["", "sep=|\n"])
+def test_csv_rows_become_objects(encoding, newline, separator, first):
+    text = f'{first}id|note|\n007|"ä,;\n\n""b"""|\n\n||\n2|5" disk|\n'.replace("|", separator)
+    rows = flat(csv_rows(lines(text, encoding, newline), "f"))
+    assert list(map(json.loads, rows)) == [
+        {"id": "007", "note": 'ä,;\n\n"b"'},
+        {"id": "2", "note": '5" disk'},
+    ]
+
+
+@pytest.mark.parametrize(
+    "text", ["a,a\n1,2", "a,b\n1", "a,b\n1,2,3", 'a,b\n1,"2\n3', "a,b\n1,ä", 'a,b\n"1"x,2']
+)
+def test_broken_csv_is_refused_with_its_line(text):
+    with pytest.raises(click.UsageError, match=r"f, line \d"):
+        flat(csv_rows(lines(text, "cp1252"), "f"))
+
+
+@pytest.mark.parametrize(
+    ("cure", "texts"),
+    [
+        (
+            "json",
+            [
+                '[\n  {"a": 1}\n]',
+                '\n{\n"a": 1}',
+                '[{"a": 1},\n{"a": 2}]',
+                "[1, 2]\n",
+                json.dumps(ORDERS * 9999),
+            ],
+        ),
+        ("csv", ["id,name\n1,Ann\n", '"id";"Preis (€)"\n1;2,5\n', "sep=;\na;b\n", "a\tb\n1\t2"]),
+        (
+            None,
+            [
+                '{"a": 1}\n{"a": 2}',
+                "[1]\n[2]",
+                "[INFO] up",
+                "[2026-01-01] up",
+                "hi, you\nhi, me",
+                "1,2\n3,4",
+                "",
+            ],
+        ),
+    ],
+    ids=["json", "csv", "lines"],
+)
+def test_documents_are_noticed_before_their_first_line(capsys, cure, texts):
+    for text in texts:
+        blocks = with_notice(lines(text), "f", keyed=False)
+        passed = next(blocks, [])
+        said = capsys.readouterr().err
+        assert passed + flat(blocks) == flat(lines(text))
+        assert f"--input-format {cure}" in said if cure else not said + capsys.readouterr().err, text[:40]
