@@ -21,6 +21,7 @@ from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.topics import partition_numbers
 
 HEADER_PREFIX = "__dlq.errors."
+_OF_THE_BROKER = HEADER_PREFIX, "rivven.dlq."
 LETTERS_AT_ONCE = 200
 """The position is stored after this many letters, so a killed run repeats at most these."""
 GAP_MAX = 1_000
@@ -138,7 +139,7 @@ class Redrive:
             if (headers := _headers(record)) is None:
                 raise Stuck("the name of one of its record's headers is not UTF-8")
             if record is letter:
-                headers = [header for header in headers if not header[0].startswith(HEADER_PREFIX)]
+                headers = [header for header in headers if not header[0].startswith(_OF_THE_BROKER)]
             if producer is not None:
                 self._send(producer, record, headers, place[0] if place[0] in self._held else -1)
         except Stuck as stuck:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from rivven.records.compression import INFLATE_BYTES_MAX
+from rivven.records.letter_seal import SEAL_HEADER, seal_of
 from rivven.records.limits import RECORD_ERRORS_MAX
 from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
 from rivven.rules.catalog import SchemaCatalog, id_size
@@ -30,6 +32,7 @@ RECORD_HEADERS_MAX: Final = 100_000
 
 _KEY_ID: Final = b"__key_schema_id"
 _VALUE_ID: Final = b"__value_schema_id"
+_SEAL: Final = SEAL_HEADER.encode()
 _NULL: Final = b"\x01"
 _INSPECTED_ON_LOOP: Final = 4 << 10
 """The most bytes of records that are searched for patterns on the event loop. A string full of false
@@ -83,6 +86,7 @@ class RecordWalker:
         self._names = [rule.name for rule in rules]
         self._seen: i64 = 0
         self._way = way
+        self._seal_key = plan.seal_key
         self._catalog = catalog
         self._growth = growth = Growth()
         detectors = [rule for rule in rules if isinstance(rule.config, DetectPii)]
@@ -290,7 +294,7 @@ class RecordWalker:
     def _new_headers(
         self, headers: list[tuple[bytes, bytes | None]], new_key: bool, inspect: bool
     ) -> bytes | None:
-        if self._listed is None and not inspect:
+        if (self._listed is None and not inspect) or self._is_sealed(headers):
             return None
         kept: list[tuple[bytes, bytes | None]] = []
         for name, value in headers:
@@ -310,6 +314,12 @@ class RecordWalker:
             parts += [_size(len(name)), name]
             parts += [_NULL] if value is None else [_size(len(value)), value]
         return b"".join(parts)
+
+    def _is_sealed(self, headers: list[tuple[bytes, bytes | None]]) -> bool:
+        """Whether the broker has written all these headers, for a dead letter."""
+        if not self._seal_key or not headers or headers[-1][0] != _SEAL:
+            return False
+        return hmac.compare_digest(headers[-1][1] or b"", seal_of(self._seal_key, headers[:-1]))
 
     def _inspected(self, name: bytes, value: bytes | None) -> tuple[bytes, bytes | None]:
         inspector = self._values.inspector

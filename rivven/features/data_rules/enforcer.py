@@ -14,13 +14,21 @@ from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
-from rivven.features.data_rules.plans import LIGHT_BYTES, TopicPlan, needs_tokens, subjects_of
+from rivven.features.data_rules.plans import (
+    LIGHT_BYTES,
+    TopicPlan,
+    needs_seals,
+    needs_tokens,
+    owner_of,
+    subjects_of,
+)
 from rivven.features.data_rules.reports import Reports
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.log.workers import WorkerPool
 from rivven.protocol.namespaces import prefix_of
 from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches, parse_header
+from rivven.records.letter_seal import seal_key
 from rivven.rules.rule import DataRule
 
 if TYPE_CHECKING:
@@ -111,9 +119,17 @@ class Enforcer:
             f"the rules on data cannot be applied now: {reason}", ErrorCode.KAFKA_STORAGE_ERROR
         )
 
+    async def seal_key(self, topic: str, rules: tuple[DataRule, ...]) -> bytes:
+        """The key with which dead letters keep their headers under `rules`, or b"" if they need none."""
+        if not needs_seals(self._metadata.image, topic, rules):
+            return b""
+        return seal_key(await self._secret.get(), owner_of(self._metadata.image, topic))
+
     async def _prepared(self, topic: str, rules: tuple[DataRule, ...]) -> _Prepared:
-        secret = b""
-        if any(map(needs_tokens, rules)) and not (secret := self._secret.ready):
+        tokens = any(map(needs_tokens, rules))
+        # The first sealed letter makes the secret. Readers must not wait for it.
+        secret = self._secret.ready if tokens or needs_seals(self._metadata.image, topic, rules) else b""
+        if tokens and not secret:
             async with asyncio.timeout(PREPARE_SECONDS_MAX):
                 secret = await self._secret.get()
         # A plan holds references to its rules, so their `id()` cannot be reused.

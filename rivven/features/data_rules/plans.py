@@ -11,9 +11,11 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.registry.records import StoredSchema, in_context, split_subject
 from rivven.cluster.metadata.registry.subjects import Subjects
+from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import UnknownTopicOrPartition
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 from rivven.records.cache_entries import EXPIRY_HEADER, TOPIC_PREFIX
+from rivven.records.letter_seal import seal_key
 from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
 
 LIGHT_BYTES: Final = 16 << 10
@@ -41,6 +43,13 @@ def needs_tokens(rule: DataRule) -> bool:
     return isinstance(config, DetectPii) and any(action.type == "mask" for action in config.actions)
 
 
+def needs_seals(image: MetadataImage, topic: str, rules: tuple[DataRule, ...]) -> bool:
+    """Whether a mask among `rules` would drop the headers of dead letters."""
+    found = image.topics.get(topic)
+    takes_letters = found is not None and found.configs.get(TAKES_DEAD_LETTERS) == "true"
+    return takes_letters and any(isinstance(rule.config, MaskField) for rule in rules)
+
+
 class TopicPlan:
     """A topic's encoded plan, which workers cache by `number`. `stamp` tells whether it is outdated."""
 
@@ -60,7 +69,8 @@ class TopicPlan:
         key = hmac.digest(secret, b"rivven mask-token 1 %d" % tenant, "sha256") if secret else b""
         subjects = {each: tuple(sorted(ids)) for each, ids in self._ids.items()}
         planned = tuple(map(_keeping_expiry, rules)) if name.startswith(TOPIC_PREFIX) else rules
-        self.encoded = msgpack.encode(RulePlan(name, planned, key, subjects))
+        sealing = seal_key(secret, owner) if secret else b""
+        self.encoded = msgpack.encode(RulePlan(name, planned, key, subjects, sealing))
         self.light = len(self.encoded) < LIGHT_BYTES and not any(map(_has_own_regex, rules))
         """Whether the plan may run on the event loop, for small batches."""
 

@@ -53,6 +53,10 @@ class TopicRules:
             )
         return memoryview(bytearray(batch))
 
+    async def seal_key(self) -> bytes:
+        """The key that seals dead letters for this topic, or b"" if it has no mask. Raises RivvenError."""
+        return await self._enforcer.seal_key(self._topic, self.masks + self.on_write)
+
     def report(self, subject: Subject, written: Written) -> None:
         topic, reports = self._topic, self._enforcer.reports
         reports.matched(topic, written.counts)

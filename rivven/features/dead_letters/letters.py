@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from rivven.records.batch import build_batch, iterate_batches, read_records
+from rivven.records.letter_seal import SEAL_HEADER, seal_of
 from rivven.records.record import Record, write_record
 from rivven.records.search import STEP_BYTES
 from rivven.records.unreadable import RecordsUnreadable
@@ -25,11 +26,18 @@ Failed = tuple[int, int, bool]
 
 
 def dead_letters(
-    origin: tuple[str, int, str], failed: list[Failed], data: bytes, omitted: str, bytes_max: int, now_ms: int
+    origin: tuple[str, int, str],
+    failed: list[Failed],
+    data: bytes,
+    omitted: str,
+    bytes_max: int,
+    now_ms: int,
+    seal_key: bytes,
 ) -> tuple[bytes, int]:
     """Returns a batch of letters for the first of `failed`, at least one, and their number.
 
     `origin` is the topic, partition and group. `data` is empty, or the fetch of the first offset.
+    With a `seal_key`, masks keep the headers.
     """
     (topic, partition, group), letters, body = origin, list[Record](), bytearray()
     offsets = [offset for offset, _, _ in failed]
@@ -39,6 +47,10 @@ def dead_letters(
         headers = [(name, str(text).encode()) for name, text in zip(_HEADERS, texts, strict=True)]
         if record is None and (data or omitted):
             headers.append((OMITTED, (omitted or "gone").encode()))
+        if seal_key:
+            headers.append(
+                (SEAL_HEADER, seal_of(seal_key, ((name.encode(), text) for name, text in headers)))
+            )
         key, value = (None, None) if record is None else (record.key, record.value)
         write_record(body, letter := Record(len(letters), now_ms, key, value, headers), 0, now_ms)
         if letters and _BATCH_HEADER_BYTES + len(body) > bytes_max:

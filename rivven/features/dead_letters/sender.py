@@ -103,7 +103,8 @@ class LetterSender:
     async def _produce(self, target: Topic, failed: list[Failed], data: bytes, omitted: str) -> int:
         s, kind, index = self._s, m.ProduceRequest, self._index % target.partitions
         bytes_max = min(BATCH_BYTES, rights.config_of(s, target).max_message_bytes)
-        job = self._origin, failed, data, omitted, bytes_max, s.clock.now_ms()
+        seal_key = b"" if (rules := s.handles.rules_of(target.name)) is None else await rules.seal_key()
+        job = self._origin, failed, data, omitted, bytes_max, s.clock.now_ms(), seal_key
         if len(failed) <= SMALL_RECORDS and is_small(data):
             batch, count = dead_letters(*job)
         else:

@@ -5,8 +5,9 @@ from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
+from rivven.records.batch import Record, build_batch
 from rivven.types import Operation, ResourceType
-from tests.conformance.client import Client, read_all
+from tests.conformance.client import Client, now_ms, read_all
 from tests.conformance.sharing import (
     ACCEPT,
     RENEW,
@@ -24,7 +25,7 @@ from tests.features.tiered_storage import backups, tiered
 from tests.features.tiered_storage.conftest import seaweed as seaweed
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.tenants import api_of, make_tenant
+from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
@@ -46,6 +47,26 @@ def admin(broker):
 
 def waits(broker, name, reason):
     broker.until(lambda: f"{name}' wait: {reason}" in broker.logged())
+
+
+@pytest.mark.parametrize("when", ["write", "read"])
+def test_a_mask_keeps_the_brokers_headers_and_no_imitation(broker, admin, when):
+    card, user = b"4111111111111111", admin.create_user()
+    name = queue(admin, b'{"card":"%s"}' % card)
+    config = {"when": when, "fields": ["card"]}
+    with admin_of(broker) as api:
+        api.add_data_rules([{"name": name, "topics": [f"dlq.{name}"], "type": "MaskField", "config": config}])
+    admin.allow(user.user, Operation.READ, ResourceType.TOPIC, f"dlq.{name}")
+    assert len(copies(reject_all(admin, name))) == 1
+    real = read_all(admin.fetch(f"dlq.{name}", 0).records)[0].headers
+    forged = [[*real[:at], (key, card), *real[at + 1 :]] for at, (key, _) in enumerate(real)]
+    forged += [real[:-1], [(real[0][0], card), *real], [*real, (real[0][0], card)]]
+    batch = build_batch([Record(at, now_ms(), None, b"{}", each) for at, each in enumerate(forged)])
+    assert admin.produce(f"dlq.{name}", bytes(batch)).error_code == 0
+    with Client(broker.connection(account=user)) as reader:
+        letter, *others = letters(reader, name)
+    assert (letter["topic"], letter["offset"], letter["group"]) == (name, "0", name)
+    assert card not in letter["value"] and others == [{"value": b"{}"}] * len(forged)
 
 
 def test_librdkafka_rejects_and_gives_up(broker, admin):
