@@ -47,6 +47,7 @@ def revocation() -> None:
 @click.option(
     "--forget-after", type=Moment(ahead=True), help="When it has ended by itself: a time, or 90d from now."
 )
+@dry_run_option
 @output_option
 @pass_session
 def create(
@@ -60,6 +61,7 @@ def create(
     issued_before: int | None,
     reason: str,
     forget_after: int | None,
+    dry_run: bool,
     output: str,
 ) -> None:
     """Revoke one credential; sessions that rest on it end within a second."""
@@ -82,6 +84,10 @@ def create(
     if forget_after is not None:
         say_moment("--forget-after", forget_after, past="the revocation may be forgotten at once")
         times["forget_after_ms"] = forget_after
+    if dry_run:
+        create_revocation(session.admin.dry_run(), kind, value, issuer=issuer or "", reason=reason, **times)
+        would(output, f"revoke the {kind} {value}", {"kind": kind, "value": value, **times})
+        return
     entry = create_revocation(session.admin, kind, value, issuer=issuer or "", reason=reason, **times)
     show_one(output, entry)
 

@@ -21,7 +21,7 @@ from rivven.tls import pki
 from rivven.tls.pki import Authority, PrivateKey
 from rivven_cli.amounts import DURATION_DAYS
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import output_option, show_one
+from rivven_cli.output import dry_run_option, output_option, show_one, would
 from rivven_cli.tls_files import stamp
 from rivven_keys.gitignore import make_ignored_directory
 
@@ -236,6 +236,7 @@ def issue(
     "--valid-for", default="30d", show_default=True, type=DURATION_DAYS, help="Make a new one before."
 )
 @_passphrase
+@dry_run_option
 @output_option
 def crl(
     directory: Path,
@@ -246,6 +247,7 @@ def crl(
     reason: str | None,
     valid_for: float,
     passphrase_file: Path | None,
+    dry_run: bool,
     output: str,
 ) -> None:
     """Make the authority's list of revoked certificates, or sign it anew with more of them.
@@ -270,12 +272,15 @@ def crl(
         made = pki.revocation_list(authority, entries, number + 1, now, lifetime)
     except pki.PkiError as error:
         raise CommandFailed(str(error), "", Exit.USAGE) from None
+    facts = {"number": number + 1, "revoked": len(entries), "next_update": stamp(now + lifetime)}
+    if dry_run:
+        would(output, f"write {path} with {len(entries)} revoked certificates", {"list": str(path), **facts})
+        return
     try:
         write_private(path, _list_pem(*others, made))
         path.chmod(0o644)
     except OSError as error:
         raise CommandFailed(f"{path}: {error.strerror}", "", Exit.FAILED) from None
-    facts = {"number": number + 1, "revoked": len(entries), "next_update": stamp(now + lifetime)}
     show_one(output, {"list": str(path), **facts})
 
 

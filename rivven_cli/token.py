@@ -10,7 +10,16 @@ import click
 from rivven.text import hide_secrets
 from rivven_cli.amounts import DURATION_MS
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    would,
+    yes_option,
+)
 from rivven_cli.session import CliSession, pass_session
 
 _COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from")
@@ -96,14 +105,19 @@ def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: s
 @click.option(
     "--overlap", default="0s", show_default=True, type=DURATION_MS, help="How long the old secret works on."
 )
+@dry_run_option
 @output_option
 @pass_session
-def rotate(session: CliSession, token_: str, overlap: int, output: str) -> None:
+def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output: str) -> None:
     """Give a token a new secret and show it, this once."""
     from rivven_client.admin import path
 
     found = _find(session, token_)
     body = {"overlap_ms": overlap}
+    if dry_run:
+        session.admin.dry_run().post(path("tokens", found["id"]) + "/rotate", body)
+        would(output, f"give up the secret of token {found['name']} ({found['id']})", {"id": found["id"]})
+        return
     _show_secret(output, session.admin.post(path("tokens", found["id"]) + "/rotate", body))
 
 

@@ -103,6 +103,7 @@ def create(
 @generate_option
 @mechanism_option
 @iterations_option
+@dry_run_option
 @output_option
 @pass_session
 def passwd(
@@ -112,12 +113,19 @@ def passwd(
     generate: bool,
     mechanisms: tuple[str, ...],
     iterations: int | None,
+    dry_run: bool,
     output: str,
 ) -> None:
     """Give a user a new password; its sessions end."""
-    password = _password(password_file, generate)
+    password = _password(password_file, generate or (dry_run and password_file is None))
     if not _exists(session, name):
         raise CommandFailed(f"there is no user {name}", "see `rivven user list`", Exit.NOT_FOUND)
+    if dry_run:
+        from rivven_client import trials
+
+        trials.change_rules(session.connection)  # A new password needs the same right as changing ACLs.
+        would(output, f"replace the password of user {name}, and end its sessions", {"user": name})
+        return
     with revoking(session, name, password):
         facts = _put(session, name, password, generate, mechanisms, iterations)
     _tell(output, f"password of user {name} changed", session.with_unheard(output, facts))
@@ -164,10 +172,15 @@ def enable(session: CliSession, name: str, output: str) -> None:
 
 @user.command("disable")
 @click.argument("name")
+@dry_run_option
 @output_option
 @pass_session
-def disable(session: CliSession, name: str, output: str) -> None:
+def disable(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     """Keep a user out without deleting it; its sessions end, and so do those of its tokens."""
+    if dry_run:
+        _rehearse(session, name, {"enabled": False})
+        would(output, f"disable user {name}, and end its sessions", {"name": name})
+        return
     done(output, f"user {name} disabled", _alter(session, name, {"enabled": False}))
 
 
@@ -181,9 +194,7 @@ def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
     """Make a super user one like others: ACLs and roles then say what it may do. Those that
     authorization.super_users names stay what they are."""
     if dry_run:
-        from rivven_client.admin import path
-
-        session.admin.dry_run().patch(path("users", name), {"super_user": False})
+        _rehearse(session, name, {"super_user": False})
         would(output, f"leave user {name} only what ACLs and roles allow", {"name": name})
         return
     confirm(f"Take everything from super user {name} that no ACL or role gives it?", yes)
@@ -198,15 +209,22 @@ def demote(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 @click.argument("name")
 @click.option("--add", multiple=True, metavar="GROUP", help="Repeatable.")
 @click.option("--remove", multiple=True, metavar="GROUP", help="Repeatable; sessions of the user end.")
+@dry_run_option
 @output_option
 @pass_session
 def groups(
-    session: CliSession, name: str, add: tuple[str, ...], remove: tuple[str, ...], output: str
+    session: CliSession, name: str, add: tuple[str, ...], remove: tuple[str, ...], dry_run: bool, output: str
 ) -> None:
     """Change the groups of a user. A group that is added counts from its next login."""
     if not add and not remove:
         raise click.UsageError("Give --add or --remove.")
-    changed = _alter(session, name, {"add_groups": list(add), "remove_groups": list(remove)})
+    change = {"add_groups": list(add), "remove_groups": list(remove)}
+    if dry_run:
+        _rehearse(session, name, change)
+        steps = [*(f"join {group}" for group in add), *(f"leave {group}" for group in remove)]
+        would(output, f"let user {name} {', '.join(steps)}", {"name": name, **change})
+        return
+    changed = _alter(session, name, change)
     done(output, f"groups of user {name}: {', '.join(changed['groups']) or 'none'}", changed)
 
 
@@ -296,6 +314,12 @@ def _alter(session: CliSession, name: str, change: dict[str, Any]) -> dict[str, 
 
     changed: dict[str, Any] = session.admin.patch(path("users", name), change)
     return changed
+
+
+def _rehearse(session: CliSession, name: str, change: dict[str, Any]) -> None:
+    from rivven_client.admin import path
+
+    session.admin.dry_run().patch(path("users", name), change)
 
 
 def _tell(output: str, line: str, facts: Mapping[str, Any]) -> None:

@@ -11,7 +11,9 @@ def list_revocations(api: AdminApi) -> list[Item]:
 
 
 def create_revocation(api: AdminApi, kind: str, value: str, **optional: str | int | None) -> Item:
-    return dict(api.post(path("revocations"), {"kind": kind, "value": value, **optional}))
+    return dict(
+        api.post(path("revocations"), {"kind": kind, "value": value, **optional}) or {}
+    )  # A dry run has no body.
 
 
 def delete_revocation(api: AdminApi, id_: str) -> None:

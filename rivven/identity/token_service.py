@@ -199,7 +199,7 @@ class TokenService:
         return token
 
     async def rotate(
-        self, token_id: str, overlap_ms: int, made_with: Credential = NO_CREDENTIAL
+        self, token_id: str, overlap_ms: int, made_with: Credential = NO_CREDENTIAL, *, dry_run: bool = False
     ) -> tuple[Token, NewToken]:
         """Give a token a new secret. Raises RivvenError if it does not exist or is no longer valid.
 
@@ -208,7 +208,10 @@ class TokenService:
         new = NewToken(token_id, self._entropy(SECRET_BYTES))
         secret = await self._stored(new.secret, self._salt_of(token_id))
         origin = token_origin(made_with)
-        token: Token = await self._metadata.submit(RotateToken(token_id, secret, overlap_ms, origin))
+        command, metadata = RotateToken(token_id, secret, overlap_ms, origin), self._metadata
+        token: Token = await (
+            metadata.rehearse(command, self.now_ms()) if dry_run else metadata.submit(command)
+        )
         return token, new
 
     def _salt_of(self, token_id: str) -> bytes:

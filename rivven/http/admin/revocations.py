@@ -92,7 +92,7 @@ def routes(metadata: MetadataService) -> list[Route]:
         return page(by_id, str, lambda key: RevocationInfo.model_validate(by_id[key]), call.query)
 
     async def revoke(call: AdminRequest) -> RevocationInfo:
-        return RevocationInfo.model_validate(await metadata.submit(Revoke(_requested(call))))
+        return RevocationInfo.model_validate(await call.submit(metadata, Revoke(_requested(call))))
 
     async def take_back(call: AdminRequest) -> None:
         await call.submit(metadata, TakeBack(call.path["id"]))
@@ -122,6 +122,7 @@ def routes(metadata: MetadataService) -> list[Route]:
             names=lambda call: f"revocation:{_requested(call).id}",
             facts=lambda call: call.body.model_dump(exclude_none=True),
             revokes=True,
+            rehearses=True,
         ),
         Route(
             "DELETE",
