@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import nullcontext
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING
@@ -12,6 +13,7 @@ from rivven_cli.actions import ACTION_WORDS, operations_for, parse_principal, pa
 from rivven_cli.output import confirm, dry_run_option, output_option, show_rows, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import revoking
+from rivven_keys.rule_names import never_matches
 
 if TYPE_CHECKING:
     from rivven_client.security import Rule
@@ -75,6 +77,10 @@ def create(
     if allow is None:
         raise click.UsageError("Say --allow or --deny.")
     rules = rules_of_words(parse_principal(principal), resource, actions, allow, pattern, host)
+    doubt = next(filter(None, (rule.doubt() for rule in rules)), "")
+    # Whoever asks for a literal star gets it, as from Kafka's tools.
+    if doubt and not (pattern == "literal" and re.fullmatch(r"(?i)topic:[\w.-]+\*", resource)):
+        raise click.UsageError(f"No ACL was created, because {never_matches(doubt)}.")
     from rivven_client.security import create_rules, list_rules
 
     if dry_run:
@@ -85,10 +91,9 @@ def create(
         rules = [rule for rule in rules if rule not in existing]
     else:
         with nullcontext() if allow else revoking(session):
-            create_rules(session.connection, rules)
-    for rule in {rule.resource: rule for rule in rules}.values():
-        if rule.resource_type == "topic" and "*" in rule.resource and rule.resource != "*":
-            click.echo(f"warning: no topic can be called {rule.resource!r}: the ACL never matches", err=True)
+            create_rules(session.connection, rules, doubtful=True)
+    if doubt:
+        click.echo(f"warning: {doubt}: the ACL never matches", err=True)
     show_rows(output, [asdict(rule) for rule in rules], _COLUMNS)
 
 

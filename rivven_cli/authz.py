@@ -103,6 +103,7 @@ def describe(session: CliSession, principal: str | None, output: str) -> None:
         show_one(output, answer)
         return
     facts = {name: answer.get(name) for name in ("principal", "realm", "groups", "roles", "scope")}
+    facts["disabled"] = answer.get("disabled") or None
     show_one(output, {name: value for name, value in facts.items() if value is not None})
     show_rows(output, answer["effects"], ("effect", "operation", "resource", "host", "via"))
     if answer["not_listed"]:
@@ -115,6 +116,8 @@ def _print_explanation(answer: dict[str, Any]) -> None:
     question = f"{answer['principal']} {answer['action']} {answer['resource']} from {answer['address']}"
     where = f" in {answer['realm']}" if "realm" in answer else ""
     click.echo(visible(f"{decision}: {question}{where}"))
+    if answer.get("disabled"):
+        click.echo("  the user is disabled, and can do nothing until `rivven user enable`")
     for name in ("groups", "roles", "scope"):
         if answer[name]:
             click.echo(visible(f"  {name}: {', '.join(answer[name])}"))

@@ -9,7 +9,7 @@ import click
 
 from rivven_cli.data_directory import has_data, load_config, load_with_data
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.output import output_option, show_one
+from rivven_cli.output import output_option, show_one, warn
 
 if TYPE_CHECKING:
     from rivven.config.models import Config
@@ -41,6 +41,8 @@ def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
     loaded = load_config(file, dev)
     if not keys_only:
         _check_start(loaded if has_data(loaded.data_dir) else load_with_data(file, None, dev=dev))
+    for warning in loaded.authorization.warnings():
+        warn(warning)
     facts = {
         "valid": True,
         "listeners": [f"{listener.protocol}://{listener.bind}" for listener in loaded.listeners],

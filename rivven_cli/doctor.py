@@ -13,6 +13,7 @@ import click
 
 from rivven_cli.completing import topics
 from rivven_cli.doctor_network import ServerAddress, examine, places, speaks_tls
+from rivven_cli.doctor_rules import check_rules
 from rivven_cli.exits import Exit, from_client
 from rivven_cli.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.output import output_option
@@ -53,6 +54,7 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
     report = CheckReport(output)
     if _servers(connection, report) and _cluster(connection, report):
         _record(connection, topic, report)
+        check_rules(session, report)
     return report.end()
 
 

@@ -15,6 +15,7 @@ from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.quorum import changed, current_admin
+from rivven_keys.rule_names import doubt_about_acl, never_matches
 
 MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 DEFAULT_ITERATIONS = 8192  # Kafka's servers accept 4,096 to 16,384 through this API
@@ -34,6 +35,11 @@ class Rule:
     operation: str
     permission: str
 
+    def doubt(self) -> str:
+        """Returns why this ACL can never match, or an empty string if it can."""
+        kind, prefixed = self.resource_type.lower(), self.pattern.lower() == "prefixed"
+        return doubt_about_acl(self.principal, kind, self.resource, prefixed)
+
 
 @dataclass(frozen=True, slots=True)
 class UserInfo:
@@ -44,9 +50,12 @@ class UserInfo:
 
 
 @checked
-def create_rules(connection: Connection, rules: Sequence[Rule]) -> None:
-    """Creates ACLs. An ACL that already exists is no error."""
+def create_rules(connection: Connection, rules: Sequence[Rule], *, doubtful: bool = False) -> None:
+    """Creates ACLs, or none if one can never match, unless `doubtful`. One that exists is no error."""
     bindings = [_binding(rule) for rule in rules]
+    for rule in () if doubtful else rules:
+        if doubt := rule.doubt():
+            raise WrongArgument(f"an ACL for {rule.principal}: {never_matches(doubt)}")
     changed(connection, lambda admin: admin.create_acls(bindings))
 
 

@@ -27,6 +27,8 @@ _log = logging.getLogger("rivven.authorization")
 def _super_users(config: Config, metadata: MetadataService) -> dict[str, Decision]:
     """The configured super users, and the users currently marked as such."""
     configured = list(config.authorization.super_users)
+    for warning in config.authorization.warnings():
+        _log.warning("%s", warning)
     if config.insecure:
         # Clients of a listener without authentication may do everything. Logged-in users are checked.
         configured.append(str(ANONYMOUS))

@@ -6,6 +6,7 @@ from pydantic import Field, field_validator, model_validator
 
 from rivven.config.policies import SUPER_USERS_MAX, CedarConfig, RbacConfig, ShadowConfig, super_user_names
 from rivven.config.values import Strict
+from rivven_keys.rule_names import doubt_about_principal, never_matches
 
 
 class AuthorizationConfig(Strict):
@@ -43,6 +44,12 @@ class AuthorizationConfig(Strict):
         if self.rbac.file is not None and not {"acl", "rbac", "cedar"} & set(self.authorizers):
             raise ValueError("rbac.file: has no effect without rbac among the authorizers")
         return self
+
+    def warnings(self) -> list[str]:
+        """Names the super users that nobody can be. The broker starts all the same."""
+        star = "User:* is no wildcard here; name each user"
+        doubts = (star if name == "User:*" else doubt_about_principal(name) for name in self.super_users)
+        return [f"authorization.super_users: {never_matches(doubt)}" for doubt in doubts if doubt]
 
     @field_validator("super_users")
     @classmethod

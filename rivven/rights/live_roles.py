@@ -81,6 +81,8 @@ class RolesFile:
         except (OSError, ValueError) as error:
             raise ValueError(f"{path}: {why(error)}") from None
         roles = parse_roles(content, path.name, self._directory.stored_names())
+        for warning in roles.warnings()[:100]:
+            _log.warning("%s", warning)
         self._directory.replace_file(roles)
         self._file.taken(content)
         return roles

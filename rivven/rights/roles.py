@@ -18,6 +18,7 @@ from typing import Literal, Protocol
 from rivven.core.actions import BUILT_IN_ROLES, EVERY_NAMESPACE, Permit, grants_of
 from rivven.rights.authorizer import Subject
 from rivven.types import WILDCARD, AclBinding, Permission
+from rivven_keys.rule_names import doubt_about_principal, doubt_about_resource, never_matches
 
 REMEMBERED_MAX = 10_000
 """The most users whose roles are cached. The cache is cleared when it is full."""
@@ -56,6 +57,16 @@ class FileRoles:
 
     roles: tuple[Role, ...] = ()
     bindings: tuple[RoleBinding, ...] = ()
+
+    def warnings(self) -> list[str]:
+        """Names what can never match. The file is used all the same, so that an upgraded broker starts."""
+        found = [
+            (role.place(number), doubt_about_resource(permit.resource))
+            for role in self.roles
+            for number, permit in enumerate(role.permits)
+        ]
+        found += [(binding.where, doubt_about_principal(binding.member)) for binding in self.bindings]
+        return [f"{where}: {never_matches(doubt)}" for where, doubt in found if doubt]
 
 
 class StoredRole(Protocol):

@@ -40,8 +40,24 @@ from rivven_client import security, trials
 from rivven_client.admin import path
 from rivven_client.failures import NotAllowed, Refused
 from rivven_client.security import Rule
+from rivven_keys.rule_names import doubt_about_principal, doubt_about_resource, never_matches
 
 Actions = Annotated[list[str], Meta(min_length=1)]
+
+
+def _judge(doubt: str, wanted: WantedThing, stored: bool) -> None:
+    """Refuses a new rule that can never match. A stored one only gets a warning, so old files still apply."""
+    if doubt and not stored:
+        raise ValueError(never_matches(doubt))
+    if doubt:
+        warn(f"{wanted.where}: {never_matches(doubt)}")
+
+
+def _worth_exporting(what: str, doubt: str) -> bool:
+    """Another cluster would refuse the whole file for one rule that can never match."""
+    if doubt:
+        warn(f"the file leaves out {what}, because {never_matches(doubt)}")
+    return not doubt
 
 
 class UserFileEntry(LoginEntry, frozen=True, kw_only=True):
@@ -208,17 +224,26 @@ class RoleHandler(Handler):
             for each in found
         }
 
+    def complete(self, wanted: WantedThing, before: Members | None) -> None:
+        stored = {each["resource"] for each in before["permissions"]} if before else set()
+        for each in wanted.members.get("permissions", ()):
+            _judge(doubt_about_resource(each["resource"]), wanted, each["resource"] in stored)
+
     def exported(self) -> list[Members]:
         found, members = [], dict[str, list[str]]()
         for key in sorted(MemberHandler(self.site).present(None)):
             name, member = member_of(key)
-            members.setdefault(name, []).append(member)
+            if _worth_exporting(f"{member} of {name}", doubt_about_principal(member)):
+                members.setdefault(name, []).append(member)
         for (_, _, name), role in sorted(self.present(None).items()):
-            own = (
-                {**filled(role), "permissions": role["permissions"]}
-                if self._sources[name] == "metadata"
-                else {}
-            )
+            own: Members = {}
+            if self._sources[name] == "metadata":
+                permissions = [
+                    each
+                    for each in role["permissions"]
+                    if _worth_exporting(f"a permission of {name}", doubt_about_resource(each["resource"]))
+                ]
+                own = {**filled(role), "permissions": permissions}
             if own or name in members:
                 found.append({"name": name, **own, **filled({"members": members.get(name)})})
         return found
@@ -263,6 +288,9 @@ class MemberHandler(Handler):
             for each in site.api.listing(site.route(site.realm, "roles", role["name"], "members"))
             if keys is not None or each["source"] == "metadata"
         }
+
+    def complete(self, wanted: WantedThing, before: Members | None) -> None:
+        _judge(doubt_about_principal(member_of(wanted.key)[1]), wanted, before is not None)
 
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
         self.site.require(self.site.realm)
@@ -316,6 +344,9 @@ class AclHandler(Handler):
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
         return {self._key(rule): {} for rule in security.list_rules(self.site.session.connection, [{}])}
 
+    def complete(self, wanted: WantedThing, before: Members | None) -> None:
+        _judge(rule_of(wanted.key).doubt(), wanted, before is not None)
+
     def exported(self) -> list[Members]:
         found: dict[tuple[str, ...], Members] = {}
         for key in self.present(None):
@@ -323,6 +354,8 @@ class AclHandler(Handler):
             odd = rule.pattern == "prefixed" and rule.resource == "*"
             if rule.resource_type not in RESOURCE_TYPES or rule.operation == "unknown" or odd:
                 warn(f"a file cannot name this ACL, so it is left out: {self.shown(key)}")
+                continue
+            if not _worth_exporting(f"the ACL {self.shown(key)}", rule.doubt()):
                 continue
             entry: Members = {"principal": rule.principal, "resource": _resource(rule)}
             if "*" in rule.resource and rule.resource != "*":

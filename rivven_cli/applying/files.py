@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -95,11 +95,15 @@ def _entries(file: Path, strimzi: StrimziReader) -> Iterator[PlacedEntry]:
     for document, lines in documents:
         try:
             for section, entry, path in _of_document(document, strimzi):
-                yield PlacedEntry(section, entry, f"{name}, line {lines[path]}", file.parent)
+                yield PlacedEntry(section, entry, f"{name}, line {_line(lines, path)}", file.parent)
         except EntryFault as fault:
-            known = (fault.path[:length] for length in range(len(fault.path), 0, -1))
-            line = next((lines[path] for path in known if path in lines), min(lines.values()))
-            raise _refused(f"{name}, line {line}: {fault.reason}") from None
+            raise _refused(f"{name}, line {_line(lines, fault.path)}: {fault.reason}") from None
+
+
+def _line(lines: Mapping[KeyPath, int], path: KeyPath) -> int:
+    """The line of a key, or of the nearest one above it: what an alias brings has no line of its own."""
+    known = (path[:length] for length in range(len(path), 0, -1))
+    return next((lines[each] for each in known if each in lines), 0) or min(lines.values())
 
 
 def _of_kind(document: dict[str, Any], strimzi: StrimziReader) -> Iterator[tuple[str, FileEntry, KeyPath]]:
@@ -120,8 +124,7 @@ def _of_kind(document: dict[str, Any], strimzi: StrimziReader) -> Iterator[tuple
     if version not in (versions := STRIMZI_VERSIONS if kind in STRIMZI_KINDS else (API_VERSION,)):
         raise EntryFault(("apiVersion",), f"a {kind} has the apiVersion {' or '.join(versions[:2])}")
     if kind in STRIMZI_KINDS:
-        for section, entry in strimzi.entries(_converted(declared_part(rest), STRIMZI_KINDS[kind], ())):
-            yield section, entry, ("kind",)
+        yield from strimzi.entries(_converted(declared_part(rest), STRIMZI_KINDS[kind], ()))
         return
     shape, section, translated = DOCUMENTS[kind]
     checked = _converted(rest, shape, ())

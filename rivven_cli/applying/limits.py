@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -26,6 +27,7 @@ from rivven_cli.applying.things import (
 from rivven_cli.output import warn
 from rivven_client.data_rules import lacks_member, replace_rules
 from rivven_client.failures import ClientFailed
+from rivven_client.topics import list_topics
 
 
 class QuotaFileEntry(FileEntry, frozen=True, kw_only=True):
@@ -147,7 +149,28 @@ class RuleHandler(Handler):
         return {name: members for name, members in rules.items() if members}
 
 
+def warn_of_missing_topics(site: ApplySite, wanted: Mapping[ThingKey, WantedThing]) -> None:
+    """Warns of each data rule whose topic neither exists nor is in the files: a misspelt one stays open."""
+    named = [
+        (thing, topic)
+        for key, thing in wanted.items()
+        if key.kind == "rule"
+        for topic in thing.members["topics"]
+        if topic != "*" and ThingKey("topic", key.realm, topic) not in wanted
+    ]
+    if not named:
+        return
+    known = {each.name for each in list_topics(site.session.connection, internal=True)}
+    known |= {key.name for key in wanted if key.kind == "topic"}
+    for thing, topic in named:
+        if topic in known or (topic.endswith("*") and any(name.startswith(topic[:-1]) for name in known)):
+            continue
+        hint = "".join(f"; did you mean {name}?" for name in get_close_matches(topic, known, 1))
+        missing = f"there is no topic {topic} in the files, nor one that you may see in the cluster"
+        warn(f"{thing.where}: rule {thing.key.name}: {missing}{hint}")
+
+
 def _show_warnings(answer: Members) -> None:
     for warning in answer["warnings"]:
-        if not warning.endswith(" yet"):  # A mask is deliberately created before its topic.
+        if not warning.endswith(" yet"):  # See `warn_of_missing_topics`, which knows the files.
             warn(warning)

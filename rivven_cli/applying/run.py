@@ -15,6 +15,7 @@ from rivven.text import json_text, visible
 from rivven_cli.applying.bridges import BridgeHandler
 from rivven_cli.applying.files import PlacedEntry
 from rivven_cli.applying.kinds import HANDLERS, SECTIONS
+from rivven_cli.applying.limits import warn_of_missing_topics
 from rivven_cli.applying.plan import ApplyPlan
 from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingKey
 from rivven_cli.exits import CommandFailed, Exit, from_client
@@ -111,6 +112,7 @@ def apply_entries(
     unchanged = len(plan.wanted) - counts["create"] - counts["change"]
     if output == "table":
         _show(plan)
+    warn_of_missing_topics(plan.site, plan.wanted)
     try:
         if missing := [each for each in plan.changes if each.needs and each.needs not in allowed]:
             flags = " ".join(f"--allow-delete {kind}" for kind in sorted({each.needs for each in missing}))

@@ -137,6 +137,10 @@ def _without_nulls(value: Any) -> Any:
     return [*map(_without_nulls, value)] if isinstance(value, list) else value
 
 
+StrimziEntry = tuple[str, FileEntry, tuple[str | int, ...]]
+_WHOLE = ("kind",)
+
+
 class StrimziReader:
     """Converts the documents of one apply. `secrets` holds Kubernetes Secrets as files, NAME/KEY."""
 
@@ -144,13 +148,13 @@ class StrimziReader:
         self._secrets = secrets
         self._clusters: set[str] = set()
 
-    def entries(self, document: Any) -> Iterator[tuple[str, FileEntry]]:
-        """Yields each entry with its section. Raises EntryFault."""
+    def entries(self, document: Any) -> Iterator[StrimziEntry]:
+        """Yields each entry with its section and the keys that lead to it. Raises EntryFault."""
         self._check(document.metadata)
         name, spec = document.metadata.name, document.spec
         if isinstance(spec, StrimziTopicSpec):
             given = spec.given("partitions", "replicas", "config")
-            yield "topics", TopicEntry(name=spec.topic_name or name, **given)
+            yield "topics", TopicEntry(name=spec.topic_name or name, **given), _WHOLE
         else:
             yield from self._user(name, spec)
 
@@ -165,12 +169,13 @@ class StrimziReader:
                 reason = f"the documents are for the clusters {' and '.join(sorted(self._clusters))}"
                 raise EntryFault(("metadata", "labels"), f"{reason}: apply those of one cluster at a time")
 
-    def _user(self, name: str, spec: StrimziUserSpec) -> Iterator[tuple[str, FileEntry]]:
+    def _user(self, name: str, spec: StrimziUserSpec) -> Iterator[StrimziEntry]:
         if name in ("", "*"):  # In an ACL, * would be everybody.
             raise EntryFault(("metadata", "name"), f"{name!r} is not the name of a user")
         login = spec.authentication
         if login and login.type == "scram-sha-512":
-            yield "users", MovedUserEntry(name=name, password_file=self._password_file(name, login.password))
+            file = self._password_file(name, login.password)
+            yield "users", MovedUserEntry(name=name, password_file=file), _WHOLE
         elif login:
             if login.password:
                 reason = f"password has no meaning here: a user of the type {login.type} has a certificate"
@@ -179,9 +184,9 @@ class StrimziReader:
             if login.type == "tls":
                 warn(f"apply issues no certificate: the client needs one for {name} that the broker trusts")
         for number, acl in enumerate(spec.authorization.acls if spec.authorization else ()):
-            yield "acls", _acl(name, acl, number)
+            yield "acls", _acl(name, acl, number), ("spec", "authorization", "acls", number)
         if values := spec.quotas.given(*StrimziQuotas.__struct_fields__):
-            yield "quotas", QuotaFileEntry(entity={"user": name}, values=values)
+            yield "quotas", QuotaFileEntry(entity={"user": name}, values=values), _WHOLE
 
     def _password_file(self, user: str, password: StrimziPassword | None) -> str | None:
         if password is None and self._secrets is None:

@@ -13,9 +13,8 @@ from msgspec import Struct
 
 from rivven.cluster.metadata.commands import CreateAcls, DeleteAcls, RemoveAcls
 from rivven.cluster.metadata.family import Decided, EventCodec, Image
-from rivven.cluster.metadata.topic_names import name_problem
+from rivven.core.actions import TYPE_WORDS
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
-from rivven.protocol.namespaces import ROOT_TRANSLATION
 from rivven.text import is_address
 from rivven.types import (
     CLUSTER_NAME,
@@ -29,6 +28,7 @@ from rivven.types import (
     Principal,
     ResourceType,
 )
+from rivven_keys.rule_names import doubt_about_acl
 
 ACLS_MAX = 100_000
 """The limit on ACLs in the cluster. Each takes about 300 bytes of memory, and a change reindexes all."""
@@ -258,18 +258,8 @@ def doubt_about(binding: AclBinding) -> str:
 
     Kafka stores such ACLs, so they are accepted, although their author meant something else.
     """
-    name, kind = binding.resource_name, binding.resource_type
-    if name == WILDCARD and binding.pattern_type is PatternType.PREFIXED:
-        return "prefixed '*' matches names that begin with '*' alone; every name is the literal '*'"
-    if (
-        kind is not ResourceType.TOPIC
-        or name == WILDCARD
-        or name_problem(ROOT_TRANSLATION.stored(name)) is None
-    ):
-        return ""
-    if name.endswith(WILDCARD) and binding.pattern_type is PatternType.LITERAL:
-        return f"no topic can be called {name!r}; a prefix is written with the pattern type prefixed"
-    return f"no topic's name can begin with or be {name!r}"
+    kind, prefixed = TYPE_WORDS[binding.resource_type], binding.pattern_type is PatternType.PREFIXED
+    return doubt_about_acl(binding.principal, kind, binding.resource_name, prefixed)
 
 
 def _check_resource(binding: AclBinding) -> None:

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from rivven.cluster.metadata.acls import check_binding
+from rivven.cluster.metadata.acls import check_binding, doubt_about
 from rivven.cluster.metadata.quotas import QuotaAlteration, QuotaFamily
 from rivven.core.actions import TYPE_WORDS
 from rivven.core.turns import pausing
@@ -16,6 +16,7 @@ from rivven.features.bridges.source import SourceCluster
 from rivven.protocol.messages.acls import DescribeAclsRequest, DescribeAclsResponse
 from rivven.protocol.messages.quotas import DescribeClientQuotasRequest, DescribeClientQuotasResponse
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
+from rivven_keys.rule_names import never_matches
 
 _IN_FILES: Final = (
     *(ResourceType.TOPIC, ResourceType.GROUP),
@@ -100,9 +101,12 @@ def _checked(
     except ValueError:
         raise InvalidRequest("it has a code that this version does not know") from None
     name = resource.resource_name
-    check_binding(AclBinding(kind, name, pattern, acl.principal, acl.host, operation, permission))
+    binding = AclBinding(kind, name, pattern, acl.principal, acl.host, operation, permission)
+    check_binding(binding)
     if kind not in _IN_FILES or operation in _ONLY_IN_ROLES or (name, pattern) == ("*", PatternType.PREFIXED):
         raise InvalidRequest("a file cannot name it")
+    if doubt := doubt_about(binding):
+        raise InvalidRequest(never_matches(doubt))
     return operation
 
 

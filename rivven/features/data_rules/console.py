@@ -12,7 +12,7 @@ from rivven.features.data_rules.mask_review import MaskReview
 from rivven.features.data_rules.review import is_imported
 from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.features.data_rules.topic_rules import TopicRules
-from rivven.http.admin.authz import explainer_for
+from rivven.http.admin.authz import explainer_for, is_disabled
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Raw, Route
@@ -62,7 +62,8 @@ class RulePages:
             lifted = (f"rule:{name}:unmask" for name in sorted(names - masks - own))
             subject = replace(subject, scope=(f"topic:{topic}:consume", *lifted))
         may_read = may(Operation.READ, ResourceType.TOPIC, topic)
-        return ReaderView(subject, may_read, sorted(masks), sorted(own - masks), imported)
+        disabled = is_disabled(call, self._services.realms, explainer.subject(reader))
+        return ReaderView(subject, may_read, sorted(masks), sorted(own - masks), imported, disabled)
 
     async def _describe(self, call: AdminRequest) -> Raw:
         call.require(Operation.DESCRIBE, ResourceType.CLUSTER)

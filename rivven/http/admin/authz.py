@@ -127,6 +127,7 @@ class ExplainAnswer(BaseModel):
     groups: list[str]
     roles: list[str]
     scope: list[str] | None
+    disabled: bool = Field(description="Whether the user is disabled, and so cannot use any right.")
     address: str
     action: str
     resource: str
@@ -170,6 +171,7 @@ class ShowAnswer(BaseModel):
     groups: list[str]
     roles: list[str]
     scope: list[str] | None
+    disabled: bool = Field(description="Whether the user is disabled, and so cannot use any right.")
     effects: list[EffectInfo]
     complete: bool = Field(description="Whether everything is listed.")
     not_listed: list[str] = Field(description="Engines that decide too but can only be asked.")
@@ -234,6 +236,7 @@ class AuthzRoutes:
             groups=list(subject.groups),
             roles=list(explainer.roles_of(subject)),
             scope=None if subject.scope is None else list(subject.scope),
+            disabled=is_disabled(call, self._realms, subject),
             address=subject.host,
             action=query.action,
             resource=query.resource,
@@ -292,6 +295,7 @@ class AuthzRoutes:
             groups=list(subject.groups),
             roles=list(explainer.roles_of(subject)),
             scope=None if subject.scope is None else list(subject.scope),
+            disabled=is_disabled(call, self._realms, subject),
             effects=effects,
             complete=complete,
             not_listed=explainer.unlisted(),
@@ -312,6 +316,13 @@ class AuthzRoutes:
         except WordError as error:
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
             raise Problem(422, str(error)) from None
+
+
+def is_disabled(call: AdminRequest, realms: LiveRealms, subject: Subject) -> bool:
+    """Whether the subject is a local user who cannot log in, whatever the rules allow."""
+    users = realms.root.users if call.realm is None else call.realm.users
+    user = users.find(subject.principal.name)
+    return user is not None and not user.enabled
 
 
 def explainer_for(call: AdminRequest, of_root: Explainer) -> Explainer:

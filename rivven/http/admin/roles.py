@@ -22,6 +22,7 @@ from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.rights.roles import Role, RoleDirectory, member_text
 from rivven.types import Operation
+from rivven_keys.rule_names import doubt_about_principal, doubt_about_resource, never_matches
 
 
 class PermissionEntry(Input):
@@ -127,6 +128,9 @@ class RoleRoutes:
 
     async def grant(self, call: AdminRequest) -> ChangedMembers:
         role = self._find(call.path["name"])
+        for member in call.body.members:
+            if doubt := doubt_about_principal(member):
+                raise Problem(422, never_matches(doubt))
         changed = await self._metadata.submit(GrantRole(role.name, tuple(call.body.members)))
         return ChangedMembers(changed=[member_text(member) for member in changed])
 
@@ -169,7 +173,11 @@ class RoleRoutes:
         permits = tuple(
             Permit(permission.resource, tuple(permission.actions)) for permission in body.permissions
         )
+        old = self._roles.find(name)
+        stored = {permit.resource for permit in old.permits} if old else set()
         for permit in permits:
+            if permit.resource not in stored and (doubt := doubt_about_resource(permit.resource)):
+                raise Problem(422, never_matches(doubt))
             if only_in_tenants(permit) and not self._roles.realm:
                 raise Problem(
                     422, f"{permit.resource}:{','.join(permit.actions)} is only for a tenant's roles"

@@ -30,6 +30,7 @@ from rivven.identity.token_text import NewToken, id_in
 from rivven.identity.tokens import canonical_range
 from rivven.rights.rbac import parse_scope
 from rivven.types import Operation, Principal, ResourceType
+from rivven_keys.rule_names import doubt_about_scope, never_matches
 
 TTL_DEFAULT_MS = 90 * 86_400_000
 """A token's default lifetime: long enough to be no burden, short enough that a forgotten token expires."""
@@ -108,6 +109,8 @@ class TokenRequest(BaseModel):
             return None
         if any(len(entry) > SCOPE_CHARACTERS_MAX for entry in scope):
             raise ValueError(f"an entry has at most {SCOPE_CHARACTERS_MAX} characters")
+        if doubt := next(filter(None, map(doubt_about_scope, scope)), ""):
+            raise ValueError(never_matches(doubt))
         try:
             return list(parse_scope(scope))
         except WordError as error:
@@ -178,7 +181,7 @@ def _changing(tokens: TokenService) -> list[Route]:
         token = _changeable(call, tokens)
         own = token.owner == call.subject.principal.plain  # Only the owner's credential backs a token.
         made_with = call.identity.credential if own else NO_CREDENTIAL
-        rotated = await tokens.rotate(token.token_id, call.body.overlap_ms, made_with)
+        rotated = await tokens.rotate(token.token_id, call.body.overlap_ms, made_with, dry_run=call.dry_run)
         return _secret(*rotated, tokens.now_ms())
 
     async def revoke(call: AdminRequest) -> TokenInfo:
@@ -213,6 +216,7 @@ def _changing(tokens: TokenService) -> list[Route]:
             audited="token_change",
             facts=lambda call: {"change": "rotate", "overlap_ms": call.body.overlap_ms},
             target=target,
+            rehearses=True,
             revokes=True,
         ),
         Route(

@@ -17,6 +17,7 @@ from rivven.http.relay.kafka import RELAYED, Kafka, checked
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import WILDCARD, AclBinding, Operation
+from rivven_keys.rule_names import doubt_about_acl, never_matches
 
 Word = Annotated[str, Field(min_length=1, max_length=2 * TEXT_LENGTH_MAX)]
 
@@ -121,6 +122,9 @@ def _creations(rule: NewRule) -> list[Any]:
     if rule.resource == WILDCARD:
         raise WordError("Name a type of resource, as in topic:*.")
     (pattern,) = parse_resource(rule.resource, rule.pattern)
+    kind, prefixed = TYPE_WORDS[pattern.resource_type], pattern.pattern_type is types.PatternType.PREFIXED
+    if doubt := doubt_about_acl(parse_member(rule.principal), kind, pattern.name, prefixed):
+        raise WordError(f"No ACL was added, because {never_matches(doubt)}.")
     return [
         m.CreateAclsRequest.AclCreation(
             resource_type=pattern.resource_type,
@@ -131,5 +135,5 @@ def _creations(rule: NewRule) -> list[Any]:
             operation=operation,
             permission_type=types.Permission[rule.permission.upper()],
         )
-        for operation in operations_for(rule.action, TYPE_WORDS[pattern.resource_type])
+        for operation in operations_for(rule.action, kind)
     ]

@@ -18,6 +18,7 @@ class ReaderView(NamedTuple):
     own_masks: list[str]
     """The masks that the reader may lift, but the caller may not."""
     imported: bool
+    disabled: bool
 
 
 class ConsoleRules(Protocol):

@@ -239,7 +239,7 @@ def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: Co
         view = rules.view_as(call, call.body.member)
         call.outcome = {"may_read": view.may_read, "masks": view.masks, "own_masks": view.own_masks}
         query = call.body if view.may_read else call.body.model_copy(update={"left": {}})
-        reader = {**call.outcome, "imported": view.imported}
+        reader = {**call.outcome, "imported": view.imported} | ({"disabled": True} if view.disabled else {})
         return await search(replace(call, subject=view.subject, body=query), reader=reader)
 
     read = Permission(Operation.READ, ResourceType.TOPIC, "{topic}")

@@ -26,6 +26,7 @@ from rivven.rights.explain import policies_name_role
 from rivven.rights.rbac import ENGINE
 from rivven.rights.roles import member_text
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven_keys.rule_names import doubt_about_principal, doubt_about_resource, never_matches
 
 if TYPE_CHECKING:
     from rivven.features.tenants.rbac import TenantRules
@@ -85,6 +86,8 @@ class RbacRoutes:
         call.access.about_oneself()  # The body may be refused before `_decided` authorizes.
         body: TenantPolicy = call.body
         role, (realm, permit) = _role(body.subject), _parsed(parse_policy, body.action, body.object)
+        if add and (doubt := doubt_about_resource(permit.resource)):
+            raise Problem(422, never_matches(doubt))
         await self._commit(
             call,
             Operation.RBAC_POLICY_MANAGE,
@@ -96,6 +99,8 @@ class RbacRoutes:
         body: Grouping = call.body
         user = f"user:{body.user[2:]}" if body.user.startswith("p:") else body.user
         role, member = _role(body.role), _parsed(parse_member, user)
+        if add and (doubt := doubt_about_principal(member)):
+            raise Problem(422, never_matches(doubt))
         realm = call.chosen if body.namespace is None else f"{call.path['tenant']}/{body.namespace}"
         await self._commit(
             call,

@@ -31,6 +31,7 @@ function account(page, answer, operation, reload) {
   const [verdict, tone, may] = operation.allowed ? ["Allowed", "good", "may"] : ["Denied", "bad", "may not"];
   return h("section.card", {},
     h("h2", {}, badge(verdict, tone), ` ${principal} ${may} ${operation.operation} on ${resource}`),
+    answer.disabled === true && h("p", {}, badge("Disabled", "bad"), ` ${principal} is disabled, and can do nothing until enabled.`),
     operation.allowed && rule(operation.decided_by, operation.rule || operation.reason),
     operation.denials.map((denial) => rule(denial.engine, denial.rule || denial.reason)),
     !operation.allowed && !operation.denials.length && h("p", {}, "No ACL, role or policy allows it."),

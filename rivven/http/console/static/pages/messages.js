@@ -115,11 +115,12 @@ function warnings({ unavailable, unreadable, undecoded }) {
   ];
 }
 
-function readerNotice(topic, name, { may_read: mayRead, masks, own_masks: own, imported }) {
+function readerNotice(topic, name, { may_read: mayRead, masks, own_masks: own, imported, disabled }) {
   const why = link("Why?", "denials", { principal: name, action: "consume", resource: `topic:${topic.name}` });
-  if (!mayRead) return notice("warn", `${name} may not read this topic at all. `, why);
+  const off = disabled ? `${name} is disabled, and reads nothing until enabled. ` : "";
+  if (!mayRead) return notice("warn", `${off}${name} may not read this topic at all. `, why);
   const effect = imported ? "under the exporter's masks" : masks.length ? `masked by ${masks.join(", ")}` : "without masks";
-  return notice("accent", h("strong", {}, `Viewing as ${name}`), `, who reads this topic ${effect}. `,
+  return notice(disabled ? "warn" : "accent", off, h("strong", {}, `Viewing as ${name}`), `, who ${disabled ? "would read" : "reads"} this topic ${effect}. `,
     own.length > 0 && `You see less, because you may not unmask ${own.join(", ")}. `, "This view is audited.");
 }
 

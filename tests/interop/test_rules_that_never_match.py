@@ -1,0 +1,149 @@
+"""A rule that can never match is refused on every route but Kafka's, and a stored one is named."""
+
+import json
+
+import pytest
+
+from rivven_cli.main import run
+from rivven_client.failures import ClientFailed
+from rivven_client.security import Rule, create_rules
+from tests.conformance.web import web_of
+from tests.console.visitor import Visitor
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.tenants import admin_of, api_of, make_tenant
+
+pytestmark = pytest.mark.slow
+
+NEVER = "would never match"
+SLIPS = [("user:eve", "topic: salaries"), ("user:eve", "topic:a,b"), ("user: eve", "topic:salaries")]
+ROLES = 'roles:\n  filed:\n    permissions:\n      - {resource: "topic: x", actions: [consume]}\n'
+STRIMZI = """apiVersion: kafka.strimzi.io/v1beta2
+kind: KafkaUser
+metadata: {name: eve}
+spec:
+  authorization:
+    type: simple
+    acls:
+      - {resource: {type: topic, name: fine}, operations: [Read]}
+      - {resource: {type: topic, name: "pay-*"}, operations: [Read], type: deny}
+"""
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("never")
+    (folder / "roles.yaml").write_text(ROLES)
+    rights = {
+        "authorizers": ["acl", "rbac"],
+        "rbac": {"file": str(folder / "roles.yaml")},
+        "super_users": ["User:admin", "User:a;User:b"],
+    }
+    with ShippedBroker(folder / "broker", extra={"authorization": rights}).unharmed() as started:
+        yield started
+
+
+@pytest.fixture
+def rivven(broker, capsys, tmp_path):
+    def typed(*words, file=None):
+        settings = broker.connection().librdkafka_file(tmp_path / "client.properties")
+        if file is not None:
+            (tmp_path / "f.yaml").write_text(file)
+            words = (*words, "-f", str(tmp_path / "f.yaml"))
+        code = run(["--command-config", str(settings), "--admin-url", broker.admin_url(), *words])
+        return code, *capsys.readouterr()
+
+    return typed
+
+
+@pytest.mark.parametrize(("principal", "resource"), SLIPS)
+def test_every_route_refuses_it(broker, rivven, principal, resource):
+    acl = {"principal": principal, "resource": resource, "permission": "deny"}
+    role = {"name": "r", "permissions": [f"{resource}:consume"], "members": [principal]}
+    words = ["--principal", principal, "--resource", resource, "--action", "consume", "--deny"]
+    code, _, said = rivven("acl", "create", *words)
+    assert code == 2 and NEVER in said
+    for section, entry in (("acls", acl | {"actions": ["consume"]}), ("roles", role)):
+        code, _, said = rivven("apply", file=f"{section}:\n  - {json.dumps(entry)}")
+        assert code == 16 and NEVER in said and "line 2" in said
+    answer = Visitor(web_of(broker)).ask("POST", "/acls", action="consume", **acl)
+    assert answer.status == 422
+    with admin_of(broker) as admin:
+        with pytest.raises(ClientFailed, match=NEVER):
+            admin.add_rules(Rule("U" + principal[1:], "*", *resource.split(":"), "literal", "read", "deny"))
+        assert not [rule for rule in admin.rules() if "eve" in rule.principal]
+
+
+def test_roles_scopes_and_tenants(broker):
+    root, tenant = api_of(broker), make_tenant(broker, "acme").api()
+    role = {"name": "r", "permissions": [{"resource": "topic:a,b", "actions": ["consume"]}]}
+    policy = {"subject": "role:r", "action": "stream.subscribe", "object": "group:acme/prod/ g"}
+    for api, route, body in [
+        (root, "/v1/roles", role),
+        (root, "/v1/roles/consumer/members", {"members": ["group: staff"]}),
+        (root, "/v1/tokens", {"name": "t", "scope": ["topic: a:consume"]}),
+        (tenant, "/v1/tenants/acme/namespaces/prod/roles", role),
+        (tenant, "/v1/tenants/acme/rbac/policies", policy),
+        (tenant, "/v1/tenants/acme/rbac/groupings", {"user": "user: eve", "role": "role:consumer"}),
+    ]:
+        with pytest.raises(ClientFailed, match=NEVER):
+            api.post(route, body)
+
+
+def test_a_file_of_strimzi_is_refused_with_the_line_of_the_acl(rivven):
+    code, _, said = rivven("apply", file=STRIMZI)
+    assert code == 16 and NEVER in said and "line 9" in said
+
+
+def test_the_brokers_files_are_reported(broker, rivven):
+    assert broker.logs(f"roles.yaml:4: it {NEVER}") and broker.logs(f"super_users: it {NEVER}")
+    assert f"role filed on topic: x: it {NEVER}" in rivven("doctor")[1]
+
+
+def test_a_stored_one_is_named_and_blocks_nothing(broker, rivven):
+    rule = Rule("User: old", "*", "topic", "t", "literal", "read", "deny")
+    with admin_of(broker) as admin:
+        create_rules(admin.connection, [rule], doubtful=True)
+        assert broker.logs("an ACL for User: old will never match")
+        code, shown, _ = rivven("doctor")
+        assert code == 0 and f"ACL deny User: old read topic:t: it {NEVER}" in shown
+        _, exported, said = rivven("export")
+        assert "User: old" in said and "User: old" not in exported
+        assert rivven("apply", file=exported)[0] == 0
+        kept = 'acls: [{principal: "user: old", resource: "topic:t", actions: [READ], permission: deny}]'
+        code, _, said = rivven("apply", file=kept)
+        assert code == 0 and NEVER in said and rule in admin.rules()
+        assert rivven("acl", "delete", "--principal", "user: old", "--yes")[0] == 0
+        assert rule not in admin.rules()
+
+
+def test_apply_warns_of_a_mask_without_its_topic(rivven):
+    rivven("topic", "create", "there")
+    file = """topics: [{name: salaries}]
+rules:
+  - {name: m, topics: [salaries, there, "sal*", salarys], type: MaskField, config: {fields: [pay]}}
+"""
+    for flags in (["--dry-run"], [], []):
+        code, _, said = rivven("apply", *flags, file=file)
+        [warning] = [line for line in said.splitlines() if "there is no topic" in line]
+        assert code == 0 and "line 3" in warning and "salarys" in warning and "mean salaries?" in warning
+
+
+def test_a_disabled_user_is_said_to_be(broker, rivven):
+    rivven("topic", "create", "seen")
+    rivven("user", "create", "gone", "--generate")
+    rivven("role", "grant", "consumer", "user:gone")
+    question = (
+        "authz",
+        "explain",
+        "--principal",
+        "user:gone",
+        "--action",
+        "consume",
+        "--resource",
+        "topic:seen",
+    )
+    for verb, disabled in (("disable", True), ("enable", False)):
+        rivven("user", verb, "gone")
+        assert ("is disabled" in rivven(*question)[1]) is disabled
+        view = Visitor(web_of(broker)).do("POST", "/topics/seen/search-as", member="user:gone")
+        assert view["reader"].get("disabled", False) is disabled

@@ -1,0 +1,36 @@
+"""The one judgement of rules that can never match."""
+
+import pytest
+
+from rivven.cluster.metadata.topic_names import name_problem
+from rivven_keys.rule_names import doubt_about_name, doubt_about_principal, doubt_about_resource
+
+
+@pytest.mark.parametrize(
+    "name", ["a", "A.b_c-1", ".", "..", "...", "a b", "a,b", "é", "a\n", "x" * 249, "x" * 250]
+)
+def test_a_topic_is_doubted_if_none_can_have_its_name(name):
+    assert bool(doubt_about_name("topic", name, False)) == bool(name_problem(name))
+
+
+def test_resources():
+    for fine in (
+        "*",
+        "cluster",
+        "topic:*",
+        "topic:.*",
+        "group:a b",
+        "group:a,b",
+        "group:team *",
+        "namespace:*",
+    ):
+        assert not doubt_about_resource(fine), fine
+    for slip in ("Topic: a", "topic:a *", "topic: *", "group: g", "group:g ", "rule: r", "group:a\u200bb"):
+        assert doubt_about_resource(slip), slip
+
+
+def test_principals():
+    for fine in ("User:*", "User:CN=a, O=b", "Group:Domain Users", "user:zoë", "Role:r-1"):
+        assert not doubt_about_principal(fine), fine
+    for slip in ("User: eve", "User:eve\t", "group:*", "Role:a,b", "User:a,User:b", "user:a; group:b"):
+        assert doubt_about_principal(slip), slip
