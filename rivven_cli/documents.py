@@ -202,6 +202,8 @@ class _Table:
         if not self.columns:
             self.columns = [cell.strip() for cell in cells]
             names = list(filter(None, self.columns))
+            if len(cells) == 1 and cells[0].startswith(("#", "```")):
+                raise ValueError("the first row must name the columns: remove what stands above it")
             if len(set(names)) < len(names):
                 raise ValueError("the first row must name each column once")
             return None

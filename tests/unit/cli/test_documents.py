@@ -61,7 +61,7 @@ def test_csv_rows_become_objects(encoding, newline, separator, first):
 
 
 @pytest.mark.parametrize(
-    "text", ["a,a\n1,2", "a,b\n1", "a,b\n1,2,3", 'a,b\n1,"2\n3', "a,b\n1,ä", 'a,b\n"1"x,2']
+    "text", ["a,a\n1,2", "# Exported\na,b", "a,b\n1", "a,b\n1,2,3", 'a,b\n1,"2\n3', "a,b\n1,ä", 'a,b\n"1"x,2']
 )
 def test_broken_csv_is_refused_with_its_line(text):
     with pytest.raises(click.UsageError, match=r"f, line \d"):
