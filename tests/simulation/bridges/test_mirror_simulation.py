@@ -284,6 +284,7 @@ async def going_on(history, harm, reason, **more):
     history.end_transactions()
     await history.settle()
     assert not world.stop_of("t")
+    assert len(world.gaps_of("t")) == 1
     [gap] = world.gaps_of("t")
     later = {offset: each for offset, each in committed(source.history).items() if offset >= gap.end}
     await history.expect(kept | later, start=source.start)

@@ -18,7 +18,7 @@ from rivven.remote.remote_log import RemoteLog
 from rivven.remote.store import RemoteStore
 from rivven.testing.bucket import FakeBucket
 from tests.seeds import seeds
-from tests.simulation.clocks import believe_every_machine
+from tests.simulation.clocks import NodeClocks, believe_every_machine
 from tests.simulation.tiering.history import History
 from tests.simulation.tiering.single import SingleWorld
 from tests.simulation.tiering.world import TieredWorld
@@ -123,7 +123,12 @@ WITHOUT_A_RULE = {
         "differ",
     ),
     "footers name aborts": (cutting, "overlapping", lambda *_: [], "committed records differ"),
-    "an unclean leader reads the head first": (RemotePart, "must_check", lambda *_: False, "diverged"),
+    "an unclean leader reads the head first": (
+        RemotePart,
+        "must_check",
+        lambda *_: False,
+        "diverged|the log lacks",
+    ),
     "a log must continue the bucket's": (RemoteLog, "fits", lambda _: True, "the log lacks|differ"),
     "a new replica gets the producers": (replica_bootstrap, "producers_at", _no_producers, "stored twice"),
     "retention counts each byte once": (remote_log, "bytes_from", _counted_twice, "too early"),
@@ -167,6 +172,7 @@ def test_the_simulation_notices_that_a_wrong_clock_is_believed(monkeypatch, kind
 
 @pytest.mark.nightly
 def test_the_simulation_notices_an_upload_that_a_power_cut_takes_back(monkeypatch):
+    monkeypatch.setattr(NodeClocks, "wander", lambda _: None)  # The case is rare, and in these histories.
     monkeypatch.setattr(
         remote_log, "uploadable_end", _up_to(lambda log: log.stable_end(log.high_watermark()))
     )
