@@ -142,10 +142,13 @@ class ExchangeRoutes:
 
     async def rotate(self, call: AdminRequest) -> SigningKeyInfo:
         assert call.realm is not None
+        command = RotateSigningKey(call.body is not None and call.body.now)
+        if call.dry_run:  # It must not make the signing secret, and its answer has no body.
+            return SigningKeyInfo(
+                kid="", generation=(await call.submit(call.realm.metadata, command)).current
+            )
         jwts = await self._signing()
-        rotated = await call.submit(
-            call.realm.metadata, RotateSigningKey(call.body is not None and call.body.now)
-        )
+        rotated = await call.submit(call.realm.metadata, command)
         return SigningKeyInfo(kid=jwts.keys(call.realm.name).current.kid, generation=rotated.current)
 
     async def _signing(self) -> TenantJwts:
