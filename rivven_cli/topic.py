@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import asdict
-from datetime import UTC, datetime
 from typing import Any
 
 import click
@@ -130,12 +129,13 @@ def list_(session: CliSession, internal: bool, deleted: bool, output: str) -> No
 
 
 def _list_deleted(session: CliSession, output: str) -> None:
+    from rivven_cli.undo import time_text
     from rivven_client.deleted_topics import deleted_topics
 
     rows = deleted_topics(session.admin)
     for row in rows:
         for name in ("deleted", "until"):
-            row[name] = f"{datetime.fromtimestamp(row[f'{name}_ms'] / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+            row[name] = time_text(row[f"{name}_ms"])
     show_rows(
         output, [named(row, "topic") for row in rows], ("topic", "id", "partitions", "deleted", "until")
     )
@@ -262,6 +262,7 @@ def _alter_replicas(session: CliSession, name: str, replicas: int | str, dry_run
 @pass_session
 def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool, output: str) -> None:
     """Delete topics with all their records. It warns of groups that are reading them."""
+    from rivven_cli import undo
     from rivven_client.topics import delete_topic
 
     _warn_of_readers(session, names)
@@ -276,23 +277,33 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
         show_rows(output, rows, ("topic", "partitions", "records"))
         return
     confirm(f"Delete {', '.join(names)} with all records?", yes)
+    earlier = undo.kept_topics(session, names)
     for name in names:
         delete_topic(session.connection, name)
-    done(output, f"deleted {', '.join(names)}", {"deleted": list(names)})
+    kept = (
+        []
+        if earlier is None
+        else [row for row in undo.kept_topics(session, names) or () if row not in earlier]
+    )
+    facts = {"deleted": list(names), **({"kept": kept} if kept else {})}
+    done(output, [f"deleted {', '.join(names)}", *map(undo.how_to_undo, kept)], facts)
 
 
 @topic.command("restore")
 @click.argument("name")
 @click.option("--as", "new_name", metavar="NEW", help="Its new name; the old one if not given.")
 @_id_option
+@click.option("--allow-new-readers", is_flag=True, help="Also if somebody gains access. For administrators.")
+@dry_run_option
 @output_option
 @pass_session
-def restore(session: CliSession, name: str, new_name: str | None, topic_id: str | None, output: str) -> None:
+def restore(
+    session: CliSession, /, name: str, new_name: str | None, topic_id: str | None, **options: Any
+) -> None:
     """Bring back a deleted topic during its grace period, with its records, settings and group offsets."""
-    from rivven_client.deleted_topics import restore_topic
+    from rivven_cli import undo
 
-    restored = restore_topic(session.admin, name, new_name, topic_id)
-    done(output, f"restored {name}" + (f" as {new_name}" if new_name else ""), restored)
+    undo.restore(session, name, new_name, topic_id, **options)
 
 
 @topic.command("purge")

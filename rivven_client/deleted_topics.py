@@ -10,8 +10,12 @@ def deleted_topics(api: AdminApi) -> list[Item]:
     return list(api.listing(path("deleted-topics")))
 
 
-def restore_topic(api: AdminApi, name: str, new_name: str | None, topic_id: str | None) -> Item:
-    return dict(api.post(path("deleted-topics", name, "restore"), {"name": new_name, "id": topic_id}))
+def restore_topic(
+    api: AdminApi, name: str, new_name: str | None, topic_id: str | None, allow_new_readers: bool = False
+) -> Item:
+    # An older broker refuses a field that it does not know.
+    body = {"name": new_name, "id": topic_id, **({"allow_new_readers": True} if allow_new_readers else {})}
+    return dict(api.post(path("deleted-topics", name, "restore"), body))
 
 
 def purge_topic(api: AdminApi, name: str, topic_id: str | None) -> list[str]:
@@ -25,9 +29,19 @@ class DeletedTopicCalls(Calls):
         return deleted_topics(self.api)
 
     @changes
-    def restore_topic(self, name: str, *, new_name: str | None = None, topic_id: str | None = None) -> Item:
-        """Bring back the topic of this name that was deleted last, or the one with `topic_id`."""
-        return restore_topic(self.api, name, new_name, topic_id)
+    def restore_topic(
+        self,
+        name: str,
+        *,
+        new_name: str | None = None,
+        topic_id: str | None = None,
+        allow_new_readers: bool = False,
+    ) -> Item:
+        """Bring back the topic of this name that was deleted last, or the one with `topic_id`.
+
+        It is refused if somebody would gain access, unless an administrator passes `allow_new_readers`.
+        """
+        return restore_topic(self.api, name, new_name, topic_id, allow_new_readers)
 
     @changes
     def purge_topic(self, name: str, *, topic_id: str | None = None) -> list[str]:

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from functools import cache
+from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from rivven.api.context import RequestContext
@@ -20,6 +21,7 @@ from rivven.api.rules import DENIED, Each, Split
 from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic_settings, is_operators
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry
+from rivven.cluster.metadata.nodes import PAST_READERS_LEVEL
 from rivven.cluster.metadata.refusals import (
     topic_not_found,
 )
@@ -33,6 +35,9 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError, TopicIsMirror,
 from rivven.protocol import messages as m
 from rivven.protocol.namespaces import realm_of, tenant_of
 from rivven.types import Operation, ResourceType
+
+if TYPE_CHECKING:
+    from rivven.api.past_readers import ReaderSurvey
 
 _Doomed = m.DeleteTopicsRequest.DeleteTopicState
 _Created = m.CreateTopicsResponse.CreatableTopicResult
@@ -133,7 +138,9 @@ class TopicHandlers:
         shares: PartitionShares,
         readers: RefusalsOfReaders,
         limits: TopicLimits = NO_TOPIC_LIMITS,
+        survey: Callable[[str], ReaderSurvey] | None = None,
     ) -> None:
+        self._survey = survey
         self._limits = limits
         self._shares = shares
         self._readers = readers
@@ -312,7 +319,7 @@ class TopicHandlers:
         grace_ms = self._metadata.static_broker_values["delete.topic.grace.ms"]
         assert isinstance(grace_ms, int)
         async for some in turn.slices(await self._unread(context, topics, response), CHANGES_AT_ONCE):
-            commands = [DeleteTopic(each.topic_id, _overcome(each), grace_ms) for each in some]
+            commands = await turn.through(self._deletions(some, grace_ms))
             replies = await self._metadata.submit_all(commands)
             await turn.after_command()
             for topic, reply in zip(some, replies, strict=True):
@@ -324,6 +331,16 @@ class TopicHandlers:
                 else:
                     response.responses.append(_Deleted(name=topic.name, topic_id=topic.topic_id))
         return response
+
+    def _deletions(self, topics: Iterable[Topic], grace_ms: int) -> Generator[None, None, list[DeleteTopic]]:
+        """The commands that delete topics. One that keeps its topic notes who may read it."""
+        nodes, commands = self._metadata.image.nodes, []
+        understood = not nodes.by_id or nodes.level >= PAST_READERS_LEVEL
+        survey = cache(self._survey) if self._survey and grace_ms and understood else None
+        for topic in topics:
+            readers = (yield from survey(realm_of(topic.name)).note(topic.name)).packed() if survey else b""
+            commands.append(DeleteTopic(topic.topic_id, _overcome(topic), grace_ms, readers))
+        return commands
 
     async def check_deletion(self, names: Names, name: str, now_ms: int) -> None:
         """Raises the RivvenError that a deletion would get now. DeleteTopics has no `validate_only`."""

@@ -60,6 +60,7 @@ from rivven.identity.token_service import TokenService
 from rivven.telemetry import Metrics
 
 if TYPE_CHECKING:
+    from rivven.api.past_readers import ReaderSurvey
     from rivven.api.topic_readers import TopicReaders
 
 
@@ -149,7 +150,16 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         streams_groups=streams_handler(groups, lambda: s.kafka),
         group_admin=GroupAdminHandlers(groups),
         group_offsets=group_offsets,
-        topics=TopicHandlers(metadata, replicas, configs.entries_of, encryption, shares, _readers(s), limits),
+        topics=TopicHandlers(
+            metadata,
+            replicas,
+            configs.entries_of,
+            encryption,
+            shares,
+            _readers(s),
+            limits,
+            partial(_survey, s),
+        ),
         configs=configs,
         acls=AclHandlers(metadata, enabled="acl" in config.authorization.authorizers),
         credentials=CredentialHandlers(metadata, s.authentication.users, config.auth.scram.min_iterations),
@@ -164,6 +174,13 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         quotas=QuotaHandlers(metadata),
         topic_partitions=TopicPartitionsHandler(topology, replicas),
     )
+
+
+def _survey(s: Services, realm: str) -> ReaderSurvey:
+    from rivven.api.past_readers import ReaderSurvey  # Only a grace period needs this.
+
+    root = (s.chain, s.roles, s.authentication.users)
+    return ReaderSurvey(s.metadata.image, root, s.realms.of(realm), s.clock.now_ms())
 
 
 def _readers(s: Services) -> RefusalsOfReaders:

@@ -95,7 +95,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *bridge_consents.routes(services),
         *data_rules.routes(services.metadata, features.data_rules),
         *tiers.routes(services.kafka),
-        *deleted_topics.routes(services.metadata, explainer),
+        *deleted_topics.routes(services, explainer),
         *masks.routes(features.data_rules.of),
         *pii.routes(features.data_rules.pii_search),
         *wasm.routes(services.metadata, features.transforms),

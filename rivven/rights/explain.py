@@ -119,6 +119,10 @@ class Explainer:
             tls=True,
         )
 
+    def anybody(self, host: str = "") -> Subject:
+        """The subject of a user without permissions of its own."""
+        return Subject(self._nobody, host or ANY_ADDRESS, tls=True)
+
     def roles_of(self, subject: Subject) -> tuple[str, ...]:
         """The roles of a subject."""
         return roles_of_subject(self._roles, subject)
@@ -186,10 +190,7 @@ class Explainer:
 
     def holds(self, member: str, action: Action, host: str = "") -> Decision:
         """Returns the decision for a member. ``user:*`` is a user without permissions of its own."""
-        if member == "user:*":
-            subject = Subject(self._nobody, host or ANY_ADDRESS, tls=True)
-        else:
-            subject = self.subject(member, host)
+        subject = self.anybody(host) if member == "user:*" else self.subject(member, host)
         decision = self._chain.decide(subject, action)
         return self._walled(subject, action) or self._through_cluster(subject, action, decision)
 

@@ -25,6 +25,8 @@ EXCEPTIONS = {
     # They ask about the names of rules, which no request has.
     "rivven.features.data_rules.topic_rules": {ASKS},
     "rivven.features.transforms.rights": {ASKS},
+    # It asks what others may read, about a topic that has passed the gate.
+    "rivven.api.past_readers": {ASKS},
     # It serves other nodes, and only with ids that have passed the gate on one of them.
     "rivven.api.share.relay": {LOOKS_UP},
     # It counts a principal's partitions, and no name leaves it.

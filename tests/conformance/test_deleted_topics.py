@@ -53,6 +53,25 @@ def deleted(client, *values, name=None):
     return name, topic_id
 
 
+def forget_acls(client, name):
+    any_rule = m.DeleteAclsRequest.DeleteAclsFilter(
+        resource_type_filter=TOPIC,
+        resource_name_filter=name,
+        pattern_type_filter=PatternType.LITERAL,
+        principal_filter=None,
+        host_filter=None,
+        operation=Operation.ANY,
+        permission_type=Permission.ANY,
+    )
+    client.call(ApiKey.DELETE_ACLS, 3, m.DeleteAclsRequest(filters=[any_rule]))
+
+
+def gains(admin, name, new=None):
+    found = admin.api.dry_run().post(f"/v1/deleted-topics/{name}/restore", {"name": new})
+    assert bool(found["refusal"]) == bool(found["gains"])
+    return {each["principal"]: each["gain"] for each in found["gains"]}
+
+
 def files_of(broker, topic_id):
     return list((broker.data / "partitions").glob(f"{topic_id}-*"))
 
@@ -144,7 +163,10 @@ def test_one_of_several_is_chosen_by_its_id_and_a_purge_does_not_wait(broker, cl
 
 
 def test_restoring_takes_create_and_read_and_brings_no_new_readers(broker, client, admin):
-    (name, _), new, user = deleted(client, b"x"), fresh(), client.create_user()
+    name, new, user = fresh(), fresh(), client.create_user()
+    client.allow(user.user, Operation.READ, TOPIC, name)
+    deleted(client, b"x", name=name)
+    forget_acls(client, name)
     with admin_of(broker, user) as own:
         assert own.deleted_topics() == []
         for operation, topic in (Operation.CREATE, name), (Operation.CREATE, new), (Operation.READ, new):
@@ -169,10 +191,11 @@ def test_restoring_takes_create_and_read_and_brings_no_new_readers(broker, clien
 
 @pytest.mark.parametrize("operation", [Operation.WRITE, Operation.DELETE, Operation.ALTER_CONFIGS])
 def test_a_new_name_lets_no_reader_change_the_topic_and_lifts_no_denial(broker, client, admin, operation):
-    (name, _), new, user = deleted(client, b"x"), fresh(), client.create_user()
+    name, new, user = fresh(), fresh(), client.create_user()
     for topic in name, new:
         client.allow(user.user, Operation.CREATE, TOPIC, topic)
         client.allow(user.user, Operation.READ, TOPIC, topic)
+    deleted(client, b"x", name=name)
     client.allow(user.user, operation, TOPIC, new)
     with admin_of(broker, user) as own:
         with pytest.raises(ClientFailed, match="not allowed"):
@@ -183,6 +206,90 @@ def test_a_new_name_lets_no_reader_change_the_topic_and_lifts_no_denial(broker, 
             admin.restore_topic(name, new_name=new)
         client.allow("mallory", operation, TOPIC, new, permission=Permission.DENY)
         own.restore_topic(name, new_name=new)
+
+
+def test_only_an_administrator_restores_for_somebody_who_was_denied(broker, client, admin):
+    name, user = fresh(), client.create_user()
+    for operation in Operation.CREATE, Operation.READ:
+        client.allow(user.user, operation, TOPIC, name, pattern=PatternType.PREFIXED)
+    client.allow(user.user, Operation.READ, TOPIC, name, permission=Permission.DENY)
+    deleted(client, b"x", name=name)
+    assert gains(admin, name) == {}
+    forget_acls(client, name)
+    client.allow("newcomer", Operation.READ, TOPIC, name)
+    assert gains(admin, name) == {f"user:{user.user}": "reads", "user:newcomer": "reads"}
+    with admin_of(broker, user) as own:
+        assert set(gains(own, name)) == {f"user:{user.user}", "unknown"}
+        for caller, new in (own, None), (own, f"{name}-2"), (admin, None):
+            with pytest.raises(ClientFailed, match="widen access"):
+                caller.restore_topic(name, new_name=new)
+        with pytest.raises(ClientFailed, match="not allowed"):
+            own.restore_topic(name, allow_new_readers=True)
+    tried = rivven_as(broker, None, "topic", "restore", name, "--dry-run")
+    assert tried.returncode and "would gain access: user:newcomer" in tried.stderr
+    for more in ("--dry-run",), ():
+        assert not rivven_as(broker, None, "topic", "restore", name, "--allow-new-readers", *more).returncode
+    assert client.values(name) == [b"x"]
+
+
+def test_tokens_and_bridges_gain_by_a_new_name_or_by_being_new(client, admin):
+    def token(**scope):
+        return "token:" + admin.api.post("/v1/tokens", {"name": fresh(), **scope})["info"]["id"]
+
+    name = fresh()
+    token(scope=[f"topic:{name}*:consume"])
+    partner = token(scope=[f"topic:{name}-*:consume"])
+    deleted(client, b"x", name=name)
+    token(), token(scope=["topic:another:consume"]), client.create_user()
+    assert (gains(admin, name), gains(admin, name, f"{name}-2")) == ({}, {partner: "reads"})
+    late = token(scope=[f"topic:{name}:consume"])
+    admin.api.post("/v1/bridge-consents", {"name": "far", "topics": [name]})
+    assert {each.partition("/")[0] for each in gains(admin, name)} == {"bridge:far", late}
+
+
+def test_a_restore_lifts_no_mask_and_names_the_rules_that_it_drops(broker, client, admin):
+    name, user = client.create_topic(), client.create_user().user
+    mask = {"name": "hide", "topics": [f"{name}*"], "type": "MaskField", "config": {"fields": ["card"]}}
+    on_write = mask | {"name": "scrub", "topics": [name], "config": {"fields": ["pin"], "when": "write"}}
+    admin.api.put("/v1/rules", {"rules": [mask, on_write]})
+    client.allow(user, Operation.READ, TOPIC, name, pattern=PatternType.PREFIXED)
+    admin.delete_topic(name)
+    admin.api.post(
+        "/v1/roles", {"name": name, "permissions": [{"resource": "rule:hide", "actions": ["unmask"]}]}
+    )
+    admin.api.post(f"/v1/roles/{name}/members", {"members": [f"user:{user}"]})
+    assert gains(admin, name) == {f"user:{user}": "reads without the mask hide"}
+    admin.api.delete(f"/v1/roles/{name}")
+    done = rivven_as(broker, None, "topic", "restore", name, "--as", f"{name}-2")
+    assert not done.returncode and "the data rule scrub no longer applies" in done.stderr
+    admin.api.put("/v1/rules", {"rules": [], "lift": ["hide", "scrub"]})
+
+
+def test_a_tenants_administrator_may_allow_new_readers(broker):
+    tenant = make_tenant(broker, "initech")
+    with Client(tenant.connection()) as client, tenant.admin() as own:
+        name, _ = deleted(client, b"x")
+        client.allow("newcomer", Operation.READ, TOPIC, name)
+        late = own.api.post("/v1/tokens", {"name": "late", "scope": [f"topic:{name}:consume"]})["info"]["id"]
+        assert gains(own, name) == {"user:newcomer": "reads", f"token:{late}": "reads"}
+        own.restore_topic(name, allow_new_readers=True)
+        assert client.values(name) == [b"x"]
+
+
+def test_the_hints_lead_to_the_topic_that_was_meant(broker, client):
+    name = client.create_topic()
+    client.produced(name, b"original")
+    first = str(client.topic_id(name))
+    said = rivven_as(broker, None, "topic", "delete", name, "--yes").stdout
+    assert "is kept for 1 h, until" in said
+    client.create_topic(name)
+    assert f"--id {first} --as NEW" in rivven_as(broker, None, "topic", "restore", name).stderr
+    second = str(client.topic_id(name))
+    assert first not in rivven_as(broker, None, "topic", "delete", name, "--yes").stdout
+    listed = rivven_as(broker, None, "topic", "restore", name, "--dry-run").stderr
+    assert first in listed and second in listed
+    assert not rivven_as(broker, None, *said.partition("to undo: rivven")[2].split()).returncode
+    assert client.values(name) == [b"original"]
 
 
 def test_a_mask_keeps_the_schemas_that_it_rests_on(client, admin):

@@ -50,6 +50,8 @@ class DeleteTopic(Struct, frozen=True):
     "always" for an erasure, which overrides every protection."""
     grace_ms: int = 0
     """How long the topic can be restored. With 0 it is purged at once, even if it is soft-deleted already."""
+    readers: bytes = b""
+    """Becomes `KeptTopic.readers`. Empty below `PAST_READERS_LEVEL`."""
 
 
 class RestoreTopic(Struct, frozen=True):

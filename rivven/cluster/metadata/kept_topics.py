@@ -16,7 +16,7 @@ from rivven.cluster.metadata.data_rules import DataRules
 from rivven.cluster.metadata.family import Decided, Image
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import MirrorDropped
-from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL
+from rivven.cluster.metadata.nodes import KEPT_TOPICS_LEVEL, PAST_READERS_LEVEL
 from rivven.cluster.metadata.ownership.cleanup import dropped_labels
 from rivven.cluster.metadata.partition_state import restored
 from rivven.cluster.metadata.registry.records import in_context
@@ -77,6 +77,8 @@ def decide(command: DeleteTopic | RestoreTopic | PurgeTopic, image: MetadataImag
 def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
     deleted, topic = image.of(Topics).decide(command, image, now_ms)
     image.nodes.require_level(KEPT_TOPICS_LEVEL, "deletions with delete.topic.grace.ms")
+    if command.readers:
+        image.nodes.require_level(PAST_READERS_LEVEL, "notes of a deleted topic's readers")
     # Deletion times of one name must increase, even if the clocks of two controllers disagree.
     deleted_ms = max([now_ms, *(at + 1 for at, _ in image.formerly(topic.name))])
     masks = _on_read(image.own_rules_covering(topic.name))
@@ -88,6 +90,7 @@ def _keep(command: DeleteTopic, image: MetadataImage, now_ms: int) -> Decided:
         deleted_ms + command.grace_ms,
         tuple((rule.name, _digest(rule)) for rule in masks),
         tuple(dict.fromkeys(subjects)),
+        command.readers,
     )
     former = (*topic.former, FormerName(topic.name, deleted_ms))[-FORMER_NAMES_MAX:]
     renamed = TopicRenamed(topic.topic_id, kept_name(topic.name, topic.topic_id), former, kept)

@@ -56,6 +56,9 @@ PURGED_REPLICAS_LEVEL = 9
 INTERNAL_REPLICAS_LEVEL = 9
 """From this level on, every node knows who has chosen the number of an internal topic's replicas."""
 
+PAST_READERS_LEVEL = 9
+"""From this level on, every node keeps the note of who could read a topic at its deletion."""
+
 LEVELS = (1, 9)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""

@@ -94,6 +94,8 @@ class KeptTopic(Struct, frozen=True, omit_defaults=True):
     """The name and the digest of each mask on read that covered it."""
     subjects: tuple[str, ...] = ()
     """The schema subjects that the topic's masks depended on."""
+    readers: bytes = b""
+    """Who could read it, as `api.past_readers` notes that. Empty if it was not noted."""
 
 
 class FormerName(Struct, frozen=True):

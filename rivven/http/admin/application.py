@@ -143,7 +143,7 @@ class Router:
         given = validated(row, request.scope["query_string"], body)
         call.query, call.body = given.get("query"), given.get("body", call.body)
         result = await self._dispatch.perform(row, call)
-        if result is None or call.dry_run:
+        if result is None or (call.dry_run and not row.rehearsal_answers):
             answer = Response(status_code=row.status)
         elif isinstance(result, Raw):
             assert isinstance(row.response, Media)

@@ -13,7 +13,6 @@ from rivven.api.names import filtered
 from rivven.api.rules import Filter, Reach
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.commands import PurgeTopic, RestoreTopic
-from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX
 from rivven.cluster.metadata.topics import KeptTopic, Topic, Topics
 from rivven.core.actions import WordError
@@ -22,15 +21,24 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.authz import explainer_for
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
-from rivven.http.admin.routes import AdminRequest, Input, Route
+from rivven.http.admin.routes import AdminRequest, Input, Route, denied
+from rivven.http.admin.services import AdminServices
+from rivven.rights.access import Access
 from rivven.rights.authorizer import Action, Verdict
 from rivven.rights.explain import Explainer
-from rivven.types import WILDCARD, Operation, ResourceType
+from rivven.types import CLUSTER_NAME, WILDCARD, Operation, ResourceType
 
 CATCH_UP_SECONDS = 5.0
 
+GAINS_MAX = 1_000
+"""The most principals that an answer names."""
+
 _TOPIC = ResourceType.TOPIC
 _CHANGES = (Operation.WRITE, Operation.DELETE, Operation.ALTER, Operation.ALTER_CONFIGS)
+_NOT_NOTED = (
+    "who could read the topic at its deletion was not noted before the upgrade, so only today's permissions"
+    " were checked"
+)
 
 
 class DeletedTopic(BaseModel):
@@ -52,12 +60,24 @@ class RestoreRequest(Input):
         pattern=f"^[a-zA-Z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}$",
         description="Its new name. Null keeps the old one.",
     )
+    allow_new_readers: bool = Field(
+        default=False, description="Restore it although somebody gains access. Only for administrators."
+    )
+
+
+class GainedAccess(BaseModel):
+    principal: str = Field(description="user:, group:, token: or bridge: and a name, or else `unknown`.")
+    gain: str
 
 
 class RestoredTopic(BaseModel):
     topic: str
     id: UUID
     partitions: int
+    gains: list[GainedAccess] = Field(description="Who gains access. Names need Describe on the cluster.")
+    dropped_rules: list[str] = Field(description="The data rules that no longer apply to it.")
+    warnings: list[str]
+    refusal: str | None = Field(description="In a dry run: why the restore would be refused.")
 
 
 class PurgeRequest(Input):
@@ -69,8 +89,9 @@ class PurgedTopics(BaseModel):
 
 
 class DeletedTopicRoutes:
-    def __init__(self, metadata: MetadataService, explainer: Explainer) -> None:
-        self._metadata = metadata
+    def __init__(self, services: AdminServices, explainer: Explainer) -> None:
+        self._services = services
+        self._metadata = metadata = services.metadata
         self._explainer = explainer
         self._news = CatchUp(metadata)
 
@@ -99,13 +120,58 @@ class DeletedTopicRoutes:
         for name in dict.fromkeys((old, new)):
             call.require(Operation.READ, _TOPIC, name)
             _require_as_kafka(call, Operation.CREATE, name)
+        if call.body.allow_new_readers:
+            _require_administrator(call)
         topic = (await self._named(call))[-1]
+        kept = _kept(topic)
         if new != old:
             _check_caller_gains_nothing(call, old, new)
-            await this_turn().through(self._check_rights(call, call.local(old), call.local(new)))
-        await self._metadata.submit(RestoreTopic(topic.topic_id, _kept(topic).deleted_ms, new))
-        call.outcome = {"topic_id": str(topic.topic_id)}
-        return RestoredTopic(topic=call.local(new), id=topic.topic_id, partitions=topic.partitions)
+        if new in self._metadata.image.topics:
+            raise RivvenError(
+                f"another topic named {call.local(new)} exists; restore the deleted one under a new name",
+                ErrorCode.TOPIC_ALREADY_EXISTS,
+            )
+        gains, dropped = await this_turn().through(self._consequences(call, kept, new))
+        shown, refusal = _shown(call, gains), None
+        try:
+            if gains and not call.body.allow_new_readers:
+                raise _widens(shown, call.local(old), call.local(new))
+            await call.submit(self._metadata, RestoreTopic(topic.topic_id, kept.deleted_ms, new))
+        except RivvenError as error:
+            if not call.dry_run or error.code is not ErrorCode.POLICY_VIOLATION:
+                raise
+            refusal = error.message
+        call.outcome = {"topic_id": str(topic.topic_id), **({"new_readers": len(gains)} if gains else {})}
+        return RestoredTopic(
+            topic=call.local(new),
+            id=topic.topic_id,
+            partitions=topic.partitions,
+            gains=shown,
+            dropped_rules=dropped,
+            warnings=[] if kept.readers else [_NOT_NOTED],
+            refusal=refusal,
+        )
+
+    def _consequences(
+        self, call: AdminRequest, kept: KeptTopic, new: str
+    ) -> Generator[None, None, tuple[dict[str, str], list[str]]]:
+        """Who gains what by a restore under `new`, and which data rules stop applying."""
+        from rivven.api.past_readers import UNKNOWN, ReaderSurvey, unpacked  # Only a restore needs this.
+
+        s, image = self._services, self._metadata.image
+        survey = ReaderSurvey(image, (s.chain, s.roles, s.authentication.users), call.realm, call.now_ms)
+        gains: dict[str, str] = {}
+        rules = {rule.name for rule in image.own_rules_covering(kept.name)}
+        if new != kept.name:
+            gains |= yield from self._lifted_denials(call, call.local(kept.name), call.local(new))
+            gains |= yield from survey.gains((yield from survey.note(kept.name)), new)
+            if explainer_for(call, self._explainer).unlisted():
+                gains[UNKNOWN] = "an authorizer cannot list its rules, so anybody might read a new name"
+        if kept.readers:
+            then = unpacked(kept.readers)
+            gains |= yield from survey.gains(then, new)
+            rules.update(then.rules)
+        return gains, sorted(rules - {rule.name for rule in image.own_rules_covering(new)})
 
     async def purge(self, call: AdminRequest) -> PurgedTopics:
         _require_as_kafka(call, Operation.DELETE, call.stored(call.path["topic"]))
@@ -136,12 +202,11 @@ class DeletedTopicRoutes:
             raise not_found(f"no such deleted topic is kept under the name {call.path['topic']}")
         return found
 
-    def _check_rights(self, call: AdminRequest, old: str, new: str) -> Generator[None, None, None]:
-        """Refuse a new topic name that would add a reader or lift a denial. Errors name no principal."""
-        explainer = explainer_for(call, self._explainer)
-        if explainer.unlisted():
-            reason = "an authorizer cannot list its rules, so nobody knows who could read a new name"
-            raise RivvenError(f"{reason}; restore the topic under its own", ErrorCode.POLICY_VIOLATION)
+    def _lifted_denials(
+        self, call: AdminRequest, old: str, new: str
+    ) -> Generator[None, None, dict[str, str]]:
+        """The principals that are denied reading or changing the old name, but not the new one."""
+        explainer, found = explainer_for(call, self._explainer), {}
         image = self._metadata.image if call.realm is None else call.realm.metadata.image
         hosts = {rule.host for rule in image.acls[1] if rule.resource_type is _TOPIC} - {WILDCARD}
         questions = product(explainer.candidates(), ("", *hosts), (Operation.READ, *_CHANGES))
@@ -152,14 +217,37 @@ class DeletedTopicRoutes:
             except WordError:
                 continue  # A rule may name a principal that no session can have.
             # A denial must hold too, because its members may be allowed through another group.
-            lifted = before.verdict is Verdict.DENY and after.verdict is not Verdict.DENY
-            if lifted or (operation is Operation.READ and after.allowed and not before.allowed):
-                raise RivvenError(
-                    f"{new} is open to somebody who may not read {old}, or lacks a rule that denies"
-                    " reading or changing it; give it the same ACLs first",
-                    ErrorCode.POLICY_VIOLATION,
-                )
+            if before.verdict is Verdict.DENY and after.verdict is not Verdict.DENY:
+                found[member] = f"is no longer denied {operation.name}"
             yield
+        return found
+
+
+def _require_administrator(call: AdminRequest) -> None:
+    call.require(Operation.ALTER, ResourceType.CLUSTER)
+    if call.realm is not None:
+        of_tenant = Access(call.subject, call.realm.tenant.chain)
+        if not of_tenant.sees(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME):
+            raise denied()
+
+
+def _shown(call: AdminRequest, gains: dict[str, str]) -> list[GainedAccess]:
+    """Names others only to a caller who may ask who can read a topic."""
+    if gains and not call.access.sees(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME):
+        own = f"user:{call.subject.principal.name}"
+        others = {"unknown": "somebody else gains access"} if gains.keys() - {own} else {}
+        gains = ({own: gains[own]} if own in gains else {}) | others
+    return [GainedAccess(principal=member, gain=gains[member]) for member in sorted(gains)[:GAINS_MAX]]
+
+
+def _widens(gains: list[GainedAccess], old: str, new: str) -> RivvenError:
+    first, more = gains[0], ", and others" if len(gains) > 1 else ""
+    remedy = "put the permissions back as they were" if new == old else f"give {new} the same ACLs and scopes"
+    return RivvenError(
+        f"the restore would widen access to {old} ({first.principal}: {first.gain}{more}); {remedy}, or"
+        " have an administrator restore it with --allow-new-readers",
+        ErrorCode.POLICY_VIOLATION,
+    )
 
 
 def _check_caller_gains_nothing(call: AdminRequest, old: str, new: str) -> None:
@@ -183,8 +271,8 @@ def _kept(topic: Topic) -> KeptTopic:
     return topic.kept
 
 
-def routes(metadata: MetadataService, explainer: Explainer) -> list[Route]:
-    on = DeletedTopicRoutes(metadata, explainer)
+def routes(services: AdminServices, explainer: Explainer) -> list[Route]:
+    on = DeletedTopicRoutes(services, explainer)
     return [
         Route(
             "GET",
@@ -210,6 +298,8 @@ def routes(metadata: MetadataService, explainer: Explainer) -> list[Route]:
             target="topic:{topic}",
             facts=lambda call: {"operation": "restore", "name": call.body.name or call.path["topic"]},
             in_realms=True,
+            rehearses=True,
+            rehearsal_answers=True,
         ),
         Route(
             "POST",

@@ -165,6 +165,8 @@ class Route:
     """Whether the route can revoke access. If so, its response lists the nodes that are not up to date."""
     rehearses: bool = False
     """The handler honours `AdminRequest.dry_run`, so the route is also served under `DRY_RUN_ROOT`."""
+    rehearsal_answers: bool = False
+    """The dry run has the route's response, instead of none."""
     raw_body: bool = False
     """The body has any content type, and the handler gets its bytes."""
     reads_body: bool = False
@@ -212,7 +214,8 @@ class Route:
         """The row for a dry run, which is not audited as a change. Raises the 404 problem if it has none."""
         if not self.rehearses:
             raise Problem(404, "this route has no dry run")
-        return replace(self, audited=None, only_asks=True, revokes=False, response=None, status=204)
+        asking = replace(self, audited=None, only_asks=True, revokes=False)
+        return asking if self.rehearsal_answers else replace(asking, response=None, status=204)
 
     def named_target(self, parameters: Mapping[str, str]) -> str:
         """What is changed by a request with these path parameters, for the audit log."""

@@ -112,7 +112,7 @@ def test_a_kept_topic_is_restored_beside_its_successor(site):
     api, client = api_of(site.brokers[0]), site.client
     kept = [each["topic"] for each in deleted_topics(api)]
     assert kept == ["kept"]
-    restore_topic(api, "kept", "returned", None)
+    assert "only today's permissions" in restore_topic(api, "kept", "returned", None)["warnings"][0]
     until(lambda: client.values("returned") == [b"read", b"not read yet"])
     until(lambda: client.committed("keeper", "returned").committed_offset == 1)
     assert client.values("kept") == [b"successor"]

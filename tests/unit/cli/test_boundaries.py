@@ -20,7 +20,6 @@ MAY_IMPORT_THE_BROKER = {
     "audit_follow.py",
     "audit_tenant.py",
     "server.py",
-    "cluster_clocks.py",
     "cluster_local.py",
     "cluster_status.py",
     "config.py",

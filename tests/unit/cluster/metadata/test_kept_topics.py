@@ -8,6 +8,7 @@ from rivven.cluster.metadata import kept_topics
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.data_rules import REVISIONS_MAX, DataRules, PutDataRules
 from rivven.cluster.metadata.forwarding import reply_of_repeat
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.remote_folders import RemoteFolders, UseFolder
 from rivven.cluster.metadata.tenants.deletions import BeginEnding, DeleteSomeTopics
@@ -163,3 +164,12 @@ def test_near_the_limit_whoever_keeps_most_gives_up_its_oldest(machine):
     assert crowded_out(machine) is None
     do(machine, CreateTopic("large", uuid4(), PARTITIONS_TOTAL_MAX // 5))
     assert crowded_out(machine)[0] == topics[0]
+
+
+def test_the_note_of_readers_stays_through_a_snapshot(machine):
+    topic = do(machine, CreateTopic("orders", uuid4(), 1))
+    do(machine, DeleteTopic(topic.topic_id, grace_ms=1000, readers=b"\xffnote"))
+    again = MetadataImage()
+    for event in machine.snapshot():
+        again.apply(machine.decode(machine.encode(event)))
+    assert again.topics_by_id[topic.topic_id].kept.readers == b"\xffnote"

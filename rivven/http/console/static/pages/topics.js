@@ -39,8 +39,11 @@ function create() {
 }
 
 const restore = ({ topic, id }) =>
-  ask(`Restore ${topic}?`, field("Name", "name", { required: true, value: topic }), "Restore", async ({ name }) => {
-    await send("POST", path`/v1/deleted-topics/${topic}/restore`, { id, name });
+  ask(`Restore ${topic}?`, [
+    field("Name", "name", { required: true, value: topic }),
+    checkbox("Also if somebody gains access (administrators only)", "widen"),
+  ], "Restore", async ({ name, widen }) => {
+    await send("POST", path`/v1/deleted-topics/${topic}/restore`, { id, name, ...(widen && { allow_new_readers: true }) });
     location.hash = href("topic", { name });
   });
 

@@ -1,0 +1,237 @@
+"""Notes who may read a topic at its deletion, so that a restore can tell who would gain access (ADR 0031).
+
+The live authorizers are asked about each known user, group and scoped token. Policies that depend on the
+circumstances of a request cannot be asked for all of them, so they are compared by their text.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import zlib
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from fnmatch import fnmatchcase
+
+from msgspec import Struct, json
+
+from rivven.api.realms import Realm
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.core.actions import WordError
+from rivven.identity.users import Users
+from rivven.protocol.namespaces import ROOT_TRANSLATION
+from rivven.rights.authorizer import Action, Subject, Verdict
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.cedar.validated_policies import Policy
+from rivven.rights.cedar.vocabulary import ACTIONS, RESOURCES
+from rivven.rights.chain import AuthorizerChain
+from rivven.rights.explain import Explainer
+from rivven.rights.roles import RoleDirectory
+from rivven.rules.rule import MaskField
+from rivven.types import WILDCARD, Operation, ResourceType
+
+NOTE_BYTES_MAX = 8_192
+"""The most that a deleted topic stores about its readers. Of a longer note only the digest is kept."""
+
+QUESTIONS_MAX = 200_000
+"""The most pairs of a principal and an address that one note asks about."""
+
+EVERYBODY = "user:*"
+UNKNOWN = "unknown"
+"""Stands for readers that cannot be named."""
+
+_ELSEWHERE = "192.0.2.255"
+"""Stands for every address that no ACL names. It is reserved for documentation."""
+_READ, _DENIED = "+", "-"
+"""The marks among a principal's rights. No mask can have these names."""
+_TOKENS = ("token:", "bridge:")
+_TOPIC = ResourceType.TOPIC
+_OTHER_ACTIONS = {name for each, name in ACTIONS.items() if each not in (Operation.READ, Operation.UNMASK)}
+
+
+class ReadersNote(Struct, frozen=True, omit_defaults=True):
+    """Who may read one topic name at one moment."""
+
+    rights: dict[str, dict[str, tuple[str, ...]]] = {}
+    """By address and principal: `_DENIED`, or `_READ` and the masks that it may lift. A user or group that is
+    missing has the rights of `EVERYBODY`, and a token that is missing has none."""
+    masks: tuple[str, ...] = ()
+    rules: tuple[str, ...] = ()
+    """The names of the topic's data rules, without inherited ones."""
+    permits: tuple[str, ...] = ()
+    forbids: tuple[str, ...] = ()
+    """The digests of the policies that depend on circumstances."""
+    digest: str = ""
+    """Set instead of all the rest if that was too long."""
+
+    def of(self, member: str, host: str) -> tuple[str, ...]:
+        there = self.rights.get(host) or self.rights[_ELSEWHERE]
+        return there.get(member, () if member.startswith(_TOKENS) else there[EVERYBODY])
+
+    def packed(self) -> bytes:
+        whole = zlib.compress(json.encode(self, order="sorted"))
+        return whole if len(whole) <= NOTE_BYTES_MAX else ReadersNote(digest=self.digested()).packed()
+
+    def digested(self) -> str:
+        return _digest((self.rights, self.permits, self.forbids))
+
+
+def unpacked(note: bytes) -> ReadersNote:
+    return json.decode(zlib.decompress(note), type=ReadersNote)
+
+
+class ReaderSurvey:
+    """Asks about the principals that the root, or else `realm`, has now. It serves one request."""
+
+    def __init__(
+        self,
+        image: MetadataImage,
+        root: tuple[AuthorizerChain, RoleDirectory, Users],
+        realm: Realm | None,
+        now_ms: int,
+    ) -> None:
+        chain, roles, users = root if realm is None else (realm.chain, realm.roles, realm.users)
+        acls = (image if realm is None else realm.metadata.image).acls
+        self._image, self._chain, self._users = image, chain, users
+        self._names = ROOT_TRANSLATION if realm is None else realm.translation
+        self._explainer = Explainer(chain, roles, users, lambda: acls)
+        self._by_host = [rule for rule in acls[1] if rule.host != WILDCARD and rule.resource_type is _TOPIC]
+        tokens = (image if realm is None else realm.tenant.metadata.image).of(Tokens)
+        # A token without a scope counts as its owner.
+        self._tokens = {
+            f"bridge:{each.consent.name}/{each.token_id}" if each.consent else f"token:{each.token_id}": each
+            for each in tokens
+            if each.scope is not None and each.state(now_ms) == "active"
+            if realm is None or each.namespace in ("", realm.name)
+        }
+        self._members = [*self._explainer.candidates(), *self._tokens]
+        engines = (each for each in chain.engines.values() if isinstance(each, CedarAuthorizer))
+        self._policies = [each for engine in engines for each in engine.policies if each.mentions.context]
+
+    def note(self, stored: str, like: ReadersNote | None = None) -> Generator[None, None, ReadersNote]:
+        """Who may read a name now. It also covers the principals, addresses and masks of `like`."""
+        name, rules = self._names.local(stored), self._image.rules_covering(stored)
+        masks = tuple(sorted(rule.name for rule in rules if _masks_on_read(rule.config)))
+        named = (rule for rule in self._by_host if name.startswith(rule.resource_name.removesuffix(WILDCARD)))
+        hosts, members = {_ELSEWHERE, *(rule.host for rule in named)}, dict.fromkeys(self._members)
+        if like is not None and not like.digest:
+            masks = like.masks
+            hosts.update(like.rights)
+            members |= {member: None for there in like.rights.values() for member in there}
+        if len(hosts) * len(members) > QUESTIONS_MAX:
+            return ReadersNote(digest=UNKNOWN)
+        rights: dict[str, dict[str, tuple[str, ...]]] = {}
+        for host in hosts:
+            there = rights[host] = {EVERYBODY: self._rights(EVERYBODY, host, name, masks)}
+            for member in members:
+                with suppress(WordError):  # A rule may name a principal that no session can have.
+                    own = self._rights(member, host, name, masks)
+                    if own != (() if member.startswith(_TOKENS) else there[EVERYBODY]):
+                        there[member] = own
+                yield
+        permits = _digests((each for each in self._policies if each.permits), name)
+        forbids = _digests((each for each in self._policies if not each.permits), name)
+        own_rules = tuple(rule.name for rule in self._image.own_rules_covering(stored))
+        return ReadersNote(rights, masks, own_rules, permits, forbids)
+
+    def gains(self, before: ReadersNote, stored: str) -> Generator[None, None, dict[str, str]]:
+        """What each principal may do under a name now, and could not according to `before`."""
+        after = yield from self.note(stored, before)
+        if after.digest:
+            return {UNKNOWN: "there are too many principals and addresses to check"}
+        if before.digest:
+            same = after.digested() == before.digest
+            return {} if same else {UNKNOWN: "the readers were too many to note, and have changed"}
+        found = {}
+        for host, there in after.rights.items():
+            where = "" if host == _ELSEWHERE else f" from {host}"
+            groups_read = any(_READ in own for member, own in there.items() if member.startswith("group:"))
+            for member in {*there, *before.rights.get(host, before.rights[_ELSEWHERE])}:
+                had, has = before.of(member, host), after.of(member, host)
+                if _READ in has and _READ not in had:
+                    gain = "reads"
+                elif _READ in has and (lifted := sorted({*has} - {*had})):
+                    gain = f"reads without the mask {', '.join(lifted)}"
+                elif _DENIED in had and not has and groups_read and not self._is_local(member):
+                    gain = "is no longer denied, and may read through a group"
+                else:
+                    continue
+                if not where or member not in found:
+                    found[member] = gain + where
+            yield
+        if {*after.permits} - {*before.permits} or {*before.forbids} - {*after.forbids}:
+            found[UNKNOWN] = "a policy that depends on the request's context applies differently"
+        return found
+
+    def _is_local(self, member: str) -> bool:
+        """Whether all groups of a principal are known here."""
+        return member.startswith("user:") and self._users.find(member.removeprefix("user:")) is not None
+
+    def _subject(self, member: str, host: str) -> Subject | None:
+        """None for a principal that cannot log in."""
+        token = self._tokens.get(member)
+        if token is not None:
+            owner = self._subject(f"user:{token.owner.name}", host)
+            return owner and replace(owner, scope=token.scope)
+        user = self._users.find(member.removeprefix("user:")) if member.startswith("user:") else None
+        if member.startswith(_TOKENS) or (user is not None and not user.enabled):
+            return None
+        return self._explainer.anybody(host) if member == EVERYBODY else self._explainer.subject(member, host)
+
+    def _rights(self, member: str, host: str, name: str, masks: tuple[str, ...]) -> tuple[str, ...]:
+        if (subject := self._subject(member, host)) is None:
+            return ()
+        decide = self._chain.decide
+        decision = decide(subject, Action(Operation.READ, _TOPIC, name))
+        if not decision.allowed:
+            return (_DENIED,) if decision.verdict is Verdict.DENY and subject.scope is None else ()
+        lifts = (Action(Operation.UNMASK, ResourceType.RULE, mask) for mask in masks)
+        return (_READ, *(each.resource_name for each in lifts if decide(subject, each).allowed))
+
+
+def _masks_on_read(config: object) -> bool:
+    return isinstance(config, MaskField) and config.when == "read"
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(json.encode(value, order="sorted")).hexdigest()[:32]
+
+
+def _digests(policies: Iterable[Policy], name: str) -> tuple[str, ...]:
+    """A digest for each policy that may bear on reading a name. It differs for names that it tells apart."""
+    found = set()
+    for policy in policies:
+        kind, only = policy.resource.uid or (policy.resource.kind, name)
+        elsewhere = kind == RESOURCES[_TOPIC] and only.rpartition("/")[2] != name
+        other_kind = kind in RESOURCES.values() and kind not in (
+            RESOURCES[_TOPIC],
+            RESOURCES[ResourceType.RULE],
+        )
+        other_actions = policy.actions and all(action in _OTHER_ACTIONS for _, action in policy.actions)
+        if not (elsewhere or other_kind or other_actions):
+            tests = list(_matches(policy.json["conditions"], name)) if policy.mentions.resource else []
+            scope = [policy.json[part] for part in ("principal", "action", "conditions")]
+            found.add(
+                _digest((scope, kind, None if kind == RESOURCES[_TOPIC] else policy.resource.uid, tests))
+            )
+    return tuple(sorted(found))
+
+
+def _matches(node: object, name: str) -> Iterator[bool]:
+    """Whether a name matches each text and each pattern in Cedar's JSON form of an expression."""
+    if isinstance(node, str):
+        yield node.rpartition("/")[2] == name
+    elif isinstance(node, dict):
+        if isinstance(pattern := node.get("pattern"), list) and "left" in node:
+            # No topic name has a character that `fnmatchcase` treats specially, or an exclamation mark.
+            parts = (
+                "*" if each == "Wildcard" else re.sub(r"[*?\[]", "!", each["Literal"]) for each in pattern
+            )
+            yield fnmatchcase(name, "".join(parts))
+        for each in (value for key, value in node.items() if key != "pattern"):
+            yield from _matches(each, name)
+    elif isinstance(node, list):
+        for each in node:
+            yield from _matches(each, name)

@@ -1,0 +1,89 @@
+"""What `rivven topic delete` and `rivven topic restore` say about deleted topics."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import done, warn, would
+from rivven_cli.session import CliSession
+from rivven_client.deleted_topics import deleted_topics, restore_topic
+from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.profile import ProfileError
+
+Row = dict[str, Any]
+
+_UNITS = (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000), ("ms", 1))
+
+
+def time_text(ms: int) -> str:
+    return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def kept_topics(session: CliSession, names: tuple[str, ...]) -> list[Row] | None:
+    """The deleted topics of these names, oldest first. None if the Admin API does not tell."""
+    try:
+        return [row for row in deleted_topics(session.admin) if row["topic"] in names]
+    except (ClientFailed, ProfileError):
+        return None
+
+
+def how_to_undo(row: Row) -> str:
+    """The command has the id, so it still means this topic after a later one of that name is deleted."""
+    ms = row["until_ms"] - row["deleted_ms"]
+    period = next(f"{ms // size} {unit}" for unit, size in _UNITS if not ms % size)
+    until = f", until {time_text(row['until_ms'])}" if ms < 1000 * 365 * 86_400_000 else ""
+    return f"{row['topic']} is kept for {period}{until}; to undo: {_command(row['topic'], row['id'])}"
+
+
+def _command(name: str, topic_id: str, *options: str) -> str:
+    words = (name, "--id", topic_id, *options)
+    return " ".join(("rivven topic restore", *((*words[1:], "--", name) if name[0] == "-" else words)))
+
+
+def restore(
+    session: CliSession,
+    name: str,
+    new_name: str | None,
+    topic_id: str | None,
+    *,
+    allow_new_readers: bool,
+    dry_run: bool,
+    output: str,
+) -> None:
+    kept = [] if topic_id else kept_topics(session, (name,)) or []
+    if len(kept) > 1:
+        warn(f"{len(kept)} deleted topics had the name {name}; without --id, the one deleted last is taken")
+        for row in kept:
+            warn(
+                f"  --id {row['id']}  deleted {time_text(row['deleted_ms'])}, partitions: {row['partitions']}"
+            )
+    api = session.admin.dry_run() if dry_run else session.admin
+    try:
+        found = restore_topic(api, name, new_name, topic_id, allow_new_readers)
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.EXISTS:
+            raise
+        # The usual hint is to delete what is in the way, which would then be the one deleted last.
+        command = _command(name, topic_id or (kept[0]["id"] if len(kept) == 1 else "ID"), "--as", "NEW")
+        raise CommandFailed(failure.reason, f"Keep both with `{command}`.", Exit.EXISTS) from None
+    _report(found, name + (f" as {new_name}" if new_name else ""), dry_run, output)
+
+
+def _report(found: Row, what: str, dry_run: bool, output: str) -> None:
+    """An older broker's answer has none of the lists."""
+    for each in found.get("gains", ()):
+        warn(f"{'would gain' if dry_run else 'gains'} access: {each['principal']} ({each['gain']})")
+    for rule in found.get("dropped_rules", ()):
+        warn(f"the data rule {rule} {'would no longer apply' if dry_run else 'no longer applies'}")
+    for warning in found.get("warnings", ()):
+        warn(warning)
+    if found.get("refusal"):
+        if output != "table":
+            done(output, "", {**found, "dry_run": True})
+        raise CommandFailed(found["refusal"], code=Exit.REFUSED)
+    if dry_run:
+        would(output, f"restore {what}", found)
+    else:
+        done(output, f"restored {what}", found)
