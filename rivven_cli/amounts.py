@@ -42,7 +42,7 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # Only the newest click 
         return int(number) if self.whole else number
 
 
-class Moment(click.ParamType):  # type: ignore[type-arg]
+class Instant(click.ParamType):  # type: ignore[type-arg]
     """A moment, given to the command in milliseconds since 1970. With `ahead`, `90d` lies in the future."""
 
     name = "time"
@@ -64,7 +64,7 @@ class Moment(click.ParamType):  # type: ignore[type-arg]
         return moment
 
 
-class AuditMoment(Moment):
+class AuditMoment(Instant):
     """A moment, given to the command as audit events spell it. An empty text sets no bound."""
 
     compact_dates = True
@@ -90,6 +90,7 @@ class Size(click.IntRange):
         return size
 
 
+Moment = Instant
 DURATION_MS = Time("ms", whole=True, bare=False)
 DURATION_DAYS = Time("d", 0, 99_999, bare=False)
 

@@ -12,7 +12,7 @@ import click
 
 from rivven.text import json_shown, json_text, visible
 from rivven_cli import completing
-from rivven_cli.amounts import Moment
+from rivven_cli.amounts import Instant
 from rivven_cli.output import output_option, show_next, text_or_base64, warn
 from rivven_cli.progress import Progress
 from rivven_cli.record_format import RecordFormat
@@ -33,7 +33,7 @@ _NO_IDS: Ids = {}
     "--offset", type=int, help="Start at this offset of every partition; -3 is three before its end."
 )
 @click.option(
-    "--since", type=Moment(), help="Start at a time: 15m (ago), 2026-01-31T12:00:00Z or milliseconds."
+    "--since", type=Instant(), help="Start at a time: 15m (ago), 2026-01-31T12:00:00Z or milliseconds."
 )
 @click.option(
     "--group",

@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from rivven_cli.amounts import Moment, Size, warn_of_empty_range
+from rivven_cli.amounts import Instant, Size, warn_of_empty_range
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import FORMATS, warn
 from rivven_cli.progress import Progress
@@ -30,10 +30,10 @@ _FORMATS = (*FORMATS, "csv", "parquet")
 @click.argument("sql")
 @click.option(
     "--since",
-    type=Moment(),
+    type=Instant(),
     help="Only records from then on: 15m (ago), 2026-01-31T12:00:00Z or milliseconds.",
 )
-@click.option("--until", type=Moment(), help="Only records before that time.")
+@click.option("--until", type=Instant(), help="Only records before that time.")
 @click.option("--latest-per-key", is_flag=True, help="Only each key's last record; a tombstone removes it.")
 @click.option("--raw", is_flag=True, help="Decode nothing: the value is the column `value`.")
 @click.option(

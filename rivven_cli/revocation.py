@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from rivven_cli.amounts import Moment, say_moment
+from rivven_cli.amounts import Instant, say_moment
 from rivven_cli.output import (
     confirm,
     done,
@@ -41,11 +41,11 @@ def revocation() -> None:
 @click.option("--subject", metavar="NAME", help="JWTs of this subject; needs --issuer and --issued-before.")
 @click.option("--issuer", metavar="NAME", help="The authority's name (RFC 2253), or the issuer of the JWT.")
 @click.option(
-    "--issued-before", type=Moment(), help="JWTs issued before this time: now, 1h (ago), or a date."
+    "--issued-before", type=Instant(), help="JWTs issued before this time: now, 1h (ago), or a date."
 )
 @click.option("--reason", default="", metavar="TEXT", help="For people and the log.")
 @click.option(
-    "--forget-after", type=Moment(ahead=True), help="When it has ended by itself: a time, or 90d from now."
+    "--forget-after", type=Instant(ahead=True), help="When it has ended by itself: a time, or 90d from now."
 )
 @dry_run_option
 @output_option

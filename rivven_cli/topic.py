@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Moment, plain_settings, say_moment
+from rivven_cli.amounts import Instant, plain_settings, say_moment
 from rivven_cli.completing import topics
 from rivven_cli.output import (
     confirm,
@@ -350,7 +350,7 @@ def _warn_of_readers(session: CliSession, names: tuple[str, ...]) -> None:
 @click.option("--offset", type=click.IntRange(0), metavar="N", help="Delete the records before this offset.")
 @click.option(
     "--before",
-    type=Moment(),
+    type=Instant(),
     help="Those before a time: 7d (ago), or 2026-01-31T12:00, in UTC unless a zone follows.",
 )
 @click.option("--all", "everything", is_flag=True, help="All records that there are now.")

@@ -10,7 +10,7 @@ from click.shell_completion import BashComplete
 
 from rivven.config.amounts import plain_amount
 from rivven.config.topic_settings import TOPIC_SETTINGS
-from rivven_cli.amounts import DURATION_MS, Moment, Size, Time, plain_settings
+from rivven_cli.amounts import DURATION_MS, Instant, Size, Time, plain_settings
 from rivven_cli.connecting import connection_options
 from rivven_cli.main import cli, run
 from rivven_cli.session import session_of
@@ -76,7 +76,7 @@ def test_every_option_for_a_time_or_a_size_takes_a_unit():
     seen = 0
     for path, command in COMMANDS.items():
         for option in command.params:
-            if getattr(option, "is_flag", False) or isinstance(option.type, Moment):
+            if getattr(option, "is_flag", False) or isinstance(option.type, Instant):
                 continue
             words = f"{' '.join(option.opts)} {option.metavar or ''}".lower().replace("_", " ")
             wanted = Time if A_TIME.search(words) else Size if A_SIZE.search(words) else None

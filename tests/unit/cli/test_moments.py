@@ -12,7 +12,7 @@ from rivven.config.amounts import plain_amount, time_in
 from rivven.config.moments import moment_in
 from rivven.errors import InvalidRequest
 from rivven.http.admin.audit import _bound
-from rivven_cli.amounts import AuditMoment, Moment, Time, say_moment, warn_of_empty_range
+from rivven_cli.amounts import AuditMoment, Instant, Time, say_moment, warn_of_empty_range
 from rivven_cli.main import cli
 
 NOW = 1_800_000_000_000
@@ -75,10 +75,10 @@ def test_a_refusal_has_each_reading_in_a_form_that_is_taken():
 
 def test_every_option_for_a_moment_reads_it_alike():
     named = re.compile(r"\b(since|until|before|to-time|forget-after)$")
-    found = {path: each for path, each in options() if named.search(path) or isinstance(each.type, Moment)}
+    found = {path: each for path, each in options() if named.search(path) or isinstance(each.type, Instant)}
     assert len(found) >= 14
     for path, option in found.items():
-        assert isinstance(option.type, Moment), path
+        assert isinstance(option.type, Instant), path
         is_audit = path.split()[0] in ("audit", "authz")
         expected = "2026-01-01T00:00:00.000Z" if is_audit else NEW_YEAR
         for text in ["@1767225600", "1767225600000", "2026-01-01 09:00 Asia/Tokyo"] + ["20260101"] * is_audit:
@@ -90,7 +90,7 @@ def test_every_option_for_a_moment_reads_it_alike():
 
 def test_every_length_of_time_is_read_alike():
     for path, option in options():
-        assert option.metavar != "TIME" or isinstance(option.type, Time | Moment), path
+        assert option.metavar != "TIME" or isinstance(option.type, Time | Instant), path
         if isinstance(option.type, Time):
             seconds = 2 * max(1, round(time_in("s", f"1{option.type.unit}")))
             forms = f"{seconds}s", f"0h{seconds}s", f"PT{seconds}S"
@@ -109,7 +109,7 @@ def test_what_is_said_about_a_moment(capsys):
     assert re.fullmatch(r"--before is 2022-10-31T14:13:20Z \(UTC\), \w+ ago\n", capsys.readouterr().err)
     say_moment("--before", round(datetime.now(UTC).timestamp() * 1000) + 10**8, future="all goes")
     assert "in the future, so all goes" in capsys.readouterr().err
-    assert Moment().convert("3600", None, None) == 3600
+    assert Instant().convert("3600", None, None) == 3600
     assert "1970-01-01T00:00:03.600Z" in capsys.readouterr().err
     warn_of_empty_range(2, 1)
     assert "empty" in capsys.readouterr().err
