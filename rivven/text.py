@@ -84,6 +84,12 @@ def hide_tokens(document: bytes) -> bytes:
     return document
 
 
+def id_in(text: str) -> str:
+    """The id within an API token's text, even if its end is missing. Any other text is returned as it is."""
+    found = re.search(r"rvn_([a-z2-7]{16})", text)
+    return found[1] if found else text
+
+
 def cut_short(text: str, characters: int) -> str:
     """The text's beginning. It never ends within a secret, whose first part nobody would recognise."""
     if len(text) <= characters:

@@ -18,7 +18,7 @@ from rivven_cli.audit_remote import remote_events, verify_remote
 from rivven_cli.audit_tenant import download, is_tenant, tenant_events
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, output_option, show_next, show_one, show_rows, warn
-from rivven_cli.session import CliSession, pass_session
+from rivven_cli.session import CliSession, pass_session, session_of
 from rivven_client.failures import ClientFailed
 
 if TYPE_CHECKING:
@@ -50,6 +50,12 @@ def _filters(command: Command) -> Command:
         click.option("--since", type=AuditMoment(), help="From this time on, or since 15m, 7d ...; UTC."),
         click.option(
             "--result", metavar="RESULT", help="allowed, denied, success, failure, intent, unknown."
+        ),
+        click.option("--reason", metavar="TEXT", help="'wrong password*' ..."),
+        click.option(
+            "--unknown-user",
+            metavar="NAME",
+            help="Failed logins with this name, which no user had. Asks the broker for its digest.",
         ),
         click.option("--resource", metavar="TYPE:NAME", help="topic:orders-*, user:alice ..."),
         click.option("--action", metavar="ACTION", help="produce, consume, create, login ..."),
@@ -420,6 +426,11 @@ def _wanted(filters: dict[str, str | None]) -> EventFilter:
 
 def _conditions(filters: dict[str, str | None]) -> dict[str, str]:
     given = {name: value for name, value in filters.items() if value}
+    if typed := given.pop("unknown_user", ""):
+        if "reason" in given:
+            raise click.UsageError("Give --reason or --unknown-user, not both.")
+        admin = session_of(click.get_current_context()).admin
+        given["reason"] = f"*{admin.get('/v1/audit/name-digest', {'name': typed})['name_digest']}*"
     warn_of_empty_range(given.get("since"), given.get("until"))
     return given
 

@@ -14,6 +14,7 @@ import click
 from rivven_cli.completing import topics
 from rivven_cli.doctor_network import ServerAddress, examine, places, speaks_tls
 from rivven_cli.doctor_rules import check_rules
+from rivven_cli.doctor_trail import trail_findings
 from rivven_cli.exits import Exit, from_client
 from rivven_cli.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.output import output_option
@@ -49,12 +50,16 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
 
     Tries name, port, TLS, login, metadata, the brokers that the metadata names, a record there and back, and
     the clocks. The record goes to a topic made and removed for it, or to --topic.
+
+    For an administrator it also searches the audit trail for live tokens.
     """
     connection = session.connection
     report = CheckReport(output)
     if _servers(connection, report) and _cluster(connection, report):
         _record(connection, topic, report)
         check_rules(session, report)
+        for finding in trail_findings(session):
+            report.add(finding)
     return report.end()
 
 

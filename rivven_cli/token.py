@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from rivven.text import hide_secrets
+from rivven.text import hide_secrets, id_in
 from rivven_cli.amounts import DURATION_MS
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
@@ -123,8 +123,6 @@ def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output
 
 def _find(session: CliSession, wanted: str) -> dict[str, Any]:
     """The one active token of this id, name or text; raises CommandFailed."""
-    from rivven.identity.token_text import id_in
-
     active = [token for token in session.admin.listing("/v1/tokens") if token["state"] == "active"]
     if all(token["name"] != wanted for token in active) or hide_secrets(wanted) != wanted:
         wanted = id_in(wanted)

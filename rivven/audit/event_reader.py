@@ -44,6 +44,7 @@ class EventFilter(Struct, frozen=True):
     """Excludes the events of tenants, and the events about their resources."""
     notable: bool = False
     """Selects only the results of changes, denials and failed logins."""
+    reason: str = ""
 
     def matches(self, event: Event) -> bool:
         if self.notable and not is_notable(event):
@@ -56,7 +57,7 @@ class EventFilter(Struct, frozen=True):
         at = str(event.get("timestamp") or "")
         if (self.since and at < self.since) or (self.until and at >= self.until):
             return False
-        for name in ("event_type", "principal", "action", "resource", "result"):
+        for name in ("event_type", "principal", "action", "resource", "result", "reason"):
             pattern = getattr(self, name)
             if pattern and not fnmatchcase(str(event.get(name) or ""), pattern):
                 return False

@@ -10,11 +10,13 @@ from typing import Any
 from msgspec import msgpack
 
 from rivven.audit.event_reader import EventFilter, parse
+from rivven.audit.pasted_tokens import tokens_in
 from rivven.audit.tail import read_first
 from rivven.audit.verify import READ_BYTES, UNFINISHED, Verifier, chain_files
 from rivven.log.files import File, Files, OsFiles
 
 SEARCH_BYTES_MAX = 32 << 20
+TOKENS_MAX = 1_000
 VERIFY_BYTES_MAX = 512 << 20
 
 
@@ -31,6 +33,18 @@ def search_trail(path: str, conditions: bytes, text: str, limit: int, cursor: st
         if len(items) == limit or searched >= SEARCH_BYTES_MAX:
             return {"items": items, "next": f"{first}-{position}"}
     return {"items": items, "next": None}
+
+
+def find_tokens(path: str, cursor: str) -> dict[str, Any]:
+    """What looks like a token in the lines before `cursor`. `next` is the cursor for older ones."""
+    found: set[str] = set()
+    searched = 0
+    for first, position, line in _lines_before(OsFiles(), path, cursor):
+        found |= tokens_in(line.decode("ascii", "replace"))
+        searched += len(line)
+        if len(found) >= TOKENS_MAX or searched >= SEARCH_BYTES_MAX:
+            return {"items": list(found), "next": f"{first}-{position}"}
+    return {"items": list(found), "next": None}
 
 
 def _lines_before(files: Files, path: str, cursor: str) -> Iterator[tuple[int, int, bytes]]:

@@ -78,10 +78,12 @@ def is_token_id(text: str) -> bool:
     return _ID.fullmatch(text) is not None
 
 
-def id_in(text: str) -> str:
-    """The id within a token's text, even if its end is missing. Any other text is returned as it is."""
-    found = re.search(rf"{PREFIX}({_ID.pattern})", text)
-    return found[1] if found else text
+def secret_in(text: str) -> bytes | None:
+    """The secret of a token's text that may lack its checksum; None if a part of the secret is missing."""
+    digits = text[len(PREFIX) + _ID_LENGTH :][:_SECRET_LENGTH]
+    if len(digits) < _SECRET_LENGTH or not set(digits) <= _VALUES.keys():
+        return None
+    return (_number(digits) % (1 << (8 * SECRET_BYTES))).to_bytes(SECRET_BYTES)
 
 
 def new_token(entropy: Entropy) -> NewToken:

@@ -168,6 +168,10 @@ class TokenAuthentication:
         """The token with this id, even if it is no longer valid."""
         return self._directory().find(token_id) if is_token_id(token_id) else None
 
+    def digests(self, secret: bytes) -> Iterable[bytes]:
+        """The hashes under which a token with this secret may be stored."""
+        return self._keys.digests(secret).values()
+
     def _identity(self, token: StoredToken, version: int, host: str, now_ms: int) -> Authenticated | Rejected:
         what = f"API token {token.token_id} of {token.owner}"
         state = token.state(now_ms)

@@ -53,6 +53,7 @@ JOBS = {
     "sample_value": "rivven.schemas.jobs",
     "resolves_to": "rivven.schemas.jobs",
     "search_trail": "rivven.audit.jobs",
+    "find_tokens": "rivven.audit.jobs",
     "verify_trail": "rivven.audit.jobs",
 }
 """Function name to the module that defines it."""

@@ -35,7 +35,7 @@ JUDGE_BY_THE_DATE = {
     "judge credentials, whose ends are dates": """
         api.session cluster.metadata.tenants.realms cluster.metadata.token_records cluster.metadata.tokens
         features.tenants.exchanged_tokens features.tenants.routes.token_exchange features.transforms.service
-        http.admin.authentication http.admin.tokens http.console.logins identity.*
+        http.admin.authentication http.admin.exposed_tokens http.admin.tokens http.console.logins identity.*
         peers.credentials server.listener tls.*""",
     "apply dates that clients, policies or operators have given; a mistake is undone with the clock": """
         api.share.partition_reader api.topic_handle api.transaction_admin api.untimely features.caches.index

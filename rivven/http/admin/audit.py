@@ -13,9 +13,11 @@ from rivven.api.rules import Permission, Reach
 from rivven.audit.event_reader import EventFilter
 from rivven.config.moments import moment_in, moment_text
 from rivven.errors import InvalidRequest
+from rivven.http.admin.exposed_tokens import ExposedQuery, ExposedTokens, in_own_trail, in_tenant_trail
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Route
 from rivven.http.admin.services import AuditServices, TenantTrailAccess
+from rivven.identity.credentials import without_namespace
 from rivven.types import Operation, ResourceType
 
 LIMIT_MAX = 1_000
@@ -51,6 +53,7 @@ class SearchQuery(BaseModel):
     action: str = Field(default="", max_length=PATTERN_LENGTH_MAX)
     resource: str = Field(default="", max_length=PATTERN_LENGTH_MAX, description="topic:NAME, user:NAME ...")
     result: str = Field(default="", max_length=PATTERN_LENGTH_MAX)
+    reason: str = Field(default="", max_length=PATTERN_LENGTH_MAX)
     since: str = Field(default="", max_length=40, description="RFC 3339 in UTC, as in the lines.")
     until: str = Field(default="", max_length=40)
     after: int = Field(
@@ -60,6 +63,20 @@ class SearchQuery(BaseModel):
         description="Only events with a greater number, or in a tenant a greater offset.",
     )
     limit: int = Field(default=100, ge=1, le=LIMIT_MAX, description="The newest events, at most.")
+
+
+class NameQuery(BaseModel):
+    """A name that somebody may have tried to log in with."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    name: str = Field(min_length=1, max_length=1_024, repr=False)
+
+
+class NameDigest(BaseModel):
+    """What the reason of a failed login has instead of the name of an unknown user."""
+
+    name_digest: str
 
 
 class Events(BaseModel):
@@ -184,7 +201,27 @@ def _wanted(call: AdminRequest) -> EventFilter:
         _bound(query.until, call.now_ms),
         query.after,
         call.realm is None and root_only(call),
+        reason=query.reason,
     )
+
+
+async def _name_digest(services: AuditServices, call: AdminRequest) -> NameDigest:
+    """Only administrators get a digest, because it tests a guess at a password typed as a name."""
+    name = without_namespace(call.query.name)
+    if call.realm is None:
+        call.require(Operation.ALTER, ResourceType.CLUSTER)
+    elif not name.endswith(tenant := f"@{managed_tenant(call)}"):
+        name += tenant
+    return NameDigest(name_digest=services.authentication.name_digest(name))
+
+
+async def _exposed(
+    services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest
+) -> ExposedTokens:
+    if call.realm is not None:
+        return await in_tenant_trail(services, trails(), managed_tenant(call), call)
+    call.require(Operation.ALTER, ResourceType.CLUSTER)
+    return await in_own_trail(services, call)
 
 
 def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> list[Route]:
@@ -221,6 +258,20 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
             verify,
             "Check the chain and the signatures of this node's trail, or of a tenant's",
             Verification,
+        ),
+        of_any_trail(
+            "/v1/audit/name-digest",
+            partial(_name_digest, services),
+            "What the trail has instead of an unknown user's name; needs Alter",
+            NameDigest,
+            query=NameQuery,
+        ),
+        of_any_trail(
+            "/v1/audit/exposed-tokens",
+            partial(_exposed, services, trails),
+            "Live tokens that older versions wrote into this node's trail, or a tenant's; needs Alter",
+            ExposedTokens,
+            query=ExposedQuery,
         ),
         of_any_trail("/v1/audit/lines", lines, "The lines of a tenant's trail", TrailLines, query=LinesQuery),
         of_any_trail("/v1/audit/keys", keys, "The public keys that check a tenant's trail", TrailKeys),

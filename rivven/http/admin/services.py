@@ -76,6 +76,9 @@ class AuditServices(Struct, frozen=True):
     search: Callable[[EventFilter, int], Awaitable[list[dict[str, Any]]]] | None
     verify: Callable[[], Awaitable[dict[str, Any]]]
     """Checks this node's files in a worker process. Raises RivvenError."""
+    authentication: AuthenticationServices
+    metadata: MetadataService
+    nodes: Callable[[], NodeRelay]
 
 
 class TenantTrailAccess(Protocol):

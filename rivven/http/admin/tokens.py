@@ -26,9 +26,10 @@ from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Route, denied, of_tenants
 from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
-from rivven.identity.token_text import NewToken, id_in
+from rivven.identity.token_text import NewToken
 from rivven.identity.tokens import canonical_range
 from rivven.rights.rbac import parse_scope
+from rivven.text import id_in
 from rivven.types import Operation, Principal, ResourceType
 from rivven_keys.rule_names import doubt_about_scope, never_matches
 

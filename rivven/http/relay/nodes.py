@@ -91,6 +91,12 @@ class SearchAudit(Struct, tag="search"):
     cursor: str
 
 
+class FindTokens(Struct, tag="tokens"):
+    """Searches old audit lines for tokens. The answer has secrets, so no route may pass it on."""
+
+    cursor: str
+
+
 class VerifyAudit(Struct, tag="verify"):
     pass
 
@@ -181,6 +187,7 @@ Question = (
     | FindCacheKey
     | SearchAudit
     | VerifyAudit
+    | FindTokens
     | ListExpiries
     | ListSessions
     | EndSession
@@ -259,7 +266,7 @@ class NodeRelay:
             shown = (each for each in self._sessions.all() if not (question.root_only and _of_a_tenant(each)))
             found, position = await paged(shown, _session_key, ListQuery(**question.query))
             return {"items": [session_info(session).model_dump() for session in found], **position}
-        if isinstance(question, SearchAudit | VerifyAudit):
+        if isinstance(question, SearchAudit | VerifyAudit | FindTokens):
             return await self._about_the_trail(question)
         answer = self._handlers[str(question.__struct_config__.tag)](question)
         return await answer if inspect.isawaitable(answer) else answer
@@ -274,10 +281,12 @@ class NodeRelay:
                 self._trail.event(by_operator(event, realm))
         return self._sessions.kill(question.id, question.reason)
 
-    async def _about_the_trail(self, question: SearchAudit | VerifyAudit) -> Any:
+    async def _about_the_trail(self, question: SearchAudit | VerifyAudit | FindTokens) -> Any:
         if self._audit_files is None:
             raise RivvenError("this node keeps no audit file; see audit.output", ErrorCode.RESOURCE_NOT_FOUND)
         path, keys = self._audit_files
+        if isinstance(question, FindTokens):
+            return await self.workers.run("find_tokens", path, question.cursor)
         if isinstance(question, SearchAudit):
             await self._trail.stored_head()
             wanted = msgpack.encode(question.wanted)

@@ -151,6 +151,8 @@ CASES = {
     "GET /v1/tenants/{tenant}/namespaces/{namespace}/usage": {},
     "GET /v1/tenants/{tenant}/metrics": {},
     "GET /v1/audit/events": {},
+    "GET /v1/audit/name-digest": {},
+    "GET /v1/audit/exposed-tokens": {},
     "GET /v1/audit/lines": {},
     "GET /v1/audit/keys": {},
     "GET /v1/audit/verification": {},
@@ -272,7 +274,7 @@ NEED_A_GRACE_PERIOD = {f"POST /v1/deleted-topics/{{topic}}/{verb}" for verb in (
 
 TRAILS = {
     "GET /console/api/history",
-    *(f"GET /v1/audit/{part}" for part in ("events", "lines", "verification")),
+    *(f"GET /v1/audit/{part}" for part in ("events", "lines", "verification", "exposed-tokens")),
     *("GET /console/api/audit", "GET /console/api/audit/verification"),
 }
 """Their answers depend on the moment, so they are only searched. The whole trail is compared at the end."""

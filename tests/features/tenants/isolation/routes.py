@@ -164,7 +164,7 @@ def _formatted(value, words):
 _CHANCE = re.compile(
     r".*_(at|until|for)_ms|created_ms|signature|time(stamp)?(_ms)?|instance|cluster_id|producer_id|session"
     r"|at_ms|token|kafka_password|password|access_token|felix_token|expires_in|kid|x|key_id|pem|rate"
-    r"|statement"
+    r"|statement|name_digest"
 )
 
 
@@ -194,6 +194,7 @@ def without_the_chain(event):
     kept["details"] = {
         key: value for key, value in event.get("details", {}).items() if key not in ("count", "key", "serial")
     }
+    kept["reason"] = re.sub(r"#[0-9a-f]{16}", "#", event["reason"] or "")  # Each broker has its own key.
     # A Kafka request's id ends in the client's own correlation id.
     kept["request_id"] = re.sub(r"^(req-.*)-[0-9]+$", r"\1", event["request_id"] or "")
     kept["resource"] = re.sub(r"(?<=^exchanged-token:).*", "*", event["resource"] or "")

@@ -1,0 +1,126 @@
+"""Tells which of the tokens in an audit trail still work. The answer names them, and has no secret."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from base64 import b64decode, urlsafe_b64decode
+from collections.abc import Iterable, Iterator
+
+from pydantic import BaseModel, Field
+
+from rivven.audit.event_reader import EventFilter
+from rivven.audit.pasted_tokens import tokens_in
+from rivven.cluster.metadata.tenants.realms import is_invited
+from rivven.cluster.metadata.token_records import Token
+from rivven.cluster.metadata.tokens import Tokens
+from rivven.core.turns import this_turn
+from rivven.http.admin.routes import AdminRequest, Input
+from rivven.http.admin.services import AuditServices, TenantTrailAccess
+from rivven.identity.token_text import PREFIX, secret_in
+from rivven.text import id_in
+
+_EVENTS_AT_ONCE = 1_000
+_DANGEROUS_CHARACTERS = 40
+"""From this length on, a token's beginning has about half of its secret, and counts as the token."""
+
+
+class ExposedQuery(Input):
+    """Where to go on."""
+
+    after: str = Field(default="", pattern=r"^([0-9]{1,18}-[0-9]{1,18})?$", description="The last `next`.")
+
+
+class ExposedToken(BaseModel):
+    """A token that a reader of the trail could use."""
+
+    kind: str = Field(description="token, invitation, or jwt. Of a JWT only the expiry is checked.")
+    id: str = Field(description="The token's id, the invited tenant, or the JWT's jti or else its sub.")
+    tenant: str = Field(default="", description="The tenant that an API token belongs to.")
+
+
+class ExposedTokens(BaseModel):
+    """What one part of the trail exposes. The newest part comes first."""
+
+    items: list[ExposedToken]
+    next: str | None = Field(description="The value of `after` for the next part; null at the end.")
+
+
+class _Judge:
+    """Compares texts with the tokens of one tenant, or with those of the root and of all tenants."""
+
+    def __init__(self, services: AuditServices, tenant: str, now_ms: int) -> None:
+        self._image, self._tenant, self._now_ms = services.metadata.image, tenant, now_ms
+        self._hashing = services.authentication.tokens
+        self._by_id: dict[str, ExposedToken] = {}
+        self._by_digest: dict[bytes, ExposedToken] = {}
+
+    def _tokens(self) -> Iterator[tuple[str, Token]]:
+        realms = self._image.realms
+        for tenant in (self._tenant,) if self._tenant else ("", *realms.tenants):
+            image = realms.images.get(tenant) if tenant else self._image
+            if image is not None:
+                yield from ((tenant, token) for token in list(image.of(Tokens)))
+
+    async def exposed(self, texts: Iterable[str]) -> list[ExposedToken]:
+        async for part in this_turn().slices(self._tokens(), 100):
+            for tenant, token in part:
+                if token.state(self._now_ms) == "active":
+                    item = ExposedToken(kind="token", id=token.token_id, tenant=tenant)
+                    self._by_id[token.token_id] = item
+                    self._by_digest |= {stored.digest: item for _, stored in token.secrets(self._now_ms)}
+        found: dict[tuple[str, str], ExposedToken] = {}
+        async for some in this_turn().slices(sorted(texts), 20):
+            found |= {(each.kind, each.id): each for each in map(self._judge, some) if each}
+        return list(found.values())
+
+    def _judge(self, text: str) -> ExposedToken | None:
+        if text.endswith("="):
+            return self._with_secret(b64decode(text))
+        if text.startswith(PREFIX):
+            if (secret := secret_in(text)) is not None:
+                return self._with_secret(secret)
+            return self._by_id.get(id_in(text)) if len(text) >= _DANGEROUS_CHARACTERS else None
+        if text.startswith("rvi_") and not self._tenant:
+            digest, tenants = hashlib.sha256(text.encode()).hexdigest(), self._image.realms.tenants.values()
+            invited = (each.name for each in tenants if is_invited(each, digest, self._now_ms))
+            return next((ExposedToken(kind="invitation", id=name) for name in invited), None)
+        return unexpired_jwt(text, self._now_ms)
+
+    def _with_secret(self, secret: bytes) -> ExposedToken | None:
+        digests = self._hashing.digests(secret) if self._hashing else ()
+        return next(filter(None, map(self._by_digest.get, digests)), None)
+
+
+def unexpired_jwt(text: str, now_ms: int) -> ExposedToken | None:
+    """The JWT that `text` ends with, if it has a signature and has not expired."""
+    try:
+        *_, payload, _signature = text.rstrip(".").split(".")
+        claims = json.loads(urlsafe_b64decode(payload + "=="))
+        if claims["exp"] > now_ms / 1000:
+            return ExposedToken(kind="jwt", id=ascii(claims.get("jti") or claims.get("sub"))[:200].strip("'"))
+    except (ValueError, TypeError, KeyError, RecursionError):
+        pass
+    return None
+
+
+async def in_own_trail(services: AuditServices, call: AdminRequest) -> ExposedTokens:
+    """What a part of this node's audit files exposes."""
+    from rivven.http.relay.nodes import FindTokens
+
+    page = await services.nodes().ask(services.metadata.node_id, FindTokens(call.query.after))
+    items = await _Judge(services, "", call.now_ms).exposed(page["items"]) if page["items"] else []
+    return ExposedTokens(items=items, next=page["next"])
+
+
+async def in_tenant_trail(
+    services: AuditServices, trails: TenantTrailAccess, tenant: str, call: AdminRequest
+) -> ExposedTokens:
+    """What a part of a tenant's trail exposes of that tenant's tokens."""
+    before = int(call.query.after.partition("-")[2]) if call.query.after else None
+    page = await trails.search(tenant, EventFilter(), _EVENTS_AT_ONCE, "", before)
+    texts: set[str] = set()
+    async for events in this_turn().slices(page["items"], 20):
+        texts.update(*(tokens_in(json.dumps(event)) for event in events))
+    items = await _Judge(services, tenant, call.now_ms).exposed(texts) if texts else []
+    return ExposedTokens(items=items, next=page["next"])
