@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,9 +18,17 @@ def free_file(target: Path) -> Path:
 
 
 def save_certificate(
-    output: str, certificate: dict[str, Any], target: Path, happened: str, about: dict[str, str]
+    output: str,
+    certificate: dict[str, Any],
+    target: Path,
+    happened: str,
+    about: dict[str, str],
+    fetch: Callable[[str], dict[str, Any]] | None = None,
 ) -> None:
-    """Writes the erasure certificate to `target`, and prints its state and the nodes still pending."""
+    """Writes the erasure certificate to `target`, and prints its state and what it leaves open.
+
+    `fetch` gets the certificates of the kept topics that were shredded too, which are written beside it.
+    """
     write_certificate(target, certificate)
     state = certificate["state"]
     until = f" until {certificate['pending_until']}" if certificate["pending_until"] else ""
@@ -31,6 +40,16 @@ def save_certificate(
         f"it waits for node {node}: see `rivven keys certificates`" for node in facts.get("waiting_for", ())
     ]
     lines += [f"it does not cover the former replica of node {node}" for node in facts.get("not_covered", ())]
+    for other_id in certificate.get("shredded_with", ()):
+        assert fetch is not None
+        other, file = fetch(other_id), target.with_name(f"{target.stem[:200]}.{other_id}.json")
+        write_certificate(file, other)
+        facts.setdefault("shredded_with", []).append({"certificate_id": other_id, "certificate": str(file)})
+        plain = ", with plaintext history" if other["plaintext_history"] else ""
+        lines.append(f"a deleted one is shredded too{plain}: {other['state']}; its certificate is {file}")
+    if topics := certificate.get("dead_letter_topics"):
+        facts["dead_letter_topics"] = topics
+        lines.append(f"these dead-letter topics may hold copies, and are not shredded: {', '.join(topics)}")
     done(output, lines, facts)
 
 

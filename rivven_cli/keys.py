@@ -267,7 +267,7 @@ def shred(
 
     Everything else is wrapped under a fresh key-encryption key, and the older ones are destroyed at the
     provider: backups of the key store from before are of no use afterwards. Each deleted topic of that name
-    that is still kept gets a certificate of its own: see `rivven keys certificates`.
+    that is still kept gets a certificate of its own, which is written beside the first.
     """
     from rivven_client.admin import path
 
@@ -283,7 +283,11 @@ def shred(
         yes,
     )
     certificate = session.patient_admin(LONG_SECONDS).post(path("keys", "shred"), body)
-    save_certificate(output, certificate, target, f"{topic} is shredded", {"topic": topic})
+
+    def fetch(certificate_id: str) -> Any:
+        return session.admin.get(path("keys", "certificates", certificate_id))
+
+    save_certificate(output, certificate, target, f"{topic} is shredded", {"topic": topic}, fetch)
 
 
 @keys.command("certificates")

@@ -122,6 +122,10 @@ class Erasure:
     """
     remote: dict[str, Any] | None = None
     """The certificate's `remote` field, which describes the data in the bucket. None without one."""
+    caveats: dict[str, Any] | None = None
+    """The fields of `key_orders.Caveats` that are set."""
+    held_plain: bool | None = None
+    """True if the cluster knows that this node had plaintext. Its replica may be gone, or new."""
 
     @property
     def topic_ids(self) -> tuple[UUID, ...]:
@@ -131,9 +135,10 @@ class Erasure:
 
     @property
     def plaintext_history(self) -> bool:
-        """Whether records of the topic were ever stored unencrypted."""
+        """Whether records of the topic were, or may have been, stored unencrypted."""
         in_bucket = self.remote is not None and self.remote["plain_objects"]
-        return in_bucket or any(partition.plaintext_history for partition in self.partitions)
+        here = self.held_plain or any(partition.plaintext_history for partition in self.partitions)
+        return in_bucket or here
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -206,6 +211,11 @@ def with_formerly_plain(
     )
 
 
+def maybe_plain(partitions: Iterable[ErasedPartition]) -> list[ErasedPartition]:
+    """Marks all partitions, for a plaintext history that is known only of their topic."""
+    return [replace(partition, plaintext_history=True) for partition in partitions]
+
+
 def bounded(partitions: Iterable[ErasedPartition]) -> tuple[ErasedPartition, ...]:
     """The partitions, without their lists of segments when the topic has too many of them."""
     found = tuple(partitions)
@@ -217,7 +227,7 @@ def bounded(partitions: Iterable[ErasedPartition]) -> tuple[ErasedPartition, ...
 def encode(erasure: Erasure) -> dict[str, Any]:
     """Converts an erasure to the JSON values that the key store saves."""
     fields = {"kind": KIND, "version": RECORD_VERSION, **asdict(erasure)}
-    for optional in "part_of", "tenant", "remote":
+    for optional in "part_of", "tenant", "remote", "caveats", "held_plain":
         if fields[optional] is None:
             del fields[optional]
     return {**fields, "topic_id": str(erasure.topic_id), "step": str(erasure.step)}

@@ -33,10 +33,11 @@ COMPLETE: Final = "complete"
 PENDING: Final = "pending"
 
 STATEMENT: Final = (
-    "The topic was deleted and its topic keys were removed from the key store. Every other key was wrapped"
-    " anew under a fresh key-encryption key, and the older key-encryption keys were destroyed at the provider"
-    " or are pending destruction there, as listed. Without them the listed segments cannot be decrypted,"
-    " neither where they were stored nor in any earlier copy of the data directory."
+    "The topic was deleted and its topic keys were removed from the key store. The listed key-encryption"
+    " keys were destroyed at the provider or are pending destruction there; the other keys that they wrapped"
+    " were wrapped anew. Once all are destroyed, the segments that were encrypted under these topic keys"
+    " cannot be decrypted, neither where they were stored nor in any earlier copy of the data directory,"
+    " except as does_not_cover says."
 )
 
 LIMITS: Final = (
@@ -45,17 +46,19 @@ LIMITS: Final = (
     "plaintext that consumers had fetched, or that producers kept",
     "memory that the operating system wrote to swap, to a hibernation image or to a core dump",
     "the names, times, counts and sizes that stay readable beside encrypted records",
-    "the same records in other topics, tiered or mirrored under other keys, and in other clusters",
+    "the same records in other topics, such as dead-letter topics, mirrors and the outputs of transforms, and"
+    " in other clusters",
     "key material that a storage device or file system kept when a file was replaced, if the"
     " key-encryption keys themselves were kept in that file",
 )
 
 TENANT_STATEMENT: Final = (
-    "The tenant's topics were deleted, and their topic keys were removed from the key store. Every"
-    " key-encryption key that had wrapped a key of the tenant was destroyed at the provider or is pending"
-    " destruction there, as listed. Without them no record of the tenant can be decrypted, in the listed"
-    " topics or in those deleted earlier, neither where it was stored nor in any earlier copy of the data"
-    " directory. Its offsets, users and rules were only deleted: an earlier copy still has them."
+    "The tenant's topics were deleted, and their topic keys were removed from the key store. The listed"
+    " key-encryption keys of the tenant were destroyed at the provider or are pending destruction there. Once"
+    " all are destroyed, no record that was encrypted under them can be decrypted, in the listed topics or in"
+    " those deleted earlier, neither where it was stored nor in any earlier copy of the data directory,"
+    " except as does_not_cover says. Its offsets, users and rules were only deleted: an earlier copy still"
+    " has them."
 )
 
 ONLY_DELETED: Final = ("offsets", "groups", "transactional ids", "users", "tokens", "rules", "settings")
@@ -67,8 +70,21 @@ TENANT_LIMITS: Final = (
 )
 
 REMOTE_STATEMENT: Final = (
-    " The same holds for the encrypted objects in {place}, and for all their earlier versions, whether or not"
-    " they are deleted yet."
+    " The encrypted objects in {place} and all their earlier versions, whether or not they are deleted yet,"
+    " cannot be decrypted once this erasure is complete on every node and the keys under remote.other_keks"
+    " are destroyed too."
+)
+
+_BEFORE_RESTORE: Final = {
+    "plain": "records from before the restore from the bucket: some were, or may have been, stored"
+    " unencrypted, and a copy or a former disk may still hold them",
+    "unknown": "records from before the restore from the bucket: it is unknown whether they were ever stored"
+    " unencrypted, so a copy or a former disk may still hold them",
+}
+
+_FORMER_NODES: Final = (
+    "what nodes from before the restore from the bucket stored under key-encryption keys that are not listed"
+    " as destroyed, or stored unencrypted after their last backup"
 )
 
 _PEM: Final = re.compile(rb"-----BEGIN PUBLIC KEY-----[^-]*-----END PUBLIC KEY-----")
@@ -91,7 +107,7 @@ def certificate_of(erasure: Erasure, key_id: str, sign: Sign) -> bytes:
     """Returns the signed certificate of an erasure whose keys are destroyed. It is deterministic."""
     fields = _fields(erasure)
     fields = fields if erasure.tenant is None else of_tenant(fields, erasure.tenant)
-    return signed(with_remote(fields, erasure.remote), key_id, sign)
+    return signed(with_caveats(with_remote(fields, erasure.remote), erasure.caveats or {}), key_id, sign)
 
 
 def completion_of(
@@ -220,6 +236,31 @@ def with_remote(fields: dict[str, Any], remote: dict[str, Any] | None) -> dict[s
     }
 
 
+def with_caveats(fields: dict[str, Any], caveats: dict[str, Any]) -> dict[str, Any]:
+    """Adds the fields of `key_orders.Caveats` that are set, and a limit for each."""
+    history, limits = caveats.get("before_restore", ""), []
+    plain = [_BEFORE_RESTORE[history]] if history in _BEFORE_RESTORE else []
+    if history:
+        limits.append(_FORMER_NODES)
+    if topics := caveats.get("dead_letter_topics"):
+        limits.append(
+            f"copies in dead-letter topics, which may include {', '.join(topics)}; only those are named that"
+            " the requester could see in the topic's namespace"
+        )
+    if "tenant" not in fields:
+        others = ", ".join(caveats.get("shredded_with", ()))
+        limits.append(
+            "topics with another topic_id that had the same name"
+            + (f"; those that were still kept have certificates of their own: {others}" if others else "")
+        )
+    return {
+        **fields,
+        **caveats,
+        "plaintext_history": fields["plaintext_history"] or bool(plain),
+        "does_not_cover": [*plain, *fields["does_not_cover"], *limits],
+    }
+
+
 def _parsed(content: bytes) -> tuple[dict[str, Any], dict[str, Any]]:
     try:
         fields = json.loads(content, object_pairs_hook=_without_repetition)
@@ -294,6 +335,6 @@ def _fields(erasure: Erasure) -> dict[str, Any]:
 
 
 _PLAINTEXT_LIMIT: Final = (
-    "records of the partitions with plaintext_history: they were stored unencrypted, and a copy or the free"
-    " blocks of a disk may still hold them",
+    "records that were, or may have been, stored unencrypted (plaintext_history): a copy or the free blocks"
+    " of a disk may still hold them",
 )

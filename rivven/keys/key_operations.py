@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
+from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.remote_keys import RenewRemoteKey
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
@@ -268,9 +269,11 @@ class KeyOperations:
     async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
         await self.shredding.check_shred(topic, accept_plaintext=accept_plaintext)
 
-    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
+    async def shred(
+        self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees = lambda _: False
+    ) -> bytes:
         """Erase a topic and return its certificate. A started erasure continues after a RivvenError."""
-        return await self.shredding.shred(topic, principal, accept_plaintext=accept_plaintext)
+        return await self.shredding.shred(topic, principal, accept_plaintext=accept_plaintext, sees=sees)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
         """Every certificate, after completing the pending ones that are ready. Raises KeyProviderError."""

@@ -10,7 +10,7 @@ import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata.remote_keys import RemoteKeyState, before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.errors import RivvenError
@@ -106,7 +106,9 @@ class KeyUses:
             None if stored is None else stored.key_ids[-1].hex(),
             keks,
             sealed,
-            plain or bucket.was_plain,
+            plain
+            or bucket.was_plain
+            or before_restore(self._metadata.image, topic.topic_id) in ("plain", "unknown"),
             rewriting or bucket.resealing,
             self._topic_keys.failure(topic.topic_id),
             stored is not None and stored.only_sealed,

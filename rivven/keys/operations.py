@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Protocol
 from uuid import UUID
 
+from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.errors import ErrorCode, RivvenError
 from rivven.keys.erasure import Erasure
 from rivven.keys.inventory import KeyInventory
@@ -134,8 +135,8 @@ class KeyService(Protocol):
         """Raise what `shred` would raise before it begins."""
         ...
 
-    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
-        """Erase a topic and return its signed certificate."""
+    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees) -> bytes:
+        """Erase a topic and return its signed certificate, which names only topics that the caller `sees`."""
         ...
 
     async def certificates(self) -> Sequence[CertificateEntry]: ...

@@ -52,6 +52,7 @@ def planned(
         accepted_plaintext=False,
         part_of=part_of,
         tenant=described(order),
+        caveats=to_builtins(order.caveats) or None,
     )
 
 

@@ -7,6 +7,7 @@ provider failures. The reason for a stall is logged, audited and shown until the
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -14,15 +15,19 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Any
 
+from msgspec import to_builtins
+
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact, timestamp
 from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
-from rivven.cluster.metadata.key_orders import TenantOrder
-from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState
+from rivven.cluster.metadata.dead_letter_topics import Sees
+from rivven.cluster.metadata.key_orders import Caveats, TenantOrder
+from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState, before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
+from rivven.keys.caveats import caveats_of, check_history
 from rivven.keys.erasure import (
     ErasedPartition,
     Erasure,
@@ -30,6 +35,7 @@ from rivven.keys.erasure import (
     MalformedErasure,
     OldKek,
     bounded,
+    maybe_plain,
     remote_facts,
     with_formerly_plain,
 )
@@ -157,7 +163,7 @@ class TopicShredding:
         for found in self.erasables(topic):
             await self._plan(found, "", accept_plaintext)
 
-    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
+    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees) -> bytes:
         """Erases a topic and returns its certificate. Deleted topics of that name that are still in their
         grace period are erased first, each with its own certificate. A started erasure continues after a
         RivvenError.
@@ -167,16 +173,22 @@ class TopicShredding:
         every = self.erasables(topic)
         for found in every if every[1:] else ():  # Check all before destroying any.
             await self._plan(found, principal, accept_plaintext)
-        return [await self._shred(found, principal, accept_plaintext) for found in every][-1]
+        issued: list[str] = []
+        for found in every:
+            caveats = caveats_of(self._metadata.image, found, sees, issued)
+            certificate = await self._shred(found, principal, accept_plaintext, caveats)
+            issued.append(json.loads(certificate)["certificate_id"])
+        return certificate
 
-    async def _shred(self, found: Topic, principal: str, accept_plaintext: bool) -> bytes:
+    async def _shred(self, found: Topic, principal: str, accept_plaintext: bool, caveats: Caveats) -> bytes:
         if self.running is not None:
             raise self.busy()
         topic = found.known_as
         with self._exclusive(f"the shredding of {topic}"):
             await self._topic_keys.freeze(found.topic_id)
             try:
-                await self._begin(await self._plan(found, principal, accept_plaintext))
+                erasure = await self._plan(found, principal, accept_plaintext)
+                await self._begin(replace(erasure, caveats=to_builtins(caveats) or None))
             except BaseException:
                 self._topic_keys.thaw(found.topic_id)
                 raise
@@ -306,6 +318,10 @@ class TopicShredding:
                 f"{topic.name} was once stored unencrypted in the bucket, and destroying keys does not reach"
                 " copies of that; --accept-plaintext-history goes on and states it in the certificate"
             )
+        if not accept_plaintext:
+            check_history(self._metadata.image, topic)
+        if before_restore(self._metadata.image, topic.topic_id) in ("plain", "unknown"):
+            partitions = maybe_plain(partitions)
         segment_keys = {segment.topic_key_id for part in partitions for segment in part.segments}
         key_ids = {key_id.hex() for key_id in stored.key_ids} | {
             key for key in segment_keys if key is not None

@@ -19,7 +19,7 @@ from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.holders import Holders
 from rivven.cluster.metadata.nodes import Nodes, node_of
-from rivven.cluster.metadata.remote_keys import RemoteKeys, RenewRemoteKey
+from rivven.cluster.metadata.remote_keys import History, RemoteKeys, RenewRemoteKey
 from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError
@@ -29,6 +29,9 @@ OPEN_ORDERS_MAX = 1_000
 
 FINISHED_BYTES_MAX = 4 << 20
 """The size limit of finished erasures in the metadata: about a thousand. Key stores keep older ones."""
+
+CAVEATS_LEVEL = 9
+"""From this level on, every node understands an order with `caveats`."""
 
 KeyOperation = Literal["rotate", "rewrap", "reencrypt", "rotate-signing", "shred"]
 
@@ -46,9 +49,18 @@ class MemberKeys(Struct, frozen=True):
     public: tuple[tuple[str, str], ...] = ()
 
 
+class Caveats(Struct, frozen=True, omit_defaults=True):
+    """What a certificate says beyond segments and keys. The fields have the certificate's names."""
+
+    before_restore: History = ""
+    dead_letter_topics: tuple[str, ...] = ()
+    shredded_with: tuple[str, ...] = ()
+    """The certificates of the kept topics of the same name, which the same request has shredded before."""
+
+
 class KeyOrder(Struct, frozen=True):
     """A cluster-wide key operation on the key or topic `name`. The controller fills in `requested_ms` and the
-    fields after it."""
+    fields after it, except `caveats`."""
 
     id: str
     operation: KeyOperation
@@ -63,6 +75,7 @@ class KeyOrder(Struct, frozen=True):
     remote_keys: tuple[str, ...] = ()
     plain_objects: bool = False
     """Whether the bucket ever had unencrypted objects of the topic."""
+    caveats: Caveats = Caveats()
 
 
 class ListedTopic(Struct, frozen=True):

@@ -13,19 +13,23 @@ from one that its outdated metadata does not know yet, and never drops the latte
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.partition_state import PartitionRow, without
 from rivven.cluster.metadata.topics import Topic, Topics
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 
 REMOTE_KEYS_LEVEL = 6
+
+History = Literal["", "encrypted", "plain", "unknown"]
+"""How a topic was stored before the last restore from the bucket. Empty if there was no restore."""
 
 
 def round_of(key_id: str) -> int:
@@ -92,6 +96,8 @@ class FormerKeks(Struct, frozen=True):
 
     keks: dict[str, str | None]
     name: str = "all"
+    histories: dict[UUID, History] | None = None
+    """The restored topics that were not always encrypted. None if the restore did not record them."""
 
 
 class HoldRemoteKey(Struct, frozen=True):
@@ -155,6 +161,7 @@ class RemoteKeys:
         self.version = 0
         self.by_topic: dict[UUID, RemoteKeyState] = {}
         self.former_keks: dict[str, str | None] = {}
+        self.histories: dict[UUID, History] | None = None
 
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         topic, nodes = image.of(Topics).by_id.get(command.topic_id), image.of(Nodes)
@@ -187,12 +194,21 @@ class RemoteKeys:
     def apply(self, event: RemoteKeyState | FormerKeks, version: int) -> None:
         self.version = version
         if isinstance(event, FormerKeks):
-            self.former_keks = event.keks
+            self.former_keks, self.histories = event.keks, event.histories
         else:
             self.by_topic[event.topic_id] = event
 
     def events(self) -> Iterator[RemoteKeyState | FormerKeks]:
-        return iter([*self.by_topic.values(), *([FormerKeks(self.former_keks)] if self.former_keks else ())])
+        former = FormerKeks(self.former_keks, histories=self.histories)
+        return iter([*self.by_topic.values(), *([] if former == FormerKeks({}) else [former])])
+
+
+def before_restore(image: Image, topic_id: UUID) -> History:
+    """Returns a topic's history. A topic that is younger than the restore counts as encrypted before it."""
+    if not image.of(Identifiers).generation:
+        return ""
+    histories = image.of(RemoteKeys).histories
+    return "unknown" if histories is None else histories.get(topic_id, "encrypted")
 
 
 def _held(old: RemoteKeyState, command: HoldRemoteKey, nodes: Nodes) -> RemoteKeyState:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from pydantic import BaseModel, Field
@@ -15,7 +16,7 @@ from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import CertificateEntry, KeyService, NotFound
 from rivven.keys.tenant_erasure import realm_erased
-from rivven.types import Operation
+from rivven.types import Operation, ResourceType
 
 TOPIC_NAME_MAX = 249
 
@@ -64,7 +65,8 @@ def routes(needs_keys: NeedsKeys) -> list[Route]:
         if call.dry_run:
             await keys.check_shred(body.topic, accept_plaintext=accept)
             return None
-        return Raw(await keys.shred(body.topic, principal, accept_plaintext=accept))
+        sees = partial(call.access.sees, Operation.DESCRIBE, ResourceType.TOPIC)
+        return Raw(await keys.shred(body.topic, principal, accept_plaintext=accept, sees=sees))
 
     @needs_keys
     async def certificates(keys: KeyService, call: AdminRequest) -> Listing[CertificateInfo]:

@@ -6,6 +6,8 @@ import json
 import zlib
 from typing import Any, NamedTuple
 
+from msgspec import to_builtins
+
 from rivven.audit.events import timestamp
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders, TenantOrder
@@ -17,15 +19,18 @@ from rivven.keys.erasure_certificate import (
     LIMITS,
     PENDING,
     of_tenant,
+    with_caveats,
     with_remote,
 )
 from rivven.keys.tenant_erasure import NO_TOPIC, described
 
 _PARTS = (
-    " Each node has its own keys. Every node that ever had a"
-    " copy has signed one of the parts, or is named under waiting_for or not_covered."
+    " Each node has its own keys. Every node that has had a copy since the cluster was founded or last"
+    " restored has signed one of the parts, or is named under waiting_for or not_covered."
 )
-STATEMENT = "The topic was deleted in the whole cluster." + _PARTS
+STATEMENT = (
+    "The topic was deleted from the cluster's metadata, and each part says what one node has erased." + _PARTS
+)
 
 
 class ClusterErasure(NamedTuple):
@@ -54,6 +59,9 @@ class ClusterErasure(NamedTuple):
         )
 
     def fields(self) -> dict[str, Any]:
+        return with_caveats(self._with_bucket(), to_builtins(self.order.caveats))
+
+    def _with_bucket(self) -> dict[str, Any]:
         fields = self._of_any_erasure()
         keks = [kek for part in fields["parts"] for kek in part["key_encryption_keys"]]
         if isinstance(self.order, TenantOrder):
@@ -62,7 +70,8 @@ class ClusterErasure(NamedTuple):
             )
         remotes = [part["remote"] for part in fields["parts"] if "remote" in part]
         if not remotes:
-            return fields
+            plain = ["records that were uploaded unencrypted to the bucket"][: self.order.plain_objects]
+            return {**fields, "does_not_cover": [*plain, *fields["does_not_cover"]]}
         others = set(self.uncovered_keks).union(*(remote["other_keks"] for remote in remotes))
         others.difference_update(kek["key_id"] for kek in keks)
         return with_remote(fields, {**remotes[0], "other_keks": sorted(others)})

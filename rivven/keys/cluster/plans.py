@@ -11,13 +11,23 @@ import logging
 from typing import Any
 from uuid import UUID
 
-from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders
+from msgspec import to_builtins
+
+from rivven.cluster.metadata.key_orders import Caveats, KeyOrder, KeyOrders
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
-from rivven.keys.erasure import Erasure, ErasurePlan, OldKek, bounded, remote_facts, with_formerly_plain
+from rivven.keys.erasure import (
+    Erasure,
+    ErasurePlan,
+    OldKek,
+    bounded,
+    maybe_plain,
+    remote_facts,
+    with_formerly_plain,
+)
 from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.topic_erasure import erased_partition
 from rivven.keys.topic_keys import TopicKeys
@@ -95,6 +105,8 @@ class ErasurePlans:
             with_formerly_plain(erased_partition(log), *plain.get(log.partition, ((), 0)))
             async for log in pausing(await self._directory.open_partitions(topic_id, indexes, config))
         ]
+        if order.caveats.before_restore in ("plain", "unknown"):
+            partitions = maybe_plain(partitions)
         key_ids = {segment.topic_key_id for part in partitions for segment in part.segments}
         # A backup of the key store may have the topic's keys, under any key name that it has had.
         if stored is None:
@@ -117,5 +129,7 @@ class ErasurePlans:
             accepted_plaintext=order.accept_plaintext,
             part_of=part_of(order, self._member),
             remote=remote_facts(order.remote_keys, order.plain_objects),
+            caveats=to_builtins(Caveats(order.caveats.before_restore)) or None,
+            held_plain=self._member in order.plain or None,
         )
         return ErasurePlan(erasure, tuple(dict.fromkeys(names)))

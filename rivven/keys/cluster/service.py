@@ -10,16 +10,18 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import Any, NoReturn, TypeVar
 
-from msgspec import Struct, msgpack
+from msgspec import Struct, msgpack, structs
 
 from rivven.audit.events import timestamp
 from rivven.cluster.links import Buffers, Call, Links, Peer, Unanswered, Unreachable, decoded
+from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.cluster.metadata.holders import KEY_SETTING
-from rivven.cluster.metadata.key_orders import GiveOrder, KeyOrder, KeyOrders
+from rivven.cluster.metadata.key_orders import CAVEATS_LEVEL, Caveats, GiveOrder, KeyOrder, KeyOrders
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
+from rivven.keys.caveats import caveats_of, check_history
 from rivven.keys.cluster.certificate import ClusterErasure
 from rivven.keys.cluster.claims import KeyClaims
 from rivven.keys.cluster.totals import total_inventory, total_progress
@@ -208,14 +210,27 @@ class ClusterKeys:
     async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
         """The nodes are not asked as in `shred`, because their check creates keys."""
         for found in self._local.shredding.erasables(topic):
+            if not accept_plaintext:
+                check_history(self._metadata.image, found)
             order = KeyOrder(self._new_id(), "shred", found.known_as, found.topic_id, "", accept_plaintext)
             await self._metadata.submit(GiveOrder(order, validate_only=True))
 
-    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
-        orders = []
+    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees) -> bytes:
+        orders: list[KeyOrder] = []
         for found in self._local.shredding.erasables(topic):
+            if not accept_plaintext:
+                check_history(self._metadata.image, found)
+            caveats = caveats_of(self._metadata.image, found, sees, [each.id for each in orders])
+            # An older controller refuses caveats. Only a doubt about plaintext is worth that refusal.
+            understood = self._metadata.image.nodes.level >= CAVEATS_LEVEL
             order = KeyOrder(
-                self._new_id(), "shred", found.known_as, found.topic_id, principal, accept_plaintext
+                self._new_id(),
+                "shred",
+                found.known_as,
+                found.topic_id,
+                principal,
+                accept_plaintext,
+                caveats=caveats if understood else Caveats(caveats.before_restore),
             )
             await self._metadata.submit(GiveOrder(order, validate_only=True))
             have_keys = await self._ask("may-shred", bool, found.name)
@@ -225,7 +240,8 @@ class ClusterKeys:
         for order in orders:
             await self._metadata.submit(GiveOrder(order))
         await self._ask("work", object)
-        return await self.certificate(orders[-1].id)
+        order = structs.replace(self._orders.orders[orders[-1].id], caveats=caveats)
+        return await self._signed(order)
 
     async def certificates(self) -> Sequence[CertificateEntry]:
         problems = await self._ask("problems", dict[str, str])
@@ -249,6 +265,9 @@ class ClusterKeys:
         order = self._orders.orders.get(certificate_id)
         if order is None or order.operation != "shred":
             return await self._local.certificate(certificate_id)
+        return await self._signed(order)
+
+    async def _signed(self, order: KeyOrder) -> bytes:
         return await asyncio.to_thread(
             self._worker.certificate, ClusterErasure.of(order, self._metadata.image)
         )

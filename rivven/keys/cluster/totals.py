@@ -43,7 +43,8 @@ def _total_use(by_node: Mapping[int, TopicKeyUse], image: MetadataImage) -> Topi
         first,
         keks={key: kek for use in uses for key, kek in use.keks.items()},
         sealed=sealed,
-        plaintext_history=bool(image.of(Holders).by_topic[first.topic_id].plain),
+        plaintext_history=bool(image.of(Holders).by_topic[first.topic_id].plain)
+        or any(use.plaintext_history for use in uses),
         rewriting=any(use.rewriting for use in uses),
         problem="; ".join([*problems, *_missing(hosts, by_node)]),
         only_sealed=all(node in by_node and by_node[node].only_sealed for node in hosts),

@@ -4,11 +4,13 @@ import json
 import re
 import shutil
 import sys
+from functools import partial
 
 import pytest
 
 from rivven.features.tiered_storage.backup.inspection import LISTED_MAX
 from rivven_client.admin import path
+from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import KeysCommand
 from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
@@ -289,6 +291,40 @@ def test_a_shredding_that_waited_for_a_node_ends_after_the_restore_and_names_its
 
         whole = until(ended, why=cluster.tail)
         assert 3 in whole["not_covered"] and away in whole["remote"]["other_keks"]
+
+
+@pytest.mark.parametrize("clustered", [False, pytest.param(True, marks=pytest.mark.cluster)])
+def test_a_plaintext_history_survives_a_restore(remote, tmp_path, clustered):
+    made = (ShippedCluster if clustered else ShippedBroker)(
+        tmp_path, settings=FEW_PARTITIONS, extra=backed_up(remote)
+    )
+    with made:
+        nodes = [made[node_id] for node_id in (1, 2, 3)] if clustered else [made]
+        node = nodes[0]
+        with admin_of(node) as admin:
+            admin.create_topic(
+                "once",
+                partitions=1,
+                settings={"encryption.enabled": "false", "remote.storage.enable": "false"},
+            )
+            admin.create_topic("never", partitions=1)
+            produce(node.connection(), "once", [b"plain"])
+            admin.alter_topic("once", {"encryption.enabled": "true"})
+            admin.api.post(path("keys", "reencrypt"), {"topic": "once"})
+        wait_for_backup(node)
+        for each in nodes:
+            each.kill()
+        kept = [lose_disks(each, tmp_path / f"keyring-{number}") for number, each in enumerate(nodes)]
+        done = restore(node, "--force", *(word for each in kept for word in ("--keyring", each)))
+        assert done.returncode == 0, done.stderr
+        made.start(1) if clustered else made.start()
+        wait_for_backup(node)  # Shredding uploads the key store.
+        shred = partial(api_of(node).post, path("keys", "shred"))
+        with pytest.raises(ClientFailed, match="once stored unencrypted"):
+            shred({"topic": "once"})
+        once, never = shred({"topic": "once", "accept_plaintext_history": True}), shred({"topic": "never"})
+        assert (once["before_restore"], once["plaintext_history"]) == ("plain", True)
+        assert (never["before_restore"], never["plaintext_history"]) == ("encrypted", False)
 
 
 def hurried(node, module, name):

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditUnavailable
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
 from rivven.keys.erasure import ErasedPartition, ErasedSegment, partition_of
@@ -109,6 +110,8 @@ class Site:
         }
         self.image = SimpleNamespace(
             remote_keys={},
+            of=(empty := MetadataImage()).of,
+            realms=empty.realms,
             topics=topics,
             topics_by_id={topic.topic_id: topic for topic in topics.values()},
             cluster_id="c",

@@ -3,13 +3,12 @@
 import json
 import os
 import zlib
-from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
 
 from rivven.cluster.metadata.key_orders import KeyOrder
-from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata.remote_keys import RemoteKeys, RemoteKeyState
 from rivven.config.storage import RemoteConfig
 from rivven.errors import StorageFailed
 from rivven.keys import shredding
@@ -80,7 +79,7 @@ class Backup:
         self.site, self.versions, self.down = site, [], False
         site.copies = StoreCopies(RemoteConfig(bucket="logs", prefix="prod/", backup=True))
         site.copies.upload = self.upload
-        site.image.of = lambda _family: SimpleNamespace(former_keks=former_keks or {})
+        site.image.of(RemoteKeys).former_keks = former_keks or {}
 
     async def upload(self):
         if self.down:

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
 from rivven.cluster.metadata.group_configs import GroupConfigs, GroupConfigsChanged
-from rivven.cluster.metadata.key_orders import KeyOrders, ListedTopic, TenantOrder
+from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.key_orders import CAVEATS_LEVEL, Caveats, KeyOrders, ListedTopic, TenantOrder
 from rivven.cluster.metadata.nodes import Nodes
 from rivven.cluster.metadata.tenants.realms import (
     DEFAULT_NAMESPACE,
@@ -197,6 +198,8 @@ def _order(tenant: Tenant, deletion: Ending, command: BeginEnding, image: Image,
             " delete it with rivven tenant delete"
         )
     topics = list(_topics_of(deletion.prefixes, image))
+    nodes = image.of(Nodes)
+    restored = image.of(Identifiers).generation and (not nodes.by_id or nodes.level >= CAVEATS_LEVEL)
     order = TenantOrder(
         command.certificate_id,
         "shred",
@@ -209,8 +212,10 @@ def _order(tenant: Tenant, deletion: Ending, command: BeginEnding, image: Image,
             for topic in topics[:TOPICS_LISTED_MAX]
         ),
         topic_count=len(topics),
+        # A tenant with a key has had it from its creation, and cannot switch encryption off.
+        caveats=Caveats("encrypted" if restored else ""),
     )
-    if image.of(Nodes).by_id:
+    if nodes.by_id:
         image.of(KeyOrders).give(order, image)  # Dry run, so that the erasure is not refused halfway.
     return order
 

@@ -14,7 +14,14 @@ from pydantic import BaseModel, Field
 from rivven.api.rules import Permission, Reach
 from rivven.audit.events import Fact, principal_text
 from rivven.cluster.metadata.catching_up import CatchUp
-from rivven.cluster.metadata.data_rules import DATA_RULES_MAX, DataRules, PutDataRules, RulesRevision
+from rivven.cluster.metadata.data_rules import (
+    DATA_RULES_MAX,
+    DataRules,
+    PutDataRules,
+    RulesRevision,
+    TopicCover,
+)
+from rivven.cluster.metadata.dead_letter_topics import DeadLetterTopics
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn
@@ -24,11 +31,12 @@ from rivven.features.data_rules.start import DataRulesFeature
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
-from rivven.rules.rule import DataRule
-from rivven.types import WILDCARD, Operation
+from rivven.rules.rule import DataRule, MaskField
+from rivven.types import WILDCARD, Operation, ResourceType
 
 NAMES_AUDITED = 50
 LIFTINGS_EXPLAINED = 5
+COPIES_WARNED = 20
 CATCH_UP_SECONDS = 5.0
 
 _IN_FORCE = "Refuse unless this revision is in force; by default the one at arrival."
@@ -236,6 +244,8 @@ class _Handlers:
         warnings = [f"the mask {each.rule} {verb} lifted: {each.shows}" for each in lifted]
         warnings += await self._review().warnings(call, self._metadata(call), command.rules)
         difference = _difference(before, command.rules)
+        new = {*difference["added"], *difference["changed"]}
+        warnings += await self._earlier_copies(call, [rule for rule in command.rules if rule.name in new])
         if call.body.dry_run:
             revision = command.after
             warnings += [f"this would be refused: {refusal}"] if refusal else []
@@ -247,6 +257,24 @@ class _Handlers:
         return RulesChanged(
             revision=revision, dry_run=call.body.dry_run, lifted=lifted, warnings=warnings, **difference
         )
+
+    async def _earlier_copies(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
+        """Warns of the dead-letter topics that may have, in clear, what these rules' masks hide."""
+        if not (masks := [(rule, rule.config) for rule in rules if isinstance(rule.config, MaskField)]):
+            return []
+        sees = partial(call.access.sees, Operation.DESCRIBE, ResourceType.TOPIC)
+        topics, found = DeadLetterTopics(self._root.image, call.prefix, sees), list[str]()
+        async for some in this_turn().slices(masks, 1):
+            for rule, config in some:
+                covers = TopicCover([rule]).of
+                names = [name for name in topics.of(covers) if not (config.when == "read" and covers(name))]
+                if names and len(found) < COPIES_WARNED:
+                    more = f" and {len(names) - COPIES_WARNED} more" if names[COPIES_WARNED:] else ""
+                    found.append(
+                        f"rule {rule.name}: these dead-letter topics may hold earlier copies, which it does"
+                        f" not mask: {', '.join(names[:COPIES_WARNED])}{more}"
+                    )
+        return found
 
 
 def _refusal(lifted: Sequence[LiftedInfo], meant: Collection[str]) -> str:

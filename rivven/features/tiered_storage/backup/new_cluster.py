@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.audit_heads import AuditHeadKept
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.holders import TopicHolders
+from rivven.cluster.metadata.holders import Holders, TopicHolders
 from rivven.cluster.metadata.identifiers import ClusterInitialised, Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders, MemberKeys, OrderPart
@@ -26,7 +26,7 @@ from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, wit
 from rivven.cluster.metadata.placement import RECOVERY_LEAP
 from rivven.cluster.metadata.regions import Location
 from rivven.cluster.metadata.remote_folders import FolderGivenUp
-from rivven.cluster.metadata.remote_keys import RemoteKeyState
+from rivven.cluster.metadata.remote_keys import History, RemoteKeyState, before_restore
 from rivven.cluster.metadata.tenants.deletions import ShardsCleared
 from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Placed, TopicDeleted
@@ -55,12 +55,26 @@ def restored_events(
             continue  # The audit trail starts anew, and would look truncated against the old chain head.
         if isinstance(event, ShardsCleared):
             continue  # The restored group shards may predate their cleanup, which must then run again.
+        if isinstance(event, TopicHolders) and not image.nodes.by_id:
+            continue  # A single node writes them only for `histories_in`.
         if isinstance(event, RemoteKeyState):
             yield replace(event, holders=dict.fromkeys(event.holders, ()))  # Holders register anew.
         elif not isinstance(event, _OF_A_CLUSTER):
             yield event
         elif founder is not None:
             yield from _in_the_new_cluster(event, image, founder, location, epoch_of)
+
+
+def histories_in(image: MetadataImage) -> dict[UUID, History]:
+    """Returns the topics of a backup that were not always encrypted, or of which it does not say."""
+    found: dict[UUID, History] = {}
+    for topic_id in image.topics_by_id:
+        holders, earlier = image.of(Holders).by_topic.get(topic_id), before_restore(image, topic_id)
+        if earlier == "plain" or (holders is not None and holders.plain):
+            found[topic_id] = "plain"
+        elif earlier == "unknown" or holders is None:
+            found[topic_id] = "unknown"
+    return found
 
 
 def _leave_out(image: MetadataImage, topic_id: UUID) -> None:

@@ -25,7 +25,7 @@ from rivven.config.processes import PROCESSES_NAME
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import logs
-from rivven.features.tiered_storage.backup.new_cluster import restored_events
+from rivven.features.tiered_storage.backup.new_cluster import histories_in, restored_events
 from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restoration import Restoration
 from rivven.features.tiered_storage.backup.survey import for_each
@@ -132,7 +132,7 @@ def _restore_keys(
         mine = {kek: name for kek, name in keks_in(own.files).items() if _has(provider, kek)}
         encryption.files.remember_keks(mine)
         former = {kek: name for kek, name in former.items() if kek not in mine}
-    image.apply(FormerKeks(image.of(RemoteKeys).former_keks | former))
+    image.apply(FormerKeks(image.of(RemoteKeys).former_keks | former, histories=histories_in(image)))
     for topic in restoration.topics:
         stored = [store.topics[topic.topic_id] for store in backup.stores if topic.topic_id in store.topics]
         for name in {restoration.config_of(topic).encryption_key, *(old.key_name for old in stored[:1])}:

@@ -14,6 +14,7 @@ import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from msgspec import json, msgpack
 
@@ -21,6 +22,7 @@ from rivven.cluster.links import Membership
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.audit_heads import AuditHeadKept
 from rivven.cluster.metadata.bucket_fence import FenceAdvanced
+from rivven.cluster.metadata.holders import TopicHolders
 from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.remote_folders import FolderGivenUp
@@ -288,6 +290,8 @@ class BackupWriter:
         label = SnapshotLabel(**self._label(), index=self._metadata.index)
         changes, events = self._changes, self._metadata.image.events()
         encoded = [records.encode(event) async for event in pausing(events)]
+        if not self._metadata.image.nodes.by_id:
+            encoded += [records.encode(event) async for event in pausing(await self._histories())]
         content = await asyncio.to_thread(lambda: objects.seal(label, secret, payload_of(encoded)))
         self._store.check_writable()
         try:
@@ -298,6 +302,16 @@ class BackupWriter:
                 raise
             return
         self._saved_changes, self._saved_ms = changes, label.taken_ms
+
+    async def _histories(self) -> list[TopicHolders]:
+        """Says which topics have had plaintext. A single node keeps that only beside its segments."""
+        plain: dict[UUID, bool] = {}
+        async for partition in pausing(self._replicas):
+            log = partition.log
+            plain[partition.topic_id] = (
+                plain.get(partition.topic_id) or not log.config.encryption_enabled or log.plaintext_history
+            )
+        return [TopicHolders(topic_id, plain=(0,) if had else ()) for topic_id, had in plain.items()]
 
     async def _stored(self, key: str, kind: type[L]) -> tuple[L | None, str | None]:
         with self._store.reporting("reading the backup"):

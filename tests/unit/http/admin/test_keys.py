@@ -71,7 +71,7 @@ class Keys:
     async def rewrites(self) -> Sequence[RewriteProgress]:
         return [RewriteProgress("orders", TOPIC_ID, 100, 0, True, "")]
 
-    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool) -> bytes:
+    async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Any) -> bytes:
         self.asked.append(("shred", topic, principal, accept_plaintext))
         return b'{"state":"complete"}\n'
 

@@ -1,0 +1,33 @@
+"""Collects from the metadata what a topic's certificate must say beyond its segments and keys. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from rivven.cluster.metadata.dead_letter_topics import DEAD_LETTER_TOPICS_NAMED, DeadLetterTopics, Sees
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.key_orders import Caveats
+from rivven.cluster.metadata.remote_keys import before_restore
+from rivven.cluster.metadata.topics import Topic
+from rivven.keys.operations import PlaintextHistory
+from rivven.protocol.namespaces import local, prefix_of
+
+
+def check_history(image: MetadataImage, topic: Topic) -> None:
+    """Raises PlaintextHistory unless the topic is known to have had no plaintext before a restore."""
+    history = before_restore(image, topic.topic_id)
+    if history in ("plain", "unknown"):
+        raise PlaintextHistory(
+            f"{topic.name} {'was once' if history == 'plain' else 'may have been'} stored unencrypted before"
+            " the restore from the bucket, and destroying keys does not reach copies of that;"
+            " --accept-plaintext-history goes on and states it in the certificate"
+        )
+
+
+def caveats_of(image: MetadataImage, topic: Topic, sees: Sees, shredded_with: Sequence[str]) -> Caveats:
+    names = {local(name) for name in (topic.known_as, *(each.name for each in topic.former))}
+    found = DeadLetterTopics(image, prefix_of(topic.name), sees).of(names.__contains__)
+    others = [name for name in found if name != local(topic.known_as)]
+    return Caveats(
+        before_restore(image, topic.topic_id), tuple(others[:DEAD_LETTER_TOPICS_NAMED]), tuple(shredded_with)
+    )
