@@ -39,7 +39,10 @@ def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool,
     if node is None:
         node = min(clocks, key=lambda key: abs(clocks[key] - own_ms))
         if abs(clocks[node] - own_ms) > WITNESS_MS:
-            shown = "; ".join(f"node {key} says {_date(ms)}" for key, ms in clocks.items())
+            shown = "; ".join(
+                f"node {key} says {_date(clocks[key])}" if key in clocks else f"node {key} does not answer"
+                for key in (each["id"] for each in found["nodes"])
+            )
             raise CommandFailed(
                 f"no clock agrees with this machine's, which says {_date(own_ms)}: {shown}",
                 "set the clocks, or name the right one: rivven cluster trust-clock NODE",
@@ -68,8 +71,11 @@ def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tu
     for number, node in machines.items():
         offset, clock = node["clock_offset_ms"] or 0, node.get("clock") or {}
         if abs(offset) > CLOCKS_APART_MS:
-            other = "the majority's" if len(machines) > 2 else f"that of node {leader}"
-            yield f"the clock of node {number} is {_apart(offset)} {other}", "set all by NTP"
+            wrong, other = number, "the majority's" if len(machines) > 2 else f"that of node {leader}"
+            # Two machines are compared with the controller, so its own leap would blame the other.
+            if len(machines) == 2 and leader in machines and _leaped(machines[leader], -offset):
+                wrong, offset, other = leader, -offset, f"that of node {number}"
+            yield f"the clock of node {wrong} is {_apart(offset)} {other}", "set all by NTP"
         if leap := clock.get("leap_ms"):
             way, ago = "ahead" if leap > 0 else "back", span_text(clock["leap_age_seconds"] * 1000)
             yield (
@@ -90,6 +96,11 @@ def clock_advice(nodes: list[dict[str, Any]], leader: int | None) -> Iterator[tu
             " because no majority of the machines agrees on the time",
             "start missing nodes and set the clocks, or name a right one: rivven cluster trust-clock NODE",
         )
+
+
+def _leaped(node: dict[str, Any], by_ms: int) -> bool:
+    leap_ms: int = (node.get("clock") or {}).get("leap_ms", 0)
+    return abs(leap_ms - by_ms) < abs(by_ms) / 2
 
 
 def _apart(ms: int) -> str:

@@ -159,6 +159,11 @@ class AgreedClock:
         """The time of a majority that this node hears itself, or 0."""
         return 0 if self._majority is None else round(self._majority + self._elapsed() * 1000)
 
+    def other_times(self) -> tuple[int, ...]:
+        """What the time may be instead of `now_ms`: the own clock's, and that without a doubted leap."""
+        reached = () if self._stopped_ms is not None else (round(self._limit + self._elapsed() * 1000),)
+        return self.own.now_ms(), *reached
+
     def offset_ms(self, node_id: int | None = None) -> int | None:
         """How far a machine's clock, by default the own, is ahead of the agreed time. None if not heard."""
         reading = self._last if node_id is None else self._refused.get(node_id) or self._heard.get(node_id)

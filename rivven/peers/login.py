@@ -46,13 +46,13 @@ class LoginHello(Struct, array_like=True):
     greeting: bool
     incompatible: str | None = None
     refusal: str | None = None
-    own_ms: int | None = None
-    """The machine's own clock, whereas `now_ms` is the agreed time. An older node sends only the former, as
-    `now_ms`."""
+    other_times: tuple[int, ...] = ()
+    """`AgreedClock.other_times`. An older node sends none, and its own clock as `now_ms`."""
 
     @property
-    def times(self) -> tuple[int, int]:
-        return self.now_ms, self.now_ms if self.own_ms is None else self.own_ms
+    def times(self) -> tuple[int, ...]:
+        """The machine's own clock comes first."""
+        return *self.other_times[:2], self.now_ms
 
 
 class Transcript:
@@ -194,7 +194,7 @@ class PeerLogin:
             self._own.public_key,
             self._roster.hello(),
             self.greeting,
-            own_ms=self._clock.own.now_ms(),
+            other_times=self._clock.other_times(),
         )
 
     def _check(
@@ -208,7 +208,7 @@ class PeerLogin:
         self.peer = Peer(hello.node_id, key, hello.cluster_id, hello.roster, self._wire.host)
         skewed = hello.cluster_id == self._roster.cluster_id and _skew_seconds(hello, self._hello())
         if skewed and self._roster.refusal(self.peer) is None:
-            self._clock.note_refused(hello.node_id, hello.times[1])
+            self._clock.note_refused(hello.node_id, hello.times[0])
         return self.peer, hello
 
 
@@ -238,8 +238,9 @@ def _difference(one: LoginHello, other: LoginHello) -> str | None:
 
 
 def _skew_seconds(one: LoginHello, other: LoginHello) -> float:
-    """How far the first node is ahead, or 0 if that is tolerable. The own clocks count too, because a node
-    that was cut off while all clocks were set still has the former agreed time."""
+    """How far the first node is ahead, or 0 if that is tolerable. Any of their times may match: a node
+    that was cut off while all clocks were set still has the former agreed time, and a leap of one of two
+    clocks must not part the nodes."""
     seconds = min(((first - second) / 1000 for first in one.times for second in other.times), key=abs)
     return seconds if abs(seconds) > CLOCK_OFFSET_SECONDS_MAX else 0
 

@@ -159,6 +159,15 @@ async def test_a_node_that_has_the_agreed_time_or_a_right_clock_may_connect(node
         assert await node.ask(2) == b"ping"
 
 
+async def test_a_leap_does_not_part_two_running_nodes(nodes: Nodes) -> None:
+    one, _ = nodes.start(1), nodes.start(2)
+    one.clock.others = lambda: (2,)
+    one.clock.look()
+    one.ahead_ms = 86_400_000
+    one.clock.look()
+    assert await one.ask(2) == b"ping"
+
+
 async def test_versions_must_overlap(nodes: Nodes) -> None:
     two = nodes.start(2)
     newer = await logged_in(nodes, two, versions=(1, 9))

@@ -16,6 +16,7 @@ from rivven.core.agreed_clock import ClockState
 from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata
 from rivven.log.sync_times import SyncDelay
+from rivven_cli.cluster_clocks import clock_advice
 from rivven_cli.cluster_status import _with_own_disk, advice
 from rivven_client.failures import ClientFailed, FailureKind
 from tests.unit.cluster.metadata.controller import Controller
@@ -90,6 +91,18 @@ async def test_clocks_secrets_and_a_newer_level_are_named_and_the_level_is_raise
     for dry_run, level in ((True, 1), (False, 2)):
         answer = await upgrade(SimpleNamespace(body=cluster.Trial(dry_run=dry_run), now_ms=0))
         assert (answer.before, answer.after, world.image.nodes.level) == (1, 2, level)
+
+
+@pytest.mark.parametrize(
+    ("leap_ms", "named"), [(0, "node 2 is 1h behind that of node 1"), (3_600_000, "node 1 is 1h ahead of")]
+)
+def test_of_two_clocks_the_one_that_has_leaped_is_named(leap_ms, named):
+    clock = {"leap_ms": leap_ms, "leap_age_seconds": 5}
+    nodes = [
+        {"id": 1, "version": "1", "clock_offset_ms": 0, "clock": clock},
+        {"id": 2, "version": "1", "clock_offset_ms": -3_600_000},
+    ]
+    assert [named in problem for problem, step in clock_advice(nodes, 1) if "NTP" in step] == [True]
 
 
 async def test_a_full_disk_is_named_before_what_follows_from_it():
