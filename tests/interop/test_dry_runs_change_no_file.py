@@ -9,6 +9,7 @@ import click
 import pytest
 
 from rivven_cli.main import cli, run
+from tests.conformance.client import Client
 from tests.features.transforms.modules import import_module
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of, api_of, make_tenant
@@ -30,7 +31,7 @@ READS = r".*\b(list|describe|status|check|verify|test|usage)"
 TAKES_NOTHING_AWAY = {
     "": "produce consume query demo export completion version doctor top connect whoami",
     "server": "init reset-password",  # The password is already lost.
-    "topic": "export exports import imports restore",
+    "topic": "export exports import imports",
     "schema": "compatibility contexts create diff mode versions",
     "profile": "create use",
     "config": "defaults sample unit",
@@ -85,6 +86,7 @@ CASES = {
     "topic create": "new",
     "topic delete": "plain",
     "topic purge": "gone",
+    "topic restore": "gone",
     "topic trim": "plain --all",
     "topic unexport": "@prod t --to acme/dev",
     "topic unimport": "@dev t",
@@ -166,8 +168,9 @@ class Stage:
 
     def __init__(self, broker):
         self.broker, acme = broker, make_tenant(broker, "acme", ("prod", "dev"))
-        # The internal topics are left out, for the audit trail among them. So offsets are not compared.
-        trails = [each.name for each in broker.data.glob("partitions/*")]
+        with Client(broker.connection()) as client:
+            offsets = str(client.topic_id("__consumer_offsets"))
+        trails = [each.name for each in broker.data.glob("partitions/*") if offsets not in each.name]
         self._restless = re.compile(
             "|".join([*trails, "audit", broker.log.name, "durable-ends", "log-checkpoint"])
         )
@@ -229,6 +232,7 @@ def stage(tmp_path_factory):
     folder, settings = tmp_path_factory.mktemp("stage"), {"delete.topic.grace.ms": 3_600_000}
     with (
         ShippedBroker(folder, settings=settings, extra=extra).unharmed() as broker,
+        Client(broker.connection()),  # It is the session that `session delete` would end.
         pytest.MonkeyPatch.context() as patch,
     ):
         patch.chdir(folder)
@@ -245,6 +249,9 @@ def test_a_dry_run_changes_no_file(stage, command):
 
 
 @pytest.mark.slow
-def test_a_real_run_is_noticed(stage):
-    code, changed = stage.changed_by("user create other --generate")
+@pytest.mark.parametrize(
+    "line", ["user create other --generate", "group reset-offsets g --topic plain --to-earliest --yes"]
+)
+def test_a_real_run_is_noticed(stage, line):
+    code, changed = stage.changed_by(line)
     assert code == 0 and changed
