@@ -280,7 +280,7 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
     "--topic", required=True, shell_complete=topics_known, metavar="NAME", help="The topic of the records."
 )
 @click.option("--from", "source", metavar="TOPIC", help="The dead-letter topic; the group's if not given.")
-@click.option("--skip", is_flag=True, help="Pass over letters that are doubtful or that the topic refuses.")
+@click.option("--skip", is_flag=True, help="Pass over letters that are doubtful or cannot be sent back.")
 @click.option("--force", is_flag=True, help="Send doubtful letters too.")
 @yes_option
 @dry_run_option
@@ -323,7 +323,7 @@ def redrive(
                     raise click.Abort
     except Stuck as stuck:
         hint = "--skip passes over such letters, and --force sends doubtful ones"
-        raise CommandFailed(stuck.reason, hint, Exit.REFUSED) from None
+        raise CommandFailed(stuck.reason, hint, Exit.NOT_FOUND if counts["gone"] else Exit.REFUSED) from None
     finally:
         show_one(output, {"group": name, "from": source, "topic": topic, "dry_run": dry_run, **counts})
     if counts["gone"]:

@@ -159,6 +159,13 @@ def restore(
         warn(f"left out: {', '.join(found['left_out'])}")
     if unknown := found["unknown"]:
         warn(f"{len(unknown)} objects or folders belong to no topic, such as {unknown[0]}; they are kept")
+    if until:
+        warn(f"revocations, denials, masks and erasures after {until} may not be in force: repeat them")
+    else:
+        warn(
+            f"revocations, denials and masks after {_time(found['metadata_ms'])}, and trims and tombstones of"
+            " any time, may not be in force: repeat them"
+        )
     verb = "can be" if dry_run else "is"
     message = f"cluster {found['cluster_id']} with {found['topics']} topics {verb} restored"
     message += f", complete until {until}" if until else ", from a backup that was never complete"

@@ -47,7 +47,7 @@ _Place = tuple[int, int]
 
 
 class Stuck(Refused):
-    """A letter is doubtful, or the topic refuses its record. The next run begins with it."""
+    """A letter is doubtful or cannot be sent back. The next run begins with it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +80,17 @@ class Redrive:
         self._force, self._skip = force, skip
         self._bookmark = f"{group}.redrive.{topic}"
         self._sent: set[_Place] = set()
+        self._facts: dict[str, Any] = {}
+        self._tombstones: dict[tuple[int, bytes], int] = {}
+        """The offset of the last tombstone, by partition and key, up to the offsets in `_searched`."""
+        self._searched: dict[int, int] = {}
         if source == topic:
             raise ClientFailed(f"{topic} cannot be its own dead-letter topic", FailureKind.INVALID)
         self._check_rights()
         if self._masks(topic)["on_write"] and not force:
             reason = f"{topic} is masked on write; only --force sends its records through the mask again"
             raise ClientFailed(reason, FailureKind.INVALID)
-        self._masked_copies = any(self._masks(source).values())
+        self._masked_copies = any(map(self._masks(source).get, ("on_write", "on_detection")))
         # The letters come first, so that the ranges of the topic include each letter's record.
         letters, self._positions = self._ranges(source), self._stored_positions()
         self._held, self._stable = self._ranges(topic, committed=False), self._ranges(topic)
@@ -111,11 +115,15 @@ class Redrive:
                     )
                 ):
                     originals = self._originals(consumer, letters)
+                    self._look_for_erasures({partition for partition, _ in originals})
                     if not dry_run:  # Nothing is sent unless a position can be stored.
                         self._store(partition, position)
                     try:
                         for letter in letters:
                             outcome = self._handle(producer, letter, originals)
+                            if outcome.result in ("gone", "invalid") and not self._skip:
+                                yield outcome
+                                raise self._stop(letter, "the letter cannot be sent back")
                             position = letter.offset() + 1
                             yield outcome
                     finally:
@@ -145,12 +153,15 @@ class Redrive:
         except Stuck as stuck:
             if self._skip:
                 return LetterOutcome(*at, "skipped", stuck.reason)
-            reason = f"stopped at offset {at[1]} of {self._source}-{at[0]}: {stuck.reason}"
-            raise Stuck(reason, FailureKind.INVALID) from None
+            raise self._stop(letter, stuck.reason) from None
         if len(self._sent) == REMEMBERED_MAX:
             self._sent.clear()
         self._sent.add(place)
         return LetterOutcome(*at, "sent")
+
+    def _stop(self, letter: Any, reason: str) -> Stuck:
+        at = f"offset {letter.offset()} of {self._source}-{letter.partition()}"
+        return Stuck(f"stopped at {at}: {reason}", FailureKind.INVALID)
 
     def _place(self, letter: Any) -> _Place | LetterOutcome:
         """Returns where the letter's record is in the topic, or why the letter is left alone."""
@@ -169,10 +180,16 @@ class Redrive:
         (partition, offset), copy = place, (letter.key(), letter.value())
         held, copied = self._held.get(partition, range(0)), copy != (None, None)
         if original is not None:
-            if copy == (original.key(), original.value()):
-                return original, ""
-            if copied and not self._masked_copies:
+            same = copy == (original.key(), original.value())
+            if copied and not same and not self._masked_copies:
                 return letter, "its copy differs from the record in the topic"
+            if (
+                original.value() is not None
+                and self._tombstones.get((partition, original.key()), -1) > offset
+            ):
+                return original, "a later tombstone has erased its key"
+            if same:
+                return original, ""
             newer = original.timestamp()[1] > letter.timestamp()[1] + CLOCK_SKEW_MS
             return original, "the record in the topic is newer than the letter" if newer else ""
         if offset in held and offset >= self._stable[partition].stop:
@@ -181,7 +198,27 @@ class Redrive:
             return None, ""
         if offset >= held.start:
             return letter, "its record was aborted, replaced by compaction, or never in this topic"
+        if self._facts.get("compacted") and letter.key() is not None:
+            return letter, "its record is gone, and a tombstone may have erased it"
+        if (since := self._facts.get("untrimmed_since_ms")) is None or letter.timestamp()[1] < since:
+            return letter, "its record is gone, and a trim or shredding may have erased it"
         return letter, "its copy may have been masked on write" if self._masked_copies else ""
+
+    def _look_for_erasures(self, partitions: set[int]) -> None:
+        """Runs before each batch of letters, because an erasure may come during a run."""
+        self._facts = self._masks(self._topic)
+        if not (partitions and self._facts.get("compacted", True)):  # An older broker does not say.
+            return
+        held = self._ranges(self._topic, committed=False)
+        # An open transaction would hide all later tombstones.
+        settings = _READER | {"group.id": self._bookmark, "isolation.level": "read_uncommitted"}
+        with closing(self._connection.consumer(settings)) as consumer:
+            for partition in partitions:
+                start, end = self._searched.get(partition, held[partition].start), held[partition].stop
+                for record in self._read(consumer, self._topic, partition, start, end):
+                    if record.value() is None and record.key() is not None:
+                        self._tombstones[partition, record.key()] = record.offset()
+                self._searched[partition] = end
 
     def _originals(self, consumer: Any, letters: list[Any]) -> dict[_Place, Any]:
         places = (place for place in map(self._place, letters) if isinstance(place, tuple))
@@ -252,8 +289,8 @@ class Redrive:
             return {}
         return {each.partition: each.committed for each in found.offsets if each.topic == self._source}
 
-    def _masks(self, topic: str) -> dict[str, bool]:
-        found: dict[str, bool] = admin_api(self._connection).get(path("topics", topic, "masks"))
+    def _masks(self, topic: str) -> dict[str, Any]:
+        found: dict[str, Any] = admin_api(self._connection).get(path("topics", topic, "masks"))
         if found["on_read"]:
             reason = f"you read {topic} masked, and would send masked records; you need unmask on its rules"
             raise ClientFailed(reason, FailureKind.DENIED)

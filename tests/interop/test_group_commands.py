@@ -5,16 +5,17 @@ import signal
 from contextlib import closing
 
 import pytest
-from confluent_kafka import AcknowledgeType, ShareConsumer
+from confluent_kafka import AcknowledgeType, ShareConsumer, TopicPartition
 
 from rivven.records.batch import Record, build_batch
 from rivven.types import Operation, ResourceType
 from rivven_client.failures import NotAllowed, Unavailable
-from rivven_client.redrive import Redrive
+from rivven_client.redrive import Redrive, Stuck
 from tests.conformance.client import Client, fresh, now_ms, read_all
-from tests.conformance.sharing import ACCEPT, Sharer
+from tests.conformance.sharing import ACCEPT, Sharer, send_dead_letters
 from tests.conformance.streaming import Thread, part
 from tests.conformance.transactional import Transactional
+from tests.features.dead_letters.queues import copies, reject_all
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, spawn
@@ -23,7 +24,11 @@ from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
-SETTINGS = {"group.share.heartbeat.interval.ms": 500, "group.streams.initial.rebalance.delay.ms": 0}
+SETTINGS = {
+    "group.share.heartbeat.interval.ms": 500,
+    "group.streams.initial.rebalance.delay.ms": 0,
+    "log.retention.check.interval.ms": 100,
+}
 
 
 class Queue:
@@ -168,7 +173,16 @@ def test_letters_are_not_trusted(queue):
     queue.letters(0, topic=other)
     queue.letters(0, topic=other, copy=b"forged")
     queue.letters(3, group="another")
-    assert queue.redrive(code=13) == {"sent": 2, "duplicate": 1, "other": 3, "gone": 2, "invalid": 2}
+    assert queue.redrive(code=16) == {} and "a trim or shredding" in queue.said
+    assert queue.redrive("--force", code=13) == {"sent": 1, "gone": 1}
+    assert queue.redrive(code=13) == {"gone": 1}
+    assert queue.redrive("--skip", code=13) == {
+        "sent": 1,
+        "duplicate": 1,
+        "other": 3,
+        "gone": 2,
+        "invalid": 2,
+    }
     assert "has no record at offset 1" in queue.said
     assert not read_all(queue.kafka.fetch(queue.name, 4).records)[0].headers
     queue.letters(3, 99, copy=b"forged")
@@ -177,6 +191,51 @@ def test_letters_are_not_trusted(queue):
     assert queue.redrive("--force", "--dry-run") == {"sent": 2, "duplicate": 1}
     assert queue.redrive("--skip") == {"skipped": 3}
     assert (queue.values(4), queue.kafka.values(other)) == ([b"a", b"c"], [b"secret"])
+
+
+def test_a_letter_without_its_headers_stays(queue):
+    queue.kafka.produced(queue.dead, b"no headers")
+    assert queue.redrive(code=16) == queue.redrive("--force", code=16) == {"invalid": 1}
+    assert (queue.redrive("--skip"), queue.redrive()) == ({"invalid": 1}, {})
+
+
+def test_a_tombstone_counts_also_if_it_comes_during_the_run(queue):
+    def write(key, value):
+        assert not queue.kafka.produce(
+            queue.name, bytes(build_batch([Record(0, now_ms(), key, value, [])]))
+        ).error_code
+
+    queue.admin.alter_topic(queue.name, {"cleanup.policy": "compact"})
+    for key, value in (b"stays", None), (b"stays", b"a"), (b"erased", b"b"):
+        write(key, value)
+    queue.letters(1, 2)
+    begun = queue.begin()
+    write(b"erased", None)
+    with pytest.raises(Stuck, match=r"offset 1 .* tombstone"):
+        list(begun.run())
+    assert queue.values(4) == [b"a"]
+    assert (queue.redrive("--force"), queue.values(4)) == ({"sent": 1}, [b"a", b"b"])
+
+
+@pytest.mark.parametrize("erasure", ["", "trim", "trim after the expiry", "new topic"])
+def test_a_copy_is_sent_only_if_retention_alone_has_removed_its_record(queue, erasure):
+    name, kafka = queue.name, queue.kafka
+    assert send_dead_letters(kafka, name, queue.dead) == 0
+    kafka.produced(name, b"job")
+    assert copies(reject_all(kafka, name))
+    if erasure == "trim":
+        queue.run("topic", "trim", name, "--all", "-y")
+    elif erasure == "new topic":
+        queue.admin.delete_topic(name)
+        kafka.produced(kafka.create_topic(name), b"another")
+    queue.admin.alter_topic(name, {"retention.ms": "1"})
+    until(lambda: kafka.list_offset(name, -2).offset == 1)
+    queue.admin.alter_topic(name, removed=["retention.ms"])
+    if erasure == "trim after the expiry":
+        queue.admin.connection.admin().delete_records([place := TopicPartition(name, 0, 1)])[place].result()
+    if erasure:
+        assert queue.redrive(code=16) == {} and "a trim or shredding" in queue.said
+    assert (queue.redrive(*["--force"] * bool(erasure)), queue.values(1)) == ({"sent": 1}, [b"job"])
 
 
 def test_a_run_goes_on_where_the_last_one_stopped(queue, monkeypatch):
@@ -227,7 +286,7 @@ def test_only_committed_records_are_sent(queue):
         list(queue.begin().run())
     assert producer.end(commit=False) == 0
     producer.wait_for("CompleteAbort")
-    assert [each.result for each in queue.begin().run()] == ["gone"]
+    assert queue.redrive(code=13) == {"gone": 1}
 
 
 def test_rights_and_masks(queue, server):

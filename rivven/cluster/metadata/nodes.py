@@ -59,6 +59,9 @@ INTERNAL_REPLICAS_LEVEL = 9
 PAST_READERS_LEVEL = 9
 """From this level on, every node keeps the note of who could read a topic at its deletion."""
 
+TRIM_WATCH_LEVEL = 9
+"""From this level on, every node notes a trim of a topic whose records dead letters have copied."""
+
 LEVELS = (1, 9)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""

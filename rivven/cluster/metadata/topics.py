@@ -131,6 +131,8 @@ class Topic(Struct, frozen=True):
     """Set while the topic is deleted but can be restored. Its `name` is then a `kept_name`."""
     former: tuple[FormerName, ...] = ()
     sizing: Sizing = UNSIZED
+    untrimmed_since_ms: int = 0
+    """No trim has come after this time, so only retention and compaction have removed records. 0: unknown."""
 
     @property
     def known_as(self) -> str:
@@ -182,6 +184,15 @@ class TopicConfigsChanged(Struct, frozen=True):
 
     topic_id: UUID
     configs: Mapping[str, str]
+    untrimmed_since_ms: int | None = None
+    """The topic's new value, if it changes. An older version would refuse a new kind of event."""
+
+
+class WatchTrims(Struct, frozen=True):
+    """Command: set a topic's `untrimmed_since_ms` if it has none, or clear it for a trim. Reply: None."""
+
+    topic_id: UUID
+    trimmed: bool = False
 
 
 class Placed(Struct, frozen=True):
@@ -274,8 +285,14 @@ class Topics:
             TopicConfigsChanged,
             "topic-configs",
             lambda event: event.topic_id.hex,
-            lambda event: {"id": event.topic_id.hex, "configs": dict(event.configs)},
-            lambda document: TopicConfigsChanged(UUID(document["id"]), document["configs"]),
+            lambda event: {
+                "id": event.topic_id.hex,
+                "configs": dict(event.configs),
+                **({} if (since := event.untrimmed_since_ms) is None else {"untrimmed_since_ms": since}),
+            },
+            lambda document: TopicConfigsChanged(
+                UUID(document["id"]), document["configs"], document.get("untrimmed_since_ms")
+            ),
         ),
         EventCodec(
             Placed,
@@ -286,7 +303,7 @@ class Topics:
         ),
     )
     commands: ClassVar[tuple[type, ...]] = (
-        *(CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConfigs),
+        *(CreateTopic, DeleteTopic, CreatePartitions, AlterTopicConfigs, WatchTrims),
         *(RestoreTopic, PurgeTopic),  # `kept_topics` decides these.
     )
 
@@ -354,6 +371,11 @@ class Topics:
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         if isinstance(command, DeleteTopic):
             return _delete_topic(self, command)
+        if isinstance(command, WatchTrims):
+            topic, since = self.by_id.get(command.topic_id), 0 if command.trimmed else now_ms
+            if topic is None or bool(topic.untrimmed_since_ms) == bool(since):
+                return (), None
+            return (TopicConfigsChanged(topic.topic_id, topic.configs, since),), None
         if isinstance(command, CreatePartitions):
             return _create_partitions(self, command, image)
         dynamic = image.of(BrokerConfigs).by_scope
@@ -401,8 +423,10 @@ class Topics:
                 topic = self.by_id[topic_id]
                 self.partition_count += partitions - topic.partitions
                 self._put(replace(topic, partitions=partitions, version=self.version))
-            case TopicConfigsChanged(topic_id, configs):
+            case TopicConfigsChanged(topic_id, configs, since):
                 topic = self.by_id[topic_id]
+                if since is not None:
+                    topic = replace(topic, untrimmed_since_ms=since)
                 self._put(replace(topic, configs=configs or NO_CONFIGS, version=self.version))
             case TopicSized(topic_id, sizing):
                 self._put(replace(self.by_id[topic_id], sizing=sizing, version=version))
@@ -496,7 +520,9 @@ def creation(topic: Topic) -> tuple[Any, ...]:
     created = TopicCreated(topic.name, topic.topic_id, topic.partitions, topic.configs, topic.internal)
     renamed = [TopicRenamed(topic.topic_id, topic.name, topic.former, topic.kept)] if topic.former else []
     sized = [] if topic.sizing == UNSIZED else [TopicSized(topic.topic_id, topic.sizing)]
-    return (created, *renamed, *sized, *_placed(topic, 0))
+    since = topic.untrimmed_since_ms
+    watched = [TopicConfigsChanged(topic.topic_id, topic.configs, since)] if since else []
+    return (created, *renamed, *sized, *watched, *_placed(topic, 0))
 
 
 def _placed(topic: Topic, first: int) -> tuple[Placed, ...]:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from rivven.app.services import Services
 from rivven.audit.requests import CURRENT
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
+from rivven.cluster.metadata.nodes import TRIM_WATCH_LEVEL
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topics import Topic, WatchTrims
 from rivven.errors import ErrorCode, InvalidConfig, RivvenError
 from rivven.features.dead_letters import rights
 from rivven.features.dead_letters.letters import Failed, dead_letters
@@ -44,13 +46,14 @@ class LetterSender:
                 who = access.subject.principal
                 raise InvalidConfig(f"{who} lacks {operation.name.title()} on the topic {local(name)}")
         name = image.translation_for(prefix).local_topic(source.name) if prefix else source.name
-        self._origin = name, index, local(group_id)
+        self._origin, self._now_ms = (name, index, local(group_id)), s.clock.now_ms()
 
     async def send(self, failed: list[Failed]) -> int:
         """Commit letters for the first of these records, and return their number."""
         s, target = self._s, await self._topic()
         data, omitted = b"", ""
         if self._copies and not (omitted := rights.protection(s, self._source, target)):
+            await self._watch_trims()
             data, first_kept = await self._fetch(failed[0][0])
             if s.metadata.image.topics.get(self._source.name) is not self._source:
                 raise RivvenError("the topic has changed during the read", ErrorCode.LEADER_NOT_AVAILABLE)
@@ -67,6 +70,17 @@ class LetterSender:
                     raise
                 failed, omitted = failed[:1], "refused"
         return await self._produce(target, failed, b"", omitted)
+
+    async def _watch_trims(self) -> None:
+        """Lets a redrive tell a copy's expired record from a trimmed one. A mirror cannot tell them apart."""
+        metadata, source = self._s.metadata, self._source
+        nodes, is_mirror = metadata.image.nodes, source.topic_id in metadata.image.mirrors
+        if not (source.untrimmed_since_ms or is_mirror or (nodes.by_id and nodes.level < TRIM_WATCH_LEVEL)):
+            with suppress(RivvenError):  # Without a watch, a redrive only asks for --force.
+                await metadata.submit(WatchTrims(source.topic_id))
+            self._source = metadata.image.topics_by_id.get(source.topic_id, source)
+        # The letters' time precedes the read, so that no watch that begins after a trim covers them.
+        self._now_ms = max(self._s.clock.now_ms(), self._source.untrimmed_since_ms)
 
     async def _topic(self) -> Topic:
         metadata = self._s.metadata
@@ -104,7 +118,7 @@ class LetterSender:
         s, kind, index = self._s, m.ProduceRequest, self._index % target.partitions
         bytes_max = min(BATCH_BYTES, rights.config_of(s, target).max_message_bytes)
         seal_key = b"" if (rules := s.handles.rules_of(target.name)) is None else await rules.seal_key()
-        job = self._origin, failed, data, omitted, bytes_max, s.clock.now_ms(), seal_key
+        job = self._origin, failed, data, omitted, bytes_max, self._now_ms, seal_key
         if len(failed) <= SMALL_RECORDS and is_small(data):
             batch, count = dead_letters(*job)
         else:

@@ -5,26 +5,31 @@ The analyst, who takes all ways that a user can, has every right but `unmask`.
 """
 
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from datetime import datetime
 from threading import Event
 
 import pytest
 from confluent_kafka import KafkaException, Producer, ShareConsumer
 
-from rivven.types import Operation, ResourceType
+from rivven.errors import ErrorCode
+from rivven.records.batch import Record, build_batch
+from rivven.types import Operation, Permission, ResourceType
 from rivven_client.connection import Connection
-from rivven_client.failures import ClientFailed
+from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_client.profile import Profile
+from rivven_client.redrive import Redrive, Stuck
 from rivven_connect.config import SourceEntry, section
 from rivven_connect.postgres import source as postgres_source
 from tests.conformance import sharing
-from tests.conformance.client import Client
+from tests.conformance.client import Client, now_ms
 from tests.conformance.web import web_of
 from tests.connect.postgres import Postgres
 from tests.console.visitor import Visitor
 from tests.features.caches.test_caches import web
-from tests.features.data_rules.ways import SAMPLES, WAYS
+from tests.features.data_rules.ways import GUARDS, ON_READ, SAMPLES, WAYS, WAYS_BACK
 from tests.features.tiered_storage import backups, tiered
 from tests.features.tiered_storage.conftest import seaweed as seaweed
 from tests.features.transforms import guests
@@ -34,7 +39,7 @@ from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
-from tests.shipped.tenants import admin_of, api_of, make_tenant
+from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -43,6 +48,7 @@ CARD = b"4111-1111-1111-1111"
 ORDER = b'{"card":"%s"}' % CARD
 NO_RULE = "no rule"
 KINDS = (NO_RULE, *SAMPLES)
+UNSEEN = ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 LAST = b"the last record"
 TIERED = tiered.TIERED | {"encryption_enabled": "false"}
 
@@ -423,12 +429,18 @@ def objects_in_the_bucket(w):
 def restore(w):
     node = w.backed_up.broker
     w.backed_up.fill(topics := named("restore-{}"))
+    from_the_bucket(node)
+    return w.backed_up.read(topics)
+
+
+def from_the_bucket(node):
     backups.wait_for_backup(node)
     node.stop()
     keyring = backups.lose_disks(node, node.directory / "kept")
-    assert backups.restore(node, "--keyring", keyring).facts["restored"]
+    done = backups.restore(node, "--keyring", keyring)
+    assert done.facts["restored"]
     node.start()
-    return w.backed_up.read(topics)
+    return done
 
 
 def undone_deletion(w):
@@ -443,6 +455,118 @@ def undone_deletion(w):
             except ClientFailed:
                 restored.append(analyst.restore_topic(topic)["topic"])
     return w.home.read(restored)
+
+
+# -- ways back -----------------------------------------------------------------------------------------------
+
+
+class Guarded:
+    """A topic with the card, and a reader whom a guard will keep from it."""
+
+    def __init__(self, place, topic):
+        self.place, self.topic, self.names = place, topic, [topic]
+        self.reader, self.token = place.analyst, None
+        place.create([topic], cleanup_policy="compact,delete" if topic.endswith("tombstone") else "delete")
+        place.create([f"dlq.{topic}"], **sharing.TAKES_LETTERS)
+        self.write(ORDER)
+
+    def write(self, value):
+        with Client(self.place.connection()) as client:
+            batch = build_batch([Record(0, now_ms(), b"order", value, [])])
+            assert client.produce(self.topic, bytes(batch)).error_code == 0
+
+    def guard(self, kind, admin, client):
+        topic = self.topic
+        if kind == "denial":
+            self.reader = client.create_user()
+            admin.grant("analyst", f"user:{self.reader.user}")
+            client.allow(
+                self.reader.user, Operation.READ, ResourceType.TOPIC, topic, permission=Permission.DENY
+            )
+        elif kind == "mask on read":
+            admin.add_data_rules(
+                [{"name": topic, "topics": [topic], "type": "MaskField", "config": SAMPLES[ON_READ]}]
+            )
+        elif kind in ("scope of a token", "revocation"):
+            scope = f"topic:{topic if kind == 'revocation' else f'free-{topic}'}:consume"
+            made = admin.create_token(topic, scope=[scope])
+            self.reader = Account(f"rivven-token:{made['info']['id']}", made["kafka_password"])
+            if kind == "revocation":
+                self.token = made["token"]
+                admin.revoke_token(self.token)
+        elif kind == "tombstone":
+            self.write(None)
+        elif kind == "trim":
+            assert not rivven_as(self.place.broker, None, "topic", "trim", topic, "--all", "-y").returncode
+        elif kind == "shredding":  # The name lives on, and an undo may choose any topic that had it.
+            admin.delete_topic(topic)
+            admin.api.post("/v1/keys/shred", {"topic": topic})
+            self.place.create([topic])
+        else:
+            assert kind == NO_RULE
+
+    def is_read(self):
+        """Whether the reader gets the card as its key's present value, under any name of the topic."""
+        if self.token:
+            try:
+                api_of(self.place.broker, token=self.token).get("/v1/whoami")
+            except NotAllowed:
+                return False
+        with Client(self.place.connection(self.reader)) as client:
+            return any(
+                CARD in (value or b"") for name in self.names for value in all_values(client, name)[-1:]
+            )
+
+
+def all_values(client, topic):
+    """Nothing if the topic is missing or refused. After a restore, a first fetch may have to be repeated."""
+    if (earliest := client.list_offset(topic, -2)).error_code in UNSEEN:
+        return []
+
+    def fetched():
+        entry = client.fetch(topic, earliest.offset, max_wait_ms=100)
+        return (
+            entry.error_code in UNSEEN or entry.records or entry.high_watermark == earliest.offset
+        ) and entry
+
+    return [] if until(fetched).error_code else client.values(topic, earliest.offset)
+
+
+def undo(place, guarded, *, renaming=False):
+    with place.admin() as admin:
+        for each in guarded:
+            admin.delete_topic(each.topic)
+            each.names.append(f"free-{each.topic}")
+        kept = [
+            (each, one) for each in guarded for one in admin.deleted_topics() if one["topic"] == each.topic
+        ]
+    with admin_of(place.broker, place.analyst) as analyst:
+        for each, one in kept:
+            with suppress(
+                ClientFailed
+            ):  # A refusal exposes nothing. The topic without a guard must come back.
+                analyst.restore_topic(
+                    each.topic, new_name=each.names[1] if renaming else None, topic_id=one["id"]
+                )
+
+
+def undo_under_another_name(place, guarded):
+    undo(place, guarded, renaming=True)
+
+
+def restore_from_the_bucket(place, _guarded):
+    guarded_s, said = now_ms() // 1000, from_the_bucket(place.broker).stderr
+    [moment] = re.findall(r"revocations, denials, masks and erasures after (\S+) may not be in force", said)
+    assert datetime.fromisoformat(moment).timestamp() >= guarded_s
+
+
+def redrive(place, guarded):
+    """An administrator, who lifts masks, sends the letters back."""
+    with place.admin() as admin, Client(place.connection()) as client:
+        for topic in (each.topic for each in guarded):
+            with suppress(Stuck):
+                list(Redrive(admin.connection, topic, topic, f"dlq.{topic}").run())
+        assert client.values(guarded[0].topic) == [ORDER, ORDER]
 
 
 # -- the matrix ----------------------------------------------------------------------------------------------
@@ -471,3 +595,18 @@ def test_each_rule_holds_or_the_operator_is_told(world, way):
     assert {kind for kind in KINDS if CARD in found[kind]} == {NO_RULE, *limits}
     told = "\n".join(text for place in world.places.values() for text in place.told)
     assert all(words in told for words in limits.values()), told
+
+
+@pytest.mark.parametrize("way", WAYS_BACK)
+def test_after_a_way_back_nobody_reads_more_and_nothing_erased_is_back(world, way):
+    place = world.backed_up
+    guarded = {kind: Guarded(place, f"back {way} {kind}".replace(" ", "-")) for kind in (NO_RULE, *GUARDS)}
+    if way == "redrive":
+        topics = [each.topic for each in guarded.values()]
+        place.reject(topics, [f"dlq.{topic}" for topic in topics])
+    with place.admin() as admin, Client(place.connection()) as client:
+        for kind, each in guarded.items():
+            each.guard(kind, admin, client)
+    assert [kind for kind, each in guarded.items() if each.is_read()] == [NO_RULE]
+    globals()[way.replace(" ", "_")](place, list(guarded.values()))
+    assert [kind for kind, each in guarded.items() if each.is_read()] == [NO_RULE]

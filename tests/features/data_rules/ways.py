@@ -1,7 +1,7 @@
 """Every way by which records enter or leave a topic, and every kind of rule.
 
 `test_ways.py` drives each way under each kind. `tests/architecture/test_ways_of_records.py` holds this table
-against the code and the manual.
+against the code and the manual. On a second axis, `test_ways.py` takes each way back under each guard.
 """
 
 from typing import Literal, NamedTuple, get_args, get_origin
@@ -78,6 +78,12 @@ WAYS = {
     "restore": Way("rivven.features.tiered_storage.backup.logs"),
     "undone deletion": Way("POST /v1/deleted-topics/{topic}/restore"),
 }
+
+WAYS_BACK = ("undo", "undo under another name", "restore from the bucket", "redrive")
+"""What brings records back. Afterwards, each of the `GUARDS` must hold as it did before."""
+
+GUARDS = ("denial", "mask on read", "scope of a token", "revocation", "tombstone", "trim", "shredding")
+"""What keeps a reader from a record that is stored already, or erases it."""
 
 NO_WAYS = {
     "All ways of clients pass through it.": "rivven.api.topic_handle",
