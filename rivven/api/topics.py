@@ -27,7 +27,7 @@ from rivven.cluster.metadata.refusals import (
 )
 from rivven.cluster.metadata.service import NULL_UUID, MetadataService
 from rivven.cluster.metadata.topic_settings import PROTECTION, UNPROTECTED, WHILE_READ
-from rivven.cluster.metadata.topics import Topic, WatchTrims
+from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import TimeSlice, this_turn
@@ -424,17 +424,12 @@ class TopicHandlers:
             offset = partition.high_watermark
         if not 0 <= offset <= partition.high_watermark:
             raise RivvenError("the offset is not in the log", ErrorCode.OFFSET_OUT_OF_RANGE)
-        await self._note_trim(partition)  # Also if retention was first: dead letters may have copies.
+        await self._metadata.note_trim(partition.topic_id)  # Also if retention was first: letters are copies.
         if offset <= partition.log_start_offset:
             return partition.log_start_offset
         start = await partition.delete_records(offset)
-        await self._note_trim(partition)  # A letter may have begun a watch meanwhile.
+        await self._metadata.note_trim(partition.topic_id)  # A letter may have begun a watch meanwhile.
         return start
-
-    async def _note_trim(self, partition: Partition) -> None:
-        topic = self._metadata.image.topics_by_id.get(partition.topic_id)
-        if topic is not None and topic.untrimmed_since_ms:
-            await self._metadata.submit(WatchTrims(topic.topic_id, trimmed=True))
 
 
 async def wait_for_partitions(replicas: Replicas, topic: Topic) -> None:

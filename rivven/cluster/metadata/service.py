@@ -29,7 +29,7 @@ from rivven.cluster.metadata.tenants.realms import InRealm
 from rivven.cluster.metadata.tokens import IssueToken
 from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
 from rivven.cluster.metadata.topic_settings import running_config
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topics import Topic, WatchTrims
 from rivven.config.settings import SettingValue
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.tasks import Tasks
@@ -208,6 +208,12 @@ class MetadataService:
     async def create_default_topic(self, name: str) -> Topic:
         """Auto-creates a topic with the broker's defaults, or returns the existing one."""
         return await self._create_or_take(CreateTopic(name, self.new_topic_id(), DEFAULT))
+
+    async def note_trim(self, topic_id: uuid.UUID) -> None:
+        """Ends the topic's `untrimmed_since_ms`, if it has one. Raises RivvenError."""
+        topic = self.image.topics_by_id.get(topic_id)
+        if topic is not None and topic.untrimmed_since_ms:
+            await self.submit(WatchTrims(topic_id, trimmed=True))
 
     async def _create_or_take(self, command: CreateTopic) -> Topic:
         try:
