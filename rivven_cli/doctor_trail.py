@@ -1,4 +1,4 @@
-"""The check of `rivven doctor` for live tokens in audit trails, which versions up to 86ef8d14 wrote there."""
+"""The check of `rivven doctor` for live tokens in audit trails, which versions up to 0.4.0 wrote there."""
 
 from __future__ import annotations
 

@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from rivven import __version__
 from rivven.core.failures import ExitCode, StartFailed
 from rivven_keys.extras import installer
 
+ENGINE_VERSION = "0.1.0"
+"""The version in native/pyproject.toml."""
 _PACKAGE = Path(__file__).parents[1]
 _CARRIED_SOURCE = "engine-source.zip"
 """The folder native/, which tools/native.py packs into every wheel."""
@@ -47,7 +48,7 @@ def engine_source(package: Path, origin: dict[str, Any]) -> str:
         installed = Path(unquote(url.path))
         folders.append(installed)
         system = {"darwin": "macosx"}.get(sys.platform, sys.platform)
-        beside = installed.parent.glob(f"rivven_raft-{__version__}-*{system}*_{platform.machine()}.whl")
+        beside = installed.parent.glob(f"rivven_raft-{ENGINE_VERSION}-*{system}*_{platform.machine()}.whl")
         if "archive_info" in origin and (wheel := min(beside, default=None)):
             return str(wheel)
     for each in folders:

@@ -1,0 +1,33 @@
+"""The files that name a version agree with each other."""
+
+import re
+import tomllib
+
+import yaml
+
+from rivven import __version__
+from rivven.app.engine import ENGINE_VERSION
+from tests.architecture.source import ROOT
+from tests.shipped.earlier import RELEASED
+
+
+def version_of(folder):
+    return tomllib.loads((ROOT / folder / "pyproject.toml").read_text())["project"]["version"]
+
+
+def test_the_packages_and_the_chart_have_one_version():
+    chart = yaml.safe_load((ROOT / "k8s/chart/Chart.yaml").read_text())
+    assert {version_of("."), version_of("client"), chart["version"], chart["appVersion"]} == {__version__}
+
+
+def test_the_broker_looks_for_the_wheel_that_native_builds():
+    assert version_of("native") == ENGINE_VERSION
+
+
+def test_each_release_of_the_changelog_has_its_commit():
+    newest, *earlier = re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())
+    page = (ROOT / "docs/operate/upgrade.md").read_text()
+    commits = dict(re.findall(r"(?m)^\| (\d+\.\d+\.\d+) \| ([0-9a-f]{8}) \|$", page))
+    assert newest == __version__
+    assert set(earlier) <= commits.keys()
+    assert RELEASED in commits.values()
