@@ -103,7 +103,7 @@ SERIES = [
     ("cluster/test_wandering_clock.py", f"{CLUSTER} {GROUPS} log core/agreed_clock", 1, 10),
     ("cluster/test_kill_transactions.py", f"{CLUSTER} transactions", 2, 50),
     ("cluster/test_kill_workers.py", f"{GROUPS} api/share rivven_client/", 1, 20),
-    ("interop/test_client_model.py", "rivven_client/ client/", 4, 100),
+    ("client/test_model.py", "rivven_client/ client/", 4, 100),
     ("fuzz/test_fuzz_admin_api.py", "http app/routes", 1, 15),
     ("fuzz/test_fuzz_protocol.py", "protocol", 1, 15),
     ("fuzz/test_fuzz_rules.py", "rules", 1, 15),
@@ -128,6 +128,8 @@ LONG = [
 # For each folder under tests/: the source that it is about, and into how many jobs the tests of `make test`
 # and those of `make slow` are divided. A folder that is not named has one job of each kind.
 FOLDERS = {
+    "cli": ("rivven_cli/ rivven_client/ http", 2, 3),
+    "client": ("rivven_client/ examples/ testing api groups", 2, 3),
     "cluster": (CLUSTER, 5, 8),
     "conformance": (f"api app audit http rights {CONNECTIONS} {KEYS} {GROUPS} transactions", 12, 6),
     "console": ("http app/routes", 1, 1),
@@ -142,7 +144,7 @@ FOLDERS = {
     "features/tenants": ("features/tenants", 1, 1),
     "features/tiered_storage": ("features/tiered_storage remote", 1, 1),
     "features/transforms": ("features/transforms rivven_connect/", 1, 1),
-    "interop": (f"api groups rivven_cli/ rivven_client/ {CONNECTIONS}", 8, 10),
+    "interop": (f"api groups rivven_cli/ rivven_client/ {CONNECTIONS}", 5, 5),
     "properties": ("protocol records rights audit", 1, 1),
     "simulation": (f"{LOG} {GROUPS} {CLUSTER}", 5, 2),
     "unit": ("", 8, 1),

@@ -4,6 +4,7 @@ from rivven.errors import ErrorCode as E
 from rivven.groups.streams.topology import StreamsStatus
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
+from tests.cli.test_dry_run import Cli
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.in_a_namespace import for_the_admin_api
 from tests.conformance.member import Member, described, listed
@@ -11,7 +12,6 @@ from tests.conformance.sharing import configure
 from tests.conformance.streaming import Beat, Thread, converge, internal, joining, part
 from tests.conformance.test_consumer_groups import classic_join
 from tests.conformance.transactional import Transactional, settled, worst
-from tests.interop.test_cli_dry_run import Cli
 from tests.shipped.trail import events
 from tests.shipped.waiting import until
 

@@ -1,4 +1,4 @@
-"""One profile in the words of every client; what they make of it tests/interop/test_testing.py tries."""
+"""One profile in the words of every client; what they make of it tests/client/test_testing.py tries."""
 
 from __future__ import annotations
 

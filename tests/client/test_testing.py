@@ -240,7 +240,7 @@ def test_an_interrupted_test_still_has_its_broker() -> None:
 
 def test_nothing_is_left_in_this_process() -> None:
     """In a process of its own, since a client that another test has left may start a thread at any time."""
-    program = "from tests.interop.test_testing import leave_nothing; leave_nothing()"
+    program = "from tests.client.test_testing import leave_nothing; leave_nothing()"
     done = subprocess.run(
         [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
     )
