@@ -66,9 +66,8 @@ nav:
   - Operate:
       - operate/operations.md
       - operate/upgrade.md
-      - cluster.md
-      - operate/cluster-maintenance.md
-      - operate/cluster-recovery.md
+      - operate/cluster.md
+      - operate/cluster-runbooks.md
       - operate/clocks.md
       - operate/kubernetes.md
       - operate/kustomize.md
@@ -108,10 +107,7 @@ nav:
       - secure/quotas.md
       - Encryption:
           - secure/encryption.md
-          - secure/kms.md
-          - secure/gcp-kms.md
-          - secure/vault.md
-          - secure/hsm.md
+          - secure/key-providers.md
           - secure/encrypted-cluster.md
           - secure/encryption-runbooks.md
           - secure/payloads.md
@@ -131,7 +127,7 @@ nav:
       - reference/admin-api.md
       - reference/registry.md
       - reference/metrics.md
-      - limits.md
+      - reference/limits.md
       - reference/alerts.md
       - reference/debug.md
       - reference/cluster.md
@@ -151,8 +147,8 @@ nav:
       - reference/python-client.md
   - Internals:
       - DESIGN.md
-      - formats.md
-      - soak.md
+      - internals/formats.md
+      - internals/soak.md
       - Decisions:
           - adr/0001-dependencies.md
           - adr/0002-own-codec.md

@@ -25,7 +25,7 @@ def generated() -> dict[str, str]:
     return {
         "config/rivven.yaml": default_file(),
         "docs/reference/configuration.md": configuration_page(),
-        "docs/limits.md": limits_page(),
+        "docs/reference/limits.md": limits_page(),
         "docs/reference/metrics.md": metrics_page(),
         "k8s/chart/values.schema.json": with_config(
             (ROOT / "k8s/chart/values.schema.json").read_text("utf-8")

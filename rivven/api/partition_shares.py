@@ -94,7 +94,7 @@ class PartitionShares:
                 granted = wanted
                 refusals.append(None)
             else:
-                reason = "this user has its share of all partitions (docs/limits.md)"
+                reason = "this user has its share of all partitions (docs/reference/limits.md)"
                 refusals.append(RivvenError(reason, ErrorCode.POLICY_VIOLATION))
             if turn.over():
                 await turn.next()

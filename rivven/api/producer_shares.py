@@ -58,7 +58,9 @@ class ProducerShares:
             self._recount(clock, full=who)
             self._cleared_ms[who] = steady_ms
         if not self._shares.fits(who, 1, ENTRIES_MAX):
-            raise RivvenError("this user has too many producers (docs/limits.md)", ErrorCode.POLICY_VIOLATION)
+            raise RivvenError(
+                "this user has too many producers (docs/reference/limits.md)", ErrorCode.POLICY_VIOLATION
+            )
 
     def _recount(self, clock: Clock, full: Hashable = None) -> None:
         """Credit back the entries that expired or were deleted. First evict the idle producers of `full`.

@@ -186,7 +186,7 @@ class Storage:
         if self.is_member:
             raise StartFailed(
                 f"{directory.path} belongs to a node of a cluster, and cannot be used or changed alone",
-                "start it with its section `cluster`; for lost nodes, see docs/operate/cluster-recovery.md",
+                "start it with its section `cluster`; for lost nodes, see docs/operate/cluster-runbooks.md",
                 ExitCode.CLUSTER,
             )
         path = f"{directory.path}/{METADATA_JOURNAL}"

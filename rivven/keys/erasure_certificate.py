@@ -2,7 +2,7 @@
 
 A certificate is one JSON object; its signature is Ed25519 over the canonical form of the object without the
 field ``signature``: keys sorted, no white space, ASCII with escapes (``jq -acSj 'del(.signature)'``). See
-docs/formats.md. It states its own limits, because its readers did not witness the erasure.
+docs/internals/formats.md. It states its own limits, because its readers did not witness the erasure.
 """
 
 from __future__ import annotations

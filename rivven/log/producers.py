@@ -233,7 +233,7 @@ class Producers:
         return len(gone)
 
     def encode(self) -> bytes:
-        """The payload of a snapshot file, as docs/formats.md describes it."""
+        """The payload of a snapshot file, as docs/internals/formats.md describes it."""
         out = bytearray(self.transactions.encode() if self.transactions else b"")
         for producer_id, entry in self._entries.items():
             if entry.timestamp != entry.active_ms:

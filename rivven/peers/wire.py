@@ -23,7 +23,7 @@ HEADER: Final = struct.Struct(">IBHQ")
 """The size of the body, the kind of the frame, a code, and the id of a call."""
 
 LOGIN, ALIVE, REQUEST, ANSWER, FAILED, UNSERVED, RETIRE = range(7)
-"""The kinds of frames. docs/formats.md describes them."""
+"""The kinds of frames. docs/internals/formats.md describes them."""
 
 LOGIN_FRAME_BYTES_MAX: Final = 64 << 10
 GREET_FRAME_BYTES_MAX: Final = 1 << 20

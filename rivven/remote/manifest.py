@@ -1,7 +1,7 @@
 """The format of a partition's manifest in the bucket: a mutable head and immutable pages. No I/O.
 
 A piece exists only while the manifest lists it. The head holds each page's SHA-256, and a piece's entry holds
-its footer's, so a trusted head verifies every byte. docs/formats.md has the layout.
+its footer's, so a trusted head verifies every byte. docs/internals/formats.md has the layout.
 
 A head lists at most 128 pieces, because leaders keep their heads in memory. A page that loses a piece is
 rewritten. The head has the time of the last sweep, so sweeps stay daily however often the leader changes.

@@ -24,7 +24,7 @@ GUIDE_WORDS_MAX = 1_600
 def guides() -> list[Path]:
     folders = [list((DOCS / name).glob("*.md")) for name in ("start", "use", "operate", "secure")]
     assert all(folders)
-    return [DOCS / "cluster.md", *(page for folder in folders for page in folder)]
+    return [page for folder in folders for page in folder]
 
 
 def pages() -> list[Path]:
@@ -120,7 +120,7 @@ def test_guides_are_short() -> None:
         ("the [unit](../../deploy/rivven.service)", "the unit (`deploy/rivven.service`)"),
         ("[RESULTS.md](../../benches/RESULTS.md#method)", "`benches/RESULTS.md`"),
         ("[decisions](../adr/)", "[decisions](../adr/0001-dependencies.md)"),
-        ("[levels](../cluster.md#upgrade)", "[levels](../cluster.md#upgrade)"),
+        ("[levels](../operate/cluster.md#upgrade)", "[levels](../operate/cluster.md#upgrade)"),
         ("[left to the strict build](../../gone.md)", "[left to the strict build](../../gone.md)"),
     ],
 )

@@ -26,7 +26,6 @@ GUIDES = (
     "docs/use/*.md",
     "docs/operate/*.md",
     "docs/reference/*.md",
-    "docs/cluster.md",
 )
 SENTENCE_WORDS_MAX = 35
 

@@ -289,7 +289,7 @@ def type_with_tenants(typist: Typist) -> None:
 def test_every_documented_command_is_run_here() -> None:
     run = {command_of(line) for line, _ in LINES + STOPPED} | STARTING | IN_OTHER_STATES
     run |= {command_of(line) for _, line, _ in WITH_TENANTS}
-    guides = "".join(page.read_text() for page in (DOCS / "cluster.md", *DOCS.glob("operate/cluster-*.md")))
+    guides = "".join(page.read_text() for page in DOCS.glob("operate/cluster*.md"))
     runbooks = "".join(re.findall(r"```sh\n(.*?)```", guides, re.DOTALL))
     run |= set(re.findall(r"rivven (cluster \w+)", runbooks))  # tests/cluster types those.
     run |= {"cluster restore", "remote status", "remote verify"}  # tests/features/tiered_storage types those.

@@ -26,8 +26,7 @@ from tests.shipped.ports import free_port
 
 GUIDES = {
     heading: page
-    for page in (Path(__file__).parents[2] / "docs").rglob("cluster*.md")
-    if page.parent.name != "reference"
+    for page in (Path(__file__).parents[2] / "docs").glob("operate/cluster*.md")
     for heading in re.findall("^## (.+)", page.read_text(), re.MULTILINE)
 }
 """The guide that has each heading."""

@@ -1,4 +1,4 @@
-"""The runbooks of docs/cluster.md and docs/operate/cluster-*.md, typed as the pages have them."""
+"""The runbooks of docs/operate/cluster*.md, typed as the pages have them."""
 
 from __future__ import annotations
 

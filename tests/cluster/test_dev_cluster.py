@@ -1,4 +1,4 @@
-"""`rivven cluster dev`, as docs/cluster.md shows it."""
+"""`rivven cluster dev`, as docs/operate/cluster.md shows it."""
 
 from __future__ import annotations
 

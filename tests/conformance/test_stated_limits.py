@@ -1,4 +1,4 @@
-"""Just past the limits of docs/limits.md the shipped broker refuses as the page says, and goes on serving.
+"""Just past the limits of docs/reference/limits.md the broker refuses as the page says, and serves on.
 
 Limits that take many requests to reach are tested beside the code that holds them.
 """

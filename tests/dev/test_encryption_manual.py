@@ -18,7 +18,7 @@ pytestmark = pytest.mark.nightly
 
 DOCS = Path(__file__).parents[2] / "docs"
 GUIDE, RUNBOOKS = DOCS / "secure/encryption.md", DOCS / "secure/encryption-runbooks.md"
-UNTYPED = ("secure/kms.md", "secure/vault.md", "secure/encrypted-cluster.md", "reference/encryption.md")
+UNTYPED = ("secure/key-providers.md", "secure/encrypted-cluster.md", "reference/encryption.md")
 TLS_FIRST = "Runbook: the first authority and certificates"
 FIRST, ROTATE, LOSE, RESTORE, SHRED = (
     "Turn it on",

@@ -1,4 +1,4 @@
-"""docs/formats.md says what is on disk: a real data directory is read with the page and `struct` alone."""
+"""docs/internals/formats.md says what is on disk: the page and `struct` alone read a real data directory."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from rivven.records.batch import crc_matches, parse_header, read_records
 from tests.golden.storage.test_sealed_segment import open_by_the_page
 from tests.shipped.dev import DevBroker
 
-PAGE = (Path(__file__).parents[2] / "docs" / "formats.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "internals/formats.md").read_text()
 RECORDS = 2000
 FRAMED = struct.Struct(">4sHHI")
 

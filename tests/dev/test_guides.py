@@ -76,7 +76,7 @@ def test_the_defaults_of_topics_are_those_of_the_reference():
 
 
 def test_the_table_has_every_cluster_level():
-    levels = re.findall(r"^\| (\d+) \|", (DOCS / "cluster.md").read_text(), re.MULTILINE)
+    levels = re.findall(r"^\| (\d+) \|", (DOCS / "operate/cluster.md").read_text(), re.MULTILINE)
     assert set(map(int, levels)) == set(range(LEVELS[0], LEVELS[1] + 1))
 
 

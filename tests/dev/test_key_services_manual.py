@@ -1,4 +1,4 @@
-"""The guides for KMS and Vault: policies that are enough and no more, settings that load.
+"""The guide to key providers: policies that are enough and no more, settings that load.
 
 The commands and policies for Vault are typed into every OpenBao server of tests/interop.
 """
@@ -19,9 +19,8 @@ from tests.conformance.key_providers import CONTEXT, PLAIN
 from tests.dev.runbook import blocks
 from tests.shipped.kms import REGION, ScriptedKms, environment
 
-SECURE = Path(__file__).parents[2] / "docs" / "secure"
-KMS, VAULT = SECURE / "kms.md", SECURE / "vault.md"
-HEADING = "Set it up"
+PAGE = Path(__file__).parents[2] / "docs" / "secure/key-providers.md"
+KMS, VAULT = "AWS KMS", "Vault or OpenBao"
 
 
 def actions(policy: str) -> set[str]:
@@ -42,7 +41,7 @@ def kms(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedKms]:
 
 
 def test_the_kms_policies_are_what_is_used(kms: ScriptedKms) -> None:
-    broker, operator = (actions(text) for _, text in blocks(KMS, HEADING) if text.startswith("{"))
+    broker, operator = (actions(text) for _, text in blocks(PAGE, KMS) if text.startswith("{"))
     section = {"key_id": kms.ALIAS, "region": REGION, "endpoint_url": kms.url}
     provider = KmsProvider(KmsConfig.model_validate(section))
     first = provider.current_id("")
@@ -55,11 +54,9 @@ def test_the_kms_policies_are_what_is_used(kms: ScriptedKms) -> None:
     provider.close()
 
 
-@pytest.mark.parametrize(
-    "page", [KMS, VAULT, SECURE / "gcp-kms.md", SECURE / "hsm.md"], ids=lambda page: page.stem
-)
-def test_the_settings_load(page: Path, tmp_path: Path) -> None:
-    [settings] = [text for _, text in blocks(page, HEADING) if text.startswith("storage:")]
+@pytest.mark.parametrize("heading", [KMS, VAULT, "Google Cloud KMS", "An HSM"])
+def test_the_settings_load(heading: str, tmp_path: Path) -> None:
+    [settings] = [text for _, text in blocks(PAGE, heading) if text.startswith("storage:")]
     listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "plaintext"}
     document = yaml.safe_load(settings) | {"data_dir": str(tmp_path / "data"), "listeners": [listener]}
     config = Config.model_validate(document | {"insecure": True})
@@ -69,5 +66,5 @@ def test_the_settings_load(page: Path, tmp_path: Path) -> None:
 
 
 def test_the_vault_commands_are_those_the_interop_servers_are_made_with() -> None:
-    kinds = [text.split()[0] for _, text in blocks(VAULT, HEADING)]
+    kinds = [text.split()[0] for _, text in blocks(PAGE, VAULT)]
     assert kinds == ["bao", "path", "path", "storage:"]

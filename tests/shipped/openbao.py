@@ -1,7 +1,7 @@
 """A real OpenBao server: the `bao` program of the development environment, in memory, on a free port.
 
 Driver. It holds a transit engine with the key `rivven`, AppRole, Kubernetes logins checked by a scripted
-review server, and policies as docs/secure/vault.md gives them. Development mode: unsealed,
+review server, and policies as docs/secure/key-providers.md gives them. Development mode: unsealed,
 nothing on disk.
 """
 
@@ -26,8 +26,8 @@ from tests.shipped.waiting import until_served
 
 ROOT_TOKEN = "root-token-of-a-test"
 KEY = "rivven"
-MANUAL = Path(__file__).parents[2] / "docs" / "secure/vault.md"
-HEADING = "Set it up"
+MANUAL = Path(__file__).parents[2] / "docs" / "secure/key-providers.md"
+HEADING = "Vault or OpenBao"
 START_SECONDS_MAX = 60.0  # one or two seconds alone; CI machines are shared
 
 

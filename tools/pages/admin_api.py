@@ -54,7 +54,7 @@ where it cannot be (503).
 - Lists take `?limit=` (100 by default) and `?after=`, the `next` of the page before; `next` is null
   at the end.
 - Names in paths are percent-encoded, also `/` as `%2F`.
-- [Limits](../limits.md) has the bounds of requests and connections. Where connections are
+- [Limits](limits.md) has the bounds of requests and connections. Where connections are
   at their bound, a new one pushes out the oldest that has not logged in.
 - A request that two programs could read differently ends the connection: a length beside chunks, two lengths,
   two hosts.

@@ -1573,7 +1573,7 @@ def value_of(limit: Limit | Pool) -> Any:
 
 
 def limits_page() -> str:
-    """docs/limits.md."""
+    """docs/reference/limits.md."""
     rows = [
         f"| {area} | {_cells(limit)} | {limit.refusal} |"
         for area, limits in LIMITS.items()

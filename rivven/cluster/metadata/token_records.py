@@ -1,6 +1,7 @@
 """API tokens as values, their events, and the bytes of those events in the journal.
 
-Pure. A token's secret is never here: only a keyed hash of it and SCRAM verifiers. See docs/formats.md.
+Pure. A token's secret is never here: only a keyed hash of it and SCRAM verifiers.
+See docs/internals/formats.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Key files that earlier versions wrote: this version opens them, and so does docs/formats.md as written.
+"""Key files of earlier versions: this version opens them, and so does docs/internals/formats.md as written.
 
 The files never change. A new format gets files of its own beside them.
 """

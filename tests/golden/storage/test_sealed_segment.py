@@ -1,6 +1,6 @@
 """Segments that an earlier commit wrote in format 1, with known keys: every later version opens them.
 
-`open_by_the_page` knows what docs/formats.md says and nothing of the code.
+`open_by_the_page` knows what docs/internals/formats.md says and nothing of the code.
 """
 
 from __future__ import annotations

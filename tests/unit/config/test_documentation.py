@@ -33,7 +33,12 @@ def generated_files() -> dict[str, str]:
 
 @pytest.mark.parametrize(
     "name",
-    ["config/rivven.yaml", "docs/reference/configuration.md", "docs/limits.md", "docs/reference/metrics.md"],
+    [
+        "config/rivven.yaml",
+        "docs/reference/configuration.md",
+        "docs/reference/limits.md",
+        "docs/reference/metrics.md",
+    ],
 )
 def test_generated_files_are_up_to_date(name: str) -> None:
     wanted = generated_files()[name]

@@ -76,7 +76,7 @@ def test_it_is_pending_until_the_provider_has_destroyed_the_last_key() -> None:
 
 
 def test_the_page_of_formats_names_every_field() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "formats.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "internals/formats.md").read_text()
     section = page.partition("## Erasure certificates")[2].partition("\n## ")[0]
     fields = json.loads(a_certificate())
     names = {str(name) for path in changes(fields) for name in path if not isinstance(name, int)}

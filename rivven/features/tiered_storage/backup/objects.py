@@ -1,4 +1,4 @@
-"""The format of the objects under `backup/<generation>/`, which docs/formats.md describes.
+"""The format of the objects under `backup/<generation>/`, which docs/internals/formats.md describes.
 
 Each object begins with a plaintext JSON line, the label, which shows the backup's age and the KEKs it needs.
 The rest is encrypted, with the label as associated data.
