@@ -90,7 +90,6 @@ class Size(click.IntRange):
         return size
 
 
-Moment = Instant
 DURATION_MS = Time("ms", whole=True, bare=False)
 DURATION_DAYS = Time("d", 0, 99_999, bare=False)
 

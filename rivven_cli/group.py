@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from rivven_cli.amounts import Moment, plain_settings, say_moment
+from rivven_cli.amounts import Instant, plain_settings, say_moment
 from rivven_cli.completing import groups
 from rivven_cli.completing import topics as topics_known
 from rivven_cli.every_node import EveryNode
@@ -187,7 +187,7 @@ def _warn_if_unusable(session: CliSession, topic: str) -> None:
 @click.option("--to-offset", type=click.IntRange(0), metavar="OFFSET")
 @click.option(
     "--to-time",
-    type=Moment(),
+    type=Instant(),
     help="To a time: 15m (ago), or 2026-01-31T12:00, in UTC unless a zone follows.",
 )
 @click.option("--shift-by", type=int, metavar="N", help="Forwards, or with a negative number backwards.")

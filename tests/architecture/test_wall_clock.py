@@ -1,6 +1,6 @@
 """The places of the broker that may decide something by the wall clock. Merely dating needs no entry.
 
-A duration belongs on `monotonic`, and what is destroyed by age on `expiry_ms`: see `rivven/clock.py`.
+A duration belongs on `monotonic`, and what is destroyed by age on `expiry_ms`: see `rivven_keys/clock.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.architecture.source import Module, select
 READ_THE_MACHINE = {
     "is the clock": "core.agreed_clock",
     "report the machine's clock, or warn of it": """
-        app.clock_watch app.host_checks app.serve cluster.membership.heartbeats peers.login""",
+        app.clock_watch app.host_checks app.serve cluster.membership.heartbeats""",
     "run without a broker, and delete nothing by age": """
         app.cluster_setup app.dev_cluster app.metadata app.password_reset app.processes.supervisor
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory testing.*""",
