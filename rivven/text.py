@@ -10,6 +10,7 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
+import zlib
 from collections.abc import Callable, Iterable
 from functools import cache
 from itertools import pairwise
@@ -35,6 +36,8 @@ HIDDEN: Final = "[hidden]"
 API_TOKEN: Final = r"(?i:(rvn_[0-9a-z]{16})([0-9a-z]+))"  # noqa: S105 - a pattern
 """An API token or its beginning. The first group ends with the token's id, which is no secret."""
 INVITATION: Final = r"rvi_(?=[\w-]{0,42}[A-Z])[\w-]{16,43}"
+CONSOLE_PREFIX: Final = "rvc_"
+"""Begins the console's cookies and CSRF tokens, only so that they can be recognised."""
 JWT: Final = r"eyJ(?<![\w-]eyJ)[\w-]{8,}\.[\w.-]+"
 """Where a word runs into the header, this matches from the claims on, and so includes the signature."""
 BASE64_SECRET: Final = r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]="  # noqa: S105 - a pattern
@@ -45,14 +48,16 @@ _GENERATED: Final = r"(?=.{0,46}[A-Z])(?:[A-HJ-NP-Za-km-z2-9]{11}-){3}[A-HJ-NP-Z
 _TOKENS: Final = (
     ("rvn_", API_TOKEN, rf"\1{HIDDEN}"),
     ("rvi_", INVITATION, f"rvi_{HIDDEN}"),
+    (CONSOLE_PREFIX, rf"{CONSOLE_PREFIX}[0-9a-f]{{16,64}}", CONSOLE_PREFIX + HIDDEN),
     ("eyj", JWT, HIDDEN),
+    ("=", BASE64_SECRET, HIDDEN),
+    ("-", _GENERATED, HIDDEN),
 )
+"""The secrets that are one word, and so can be hidden within a document."""
 _SECRETS: Final = (
     *_TOKENS,
     ("private key-", r"(PRIVATE KEY-----)(?:[A-Za-z0-9+/=\s]|\\n){16,}", rf"\1{HIDDEN}"),
     ("basic ", r"(?i:(basic ))[A-Za-z0-9+/]{16,}={0,2}", rf"\1{HIDDEN}"),
-    ("=", BASE64_SECRET, HIDDEN),
-    ("-", _GENERATED, HIDDEN),
     ("password=", r"(?i:(password=))(?:\"[^\"]+\"|'[^']+'|[^\s,;)}\]]+\]?)", rf"\1{HIDDEN}"),
     ("://", r"(://[^\s/:@]{0,256}:)[^\s/]{1,1024}@", rf"\1{HIDDEN}@"),
 )
@@ -82,6 +87,14 @@ def hide_tokens(document: bytes) -> bytes:
         if mark.encode() in lower:
             document = re.sub(pattern.encode(), replacement.encode(), document)
     return document
+
+
+def label_text(name: str) -> str:
+    """A name as a metric's label. One that hides a secret gets a checksum, so that it stays unique."""
+    shown = hide_secrets(name)
+    if shown == name:
+        return visible(name)
+    return f"{visible(shown)}#{zlib.crc32(name.encode(errors='surrogatepass')):08x}"
 
 
 def id_in(text: str) -> str:

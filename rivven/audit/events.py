@@ -213,6 +213,8 @@ def timestamp(at_ms: int) -> str:
 
 def encode(event: AuditEvent, at_ms: int, sequence: int, previous: str) -> bytes:
     """The event's line without a signature and without the newline, at most LINE_BYTES_MAX bytes of ASCII."""
+    # A secret in the place of a tenant's name may have been split at a slash of its own.
+    tenant, _, namespace = _clean(f"{event.tenant}/{event.namespace}").partition("/")
     fields: dict[str, Fact | Mapping[str, Fact]] = {
         "timestamp": timestamp(at_ms),
         "event_type": event.event_type,
@@ -225,8 +227,8 @@ def encode(event: AuditEvent, at_ms: int, sequence: int, previous: str) -> bytes
         "reason": _text(event.reason),
         "listener": _text(event.listener),
         "mechanism": _text(event.mechanism),
-        "tenant": _text(event.tenant),
-        **({"namespace": _text(event.namespace)} if event.tenant else {}),
+        "tenant": tenant or None,
+        **({"namespace": namespace or None} if event.tenant else {}),
         "sequence": sequence,
         "previous": previous,
     }

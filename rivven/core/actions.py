@@ -12,6 +12,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from rivven.text import cut_short
 from rivven.types import CLUSTER_NAME, KAFKA_OPERATIONS, WILDCARD, Operation, PatternType, ResourceType
 
 CLUSTER = "cluster"
@@ -250,7 +251,9 @@ def parse_member(text: str) -> str:
 def check_role_name(name: str) -> str:
     """Return the name if it is valid for a role: at most 100 letters, digits, ``.``, ``_`` and ``-``."""
     if not 0 < len(name) <= 100 or not all(c.isascii() and (c.isalnum() or c in "._-") for c in name):
-        raise WordError(f"A role's name is up to 100 letters, digits, '.', '_' and '-', not {name[:120]!r}.")
+        raise WordError(
+            f"A role's name is up to 100 letters, digits, '.', '_' and '-', not {cut_short(name, 120)!r}."
+        )
     return name
 
 
@@ -332,14 +335,14 @@ def parse_object(text: str) -> RuleObject:
     siblings, whose name may end in a star."""
     kind, _, path = text.partition(":")
     if kind not in _KINDS:
-        raise WordError(f"No such kind of object {kind[:40]!r}; there are: {', '.join(_KINDS)}.")
+        raise WordError(f"No such kind of object {cut_short(kind, 40)!r}; there are: {', '.join(_KINDS)}.")
     form = ("TENANT", "NAMESPACE", "NAME")[: min(_KINDS.index(kind), 2) + 1]
     parts = path.split("/", len(form) - 1)
     if kind == "namespace" and parts[1:] == [WILDCARD]:
         return RuleObject(kind, _realm(parts[:1], text), EVERY_NAMESPACE)
     realm = _realm(parts[:2], text)
     if len(parts) < len(form) or not parts[-1]:
-        raise WordError(f"This object is written {kind}:{'/'.join(form)}, not {text[:120]!r}.")
+        raise WordError(f"This object is written {kind}:{'/'.join(form)}, not {cut_short(text, 120)!r}.")
     if kind not in _OBJECTS:
         return RuleObject(kind, realm, WILDCARD)
     name = parts[2]
@@ -347,7 +350,8 @@ def parse_object(text: str) -> RuleObject:
         name = name.removesuffix("/*")  # Everything in a stream is that stream.
         if not re.fullmatch(r"[A-Za-z0-9._-]+\*?|\*", name):
             raise WordError(
-                f"A {kind} is named by letters, digits, '.', '_', '-' and a last *, not {name[:120]!r}."
+                f"A {kind} is named by letters, digits, '.', '_', '-' and a last *, "
+                f"not {cut_short(name, 120)!r}."
             )
     parse_resource(_OBJECTS[kind] + name)
     return RuleObject(kind, realm, _OBJECTS[kind] + name)
@@ -395,15 +399,15 @@ def policies_of(realm: str, permit: Permit) -> list[tuple[str, str]]:
 
 def _policy_action(action: str) -> tuple[str, tuple[str, ...]]:
     if action not in POLICY_ACTIONS:
-        raise WordError(f"No such action {action[:40]!r}; there are: {', '.join(POLICY_ACTIONS)}.")
+        raise WordError(f"No such action {cut_short(action, 40)!r}; there are: {', '.join(POLICY_ACTIONS)}.")
     return POLICY_ACTIONS[action]
 
 
 def _realm(names: list[str], text: str) -> str:
     if any(WILDCARD in name for name in names):
         raise WordError(
-            f"{text[:120]!r} is too wide: an object names its tenant, and a stream its namespace."
+            f"{cut_short(text, 120)!r} is too wide: an object names its tenant, and a stream its namespace."
         )
     if not all(re.fullmatch("[a-z0-9-]{1,30}", name) for name in names):
-        raise WordError(f"{text[:120]!r} does not name a tenant or namespace.")
+        raise WordError(f"{cut_short(text, 120)!r} does not name a tenant or namespace.")
     return "/".join(names)

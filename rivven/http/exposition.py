@@ -19,7 +19,7 @@ from rivven.clock import SystemClock
 from rivven.telemetry.instruments import Counter, Gauge, Histogram, MetricFamily
 from rivven.telemetry.metrics import Metrics
 from rivven.telemetry.registry import AnyFamily
-from rivven.text import hide_tokens, visible
+from rivven.text import label_text
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 OPENMETRICS_CONTENT_TYPE = "application/openmetrics-text; version=1.0.0; charset=utf-8"
@@ -67,7 +67,7 @@ class Exposition:
 
     def render(self) -> bytes:
         """All metrics, those of the process (memory, descriptors, processor time) included."""
-        return hide_tokens(generate_latest(self._registry))
+        return generate_latest(self._registry)
 
     def answer(self, accept: str) -> tuple[str, bytes]:
         """Content type and metrics in the format that a request's Accept header wants."""
@@ -82,13 +82,13 @@ class Exposition:
 
 
 def render_families(families: list[AnyFamily]) -> bytes:
-    return hide_tokens(generate_latest(MetricsCollector(lambda: families)))
+    return generate_latest(MetricsCollector(lambda: families))
 
 
 def rendered(collector: Collector, accept: str) -> tuple[str, bytes]:
     if wants_openmetrics(accept):
-        return OPENMETRICS_CONTENT_TYPE, hide_tokens(openmetrics.generate_latest(collector))  # type: ignore[no-untyped-call]
-    return CONTENT_TYPE, hide_tokens(generate_latest(collector))
+        return OPENMETRICS_CONTENT_TYPE, openmetrics.generate_latest(collector)  # type: ignore[no-untyped-call]
+    return CONTENT_TYPE, generate_latest(collector)
 
 
 def wants_openmetrics(accept: str) -> bool:
@@ -143,8 +143,8 @@ def _translate(family: MetricFamily[Counter] | MetricFamily[Gauge] | MetricFamil
 
 
 def _visible(values: Sequence[str]) -> list[str]:
-    """Make label values safe for terminals. The format escapes only newlines, quotes and backslashes."""
-    return [visible(value) for value in values]
+    """Label values without secrets, and safe for terminals. The format itself escapes too little."""
+    return [label_text(value) for value in values]
 
 
 def _cumulative(histogram: Histogram) -> list[tuple[str, float]]:

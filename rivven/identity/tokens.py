@@ -24,6 +24,7 @@ from rivven.identity.token_text import (
 from rivven.identity.users import Users
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.rights.authorizer import canonical_host
+from rivven.text import cut_short
 from rivven.types import Consent, Principal, Revocable
 
 DECOY_SHAPES = (VerifierShape(SCRAM_ITERATIONS, SALT_BYTES),)
@@ -280,4 +281,4 @@ def canonical_range(text: str) -> str:
     try:
         return str(ipaddress.ip_network(text.strip()))
     except ValueError:
-        raise ValueError(f"{text[:64]!r} is not an address range such as 10.0.0.0/8") from None
+        raise ValueError(f"{cut_short(text, 64)!r} is not an address range such as 10.0.0.0/8") from None

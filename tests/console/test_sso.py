@@ -17,6 +17,7 @@ import pytest
 import yaml
 
 from rivven.http.console import sso
+from rivven.http.console.sso import Returned
 from tests.conformance.web import web_of
 from tests.console.code_provider import CLIENT, SECRET, CodeProvider
 from tests.console.test_browser import HOSTILE, Console
@@ -324,3 +325,11 @@ def test_with_a_provider_that_others_wrote(tmp_path, secret):
         console.click("Continue as alice")
         console.sees("id-alice", "Healthy", "The last hour")
         assert not console.errors
+
+
+@pytest.mark.parametrize("field", Returned.__struct_fields__)
+def test_a_token_in_a_field_of_the_login_is_not_kept(broker, provider, field):
+    token = web_of(broker).post("/v1/tokens", {"name": field}).json["token"]
+    assert finish(broker, begin(broker, provider) | {field: token}).status == 401
+    web_of(broker).get("/v1/audit/head")  # It answers once the lines are stored.
+    assert token[20:32] not in broker.logged() + trail.log_of(broker).read_text()

@@ -57,6 +57,7 @@ from rivven.http.relay.nodes import ReadPrinted
 from rivven.identity.authenticator import TRANSFORM
 from rivven.identity.token_service import TokenTerms
 from rivven.identity.token_text import TOKEN_USER
+from rivven.text import cut_short
 from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
 
 CREDENTIAL_MS = 600_000
@@ -306,7 +307,7 @@ class TransformDesk:
             creator=call.subject.principal,
             lifetime_ms=max(1, min(own.expires_at_ms - call.now_ms, LIFETIME_MAX_MS)),
             validity_ms=CREDENTIAL_MS,
-            label=f"transform {name[:48]} on {call.body.runner}",
+            label=f"transform {cut_short(name, 48)} on {call.body.runner}",
             scope=rights.scope(current.deployment, own.scope),
             allowed_cidrs=own.allowed_cidrs,
             made_with=origin,

@@ -22,6 +22,7 @@ from rivven.http.peer import HttpPeer
 from rivven.identity.authenticator import Authenticated, Entropy
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
+from rivven.text import CONSOLE_PREFIX
 from rivven.types import Principal
 
 CLIENT_ID = "rivven-console"
@@ -79,7 +80,7 @@ class Logins:
             raise Problem(503, session.closing)
         subject = session.subject_of(CLIENT_ID)
         assert subject is not None
-        cookie, token = self._entropy(32).hex(), self._entropy(32).hex()
+        cookie, token = (CONSOLE_PREFIX + self._entropy(32).hex() for _ in range(2))
         ends_at = now + (end_ms - now_ms) / 1000
         login = BrowserLogin(session, identity, subject, peer, token, ends_at, now + IDLE_SECONDS, logout_url)
         self._logins[_hashed(cookie)] = login

@@ -12,7 +12,7 @@ from rivven.identity.credentials import Decoys
 from rivven.identity.passwords import generate_password
 from rivven.identity.token_text import new_token
 from rivven.telemetry.redaction import redact_text
-from rivven.text import cut_short, hide_secrets, hide_tokens
+from rivven.text import cut_short, hide_secrets, hide_tokens, label_text
 
 _random = random.Random(1).randbytes
 TOKEN = new_token(_random)
@@ -23,6 +23,7 @@ SECRETS = {
     "in capitals": (TOKEN.text[:20].upper(), TOKEN.text[20:].upper(), ""),
     "delegation token": ("", TOKEN.kafka_password, ""),
     "invitation": ("rvi_", _WORD, ""),
+    "cookie": ("rvc_", bytes(range(100, 132)).hex(), ""),
     "JWT": ("eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhbGljZSJ9.", _WORD, ""),
     "generated password": ("", generate_password(_random), ""),
     "header": ("Basic ", _BASIC, ""),
@@ -71,6 +72,13 @@ def test_metrics_keep_a_tokens_id_and_their_syntax() -> None:
     assert hide_tokens(b'm{topic="%s"} 1' % TOKEN.text.encode()) == (
         b'm{topic="rvn_%s[hidden]"} 1' % TOKEN.token_id.encode()
     )
+
+
+@pytest.mark.parametrize("kind", SECRETS)
+def test_labels_hide_secrets_and_stay_apart(kind: str) -> None:
+    before, secret, after = SECRETS[kind]
+    one, other = (label_text(before + each + after) for each in (secret, secret[1::-1] + secret[2:]))
+    assert one != other and not any(piece in one for piece in pieces(secret))
 
 
 def test_a_digest_depends_on_the_key_and_the_tenant_but_not_the_namespace() -> None:

@@ -41,6 +41,7 @@ from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules
 from rivven.core.shares import room, tenant_room
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.protocol.namespaces import prefix_for, realm_of, tenant_of
+from rivven.text import cut_short
 from rivven.types import AclBinding
 
 NESTED: tuple[type[Family], ...] = (
@@ -752,7 +753,7 @@ def changed_quotas(
     for name, value in changes:
         if name not in QUOTAS:
             known = ", ".join(_SHOWN.get(each, each) for each in QUOTAS)
-            raise InvalidRequest(f"{name[:40]!r} is no quota; there are {known}")
+            raise InvalidRequest(f"{cut_short(name, 40)!r} is no quota; there are {known}")
         if name in TENANT_QUOTAS and not of_tenant:
             raise InvalidRequest(f"only a tenant has the quota {name}")
         if value is None:
@@ -780,5 +781,5 @@ def _checked_networks(networks: tuple[str, ...]) -> tuple[str, ...]:
         try:
             checked[str(ip_network(text))] = None
         except ValueError:
-            raise InvalidRequest(f"{text[:60]!r} is no network, such as 10.0.0.0/8") from None
+            raise InvalidRequest(f"{cut_short(text, 60)!r} is no network, such as 10.0.0.0/8") from None
     return tuple(checked)
