@@ -20,10 +20,10 @@ class Rule:
     pattern: str
     why: str
     allowed: dict[str, str] = field(default_factory=dict)
-    within: str = "*"
+    within: tuple[str, ...] = ("*",)
 
     def broken_by(self, module: Module) -> list[str]:
-        if not fnmatch(module.name, self.within) or self.allows(module.name):
+        if not any(fnmatch(module.name, pattern) for pattern in self.within) or self.allows(module.name):
             return []
         expression = re.compile(self.pattern)
         return [f"{module.path}:{line} {name}" for line, name in module.uses() if expression.fullmatch(name)]
@@ -31,6 +31,19 @@ class Rule:
     def allows(self, name: str) -> bool:
         return any(fnmatch(name, pattern) for pattern in self.allowed)
 
+
+SIMULATED = (
+    "rivven.cluster*",
+    "rivven.core*",
+    "rivven.groups*",
+    "rivven.keys.cluster*",
+    "rivven.log*",
+    "rivven.machine*",
+    "rivven.rights*",
+    "rivven.shards*",
+    "rivven.transactions*",
+)
+"""The packages that simulations run from a seed. test_pure.py keeps entropy out of pure modules."""
 
 RULES = (
     Rule(
@@ -42,14 +55,14 @@ RULES = (
             "rivven.features.tiered_storage.backup.survey": "a TaskGroup holds them",
             "rivven_client.job_worker": "holds each job's task, which reports its own error",
         },
-        within="rivven*",
+        within=("rivven*",),
     ),
     Rule(
         "wait_for",
         r"asyncio\.wait_for",
         "in Python 3.11 it loses a cancellation that comes with what it waited for: asyncio.timeout",
         {},
-        within="rivven*",
+        within=("rivven*",),
     ),
     Rule(
         "clock",
@@ -67,39 +80,14 @@ RULES = (
     Rule(
         "entropy",
         r"random(\..*)?|secrets(\..*)?|os\.urandom|uuid\.uuid[14]",
-        "entropy is passed in, so that tests repeat and security has one source",
+        "simulated code is handed its entropy, so that a seed repeats its run",
         {
-            "rivven.app.*": "the composition root hands os.urandom out",
-            "rivven.features.*runtime": "builds a feature for the composition root, and hands it out too",
-            "rivven.features.bridges.start": "the same",
-            "rivven.features.tenants.audit.writer": "the same",
-            "rivven.features.tenants.deletion": "the same",
-            "rivven.features.tenants.usage.reporter": "the same",
-            "rivven.features.tiered_storage.backup.restored_directory": "the same",
-            "rivven.features.tiered_storage.bucket": "the same",
-            "rivven.identity.service": "hands os.urandom to the mechanisms",
-            "rivven.identity.token_upkeep": "hands it to the token service",
-            "rivven.keys.topic_shredding": "ids of certificates, which only have to be new",
-            "rivven.keys.erasure_completion": "the same",
-            "rivven.keys.secret_sharing": "nonces: one that repeats would open what is sealed",
-            "rivven.features.tiered_storage.backup.objects": "the same",
-            "rivven.log.directory": "default of the ids of a new directory",
-            "rivven.remote.store": "default of the names of new objects",
-            "rivven.peers.login": "nonces: one that repeats would let a login be replayed",
-            "rivven.peers.secret": "a new cluster secret",
-            "rivven.log.encryption.sealing": "nonces: one that repeats would open what is sealed",
-            "rivven.machine.member": "election timeouts, which only have to differ between nodes",
-            "rivven.machine.journal_sealing": "keys and nonces, as there",
-            "rivven_keys.keyring_file": "KEKs and nonces, made where a provider is made by its name",
-            "rivven_keys.pkcs11": "nonces and the ids of KEKs, for the same reason",
+            "rivven.log.directory": "the default of what it is handed",
             "rivven.log.compaction.compactor": "temporary file names and the key map's key, no decision",
-            "rivven.api.groups": "member ids, which only have to be new",
-            "rivven.testing.*": "seeded simulations",
-            "rivven_cli.*": "generated passwords and salts",
-            "rivven_client.*": "salts of verifiers",
-            "rivven_connect.pins": "the id of a runner, which only has to be new",
-            "rivven_connect.transforming": "the mark of withheld records, which no producer may guess",
+            "rivven.machine.member": "election timeouts, which the simulations replace",
+            "rivven.*sealing": "keys and nonces: one that repeats would open what is sealed",
         },
+        within=SIMULATED,
     ),
     Rule(
         "files of the log",
@@ -107,7 +95,7 @@ RULES = (
         r"mkdir|makedirs|listdir|scandir|stat|fstat|truncate|ftruncate|statvfs|link|path\..*)|pathlib\.Path|shutil\..*",
         "everything the log does to a disk goes through Files, so that tests can lose power",
         {"rivven.log.files": "is the place"},
-        within="rivven.log*",
+        within=("rivven.log*",),
     ),
     Rule(
         "syncs",
@@ -130,13 +118,13 @@ RULES = (
             "rivven.keys.keyring_file": "the provider's file, outside the data directory",
             "rivven.testing.interference": "makes a disk look full",
         },
-        within="rivven.*",
+        within=("rivven.*",),
     ),
     Rule(
         "files of machines",
         r"open|os\.(open|fsync|fdatasync|rename|replace|unlink|write|read)|pathlib\.Path",
         "journals write through Files as the log does",
-        within="rivven.ma*",
+        within=("rivven.ma*",),
     ),
     Rule(
         "standard output",
@@ -301,7 +289,7 @@ RULES = (
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.name)
 def test_calls_stay_in_their_place(rule: Rule) -> None:
-    broken = [found for module in select(rule.within).values() for found in rule.broken_by(module)]
+    broken = [found for module in select(*rule.within).values() for found in rule.broken_by(module)]
     assert not broken, f"{rule.why}\n" + "\n".join(broken)
 
 
@@ -372,6 +360,13 @@ def test_no_global_is_rebound() -> None:
     for module in modules():
         for node in module.nodes:
             assert not isinstance(node, ast.Global), f"{module.path}:{node.lineno}"
+
+
+def test_entropy_is_banned_in_simulated_code_alone() -> None:
+    [rule] = [rule for rule in RULES if rule.name == "entropy"]
+    text = "import random\nrandom.random()\n"
+    assert rule.broken_by(Module("rivven.cluster.x", "x.py", text))
+    assert not rule.broken_by(Module("rivven.app.x", "x.py", text))
 
 
 def test_an_import_under_another_name_is_seen() -> None:
