@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from rivven.cluster.metadata.nodes import LEVELS
 from tests.cluster.machines import CONFIG, GUIDES, JOIN, SERVE, Site, section, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -145,7 +146,7 @@ def test_the_secret_is_rotated_and_all_nodes_restart(site):
     assert seen == [[old], [old, new], [new, old], [new]]
     (site.directory / "secret-a").unlink()
     site.types(*section("Restart all nodes"))
-    assert "at level 9" in site.types(*section("Upgrade"))
+    assert f"at level {LEVELS[1]}" in site.types(*section("Upgrade"))
     site.check_records()
 
 

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from rivven.cluster.metadata.nodes import LEVELS
 from tests.cluster.served import coordinator, in_racks, throttles, write
 from tests.conformance.client import fresh
 from tests.shipped.trail import events
@@ -92,7 +93,7 @@ def test_metadata_quorum(run):
 
 def test_features(run):
     assert re.search(
-        r"rivven\.cluster\.version.*FinalizedVersionLevel: 8\b", run("FeatureCommand", "describe")
+        rf"rivven\.cluster\.version.*FinalizedVersionLevel: {LEVELS[1]}\b", run("FeatureCommand", "describe")
     )
     refusal = run("FeatureCommand", "upgrade --feature rivven.cluster.version=99", fails=True)
     assert "not all nodes know level 99" in refusal

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from rivven.cluster.metadata.nodes import LEVELS
 from rivven.errors import ErrorCode
 from tests.conformance.client import batch
 from tests.conformance.web import web_of
@@ -78,5 +79,7 @@ def test_rules_and_the_right_to_unmask_wait_for_the_last_older_node(tmp_path):
         older.program = RIVVEN
         older.restart()
         cluster.until(lambda: "rivven cluster upgrade" in rivven_as(newer, None, *role).stderr)
-        cluster.until(lambda: "level 9" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout)
+        cluster.until(
+            lambda: f"level {LEVELS[1]}" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout
+        )
         assert [rivven_as(newer, None, *words).returncode for words in (apply, role)] == [0, 0]

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from rivven.cluster.metadata.nodes import LEVELS
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -42,11 +43,13 @@ def test_tenants_wait_for_the_last_older_node(tmp_path):
         assert api_of(newer).get(path("tenants"))["items"] == []
         older.program = RIVVEN
         older.restart()
-        cluster.until(lambda: "level 9" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout)
+        cluster.until(
+            lambda: f"level {LEVELS[1]}" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout
+        )
         make_tenant(newer, "acme")
         late = cluster.add(3)
         late.program = released
-        assert "the cluster is at level 9" in refusal(late)
+        assert f"the cluster is at level {LEVELS[1]}" in refusal(late)
 
 
 def test_every_node_changes_tenants_and_counts_stay_exact(tmp_path):

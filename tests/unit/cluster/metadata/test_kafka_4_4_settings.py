@@ -35,7 +35,7 @@ def alter(noun, name, value, level=DEAD_LETTERS_LEVEL):
 )
 def test_what_an_older_node_would_misread_needs_the_level(change):
     alter(*change)
-    with pytest.raises(RivvenError, match=f"{change[1]} need cluster level 8"):
+    with pytest.raises(RivvenError, match=f"{change[1]} need cluster level {DEAD_LETTERS_LEVEL}"):
         alter(*change, level=DEAD_LETTERS_LEVEL - 1)
 
 

@@ -12,7 +12,7 @@ from rivven.cluster.metadata.commands import (
     ReserveProducerIds,
 )
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.nodes import NODES_MAX, AdmitNode, UpgradeCluster
+from rivven.cluster.metadata.nodes import LEVELS, NODES_MAX, AdmitNode, UpgradeCluster
 from rivven.cluster.metadata.partition_state import PartitionRow, pack_rows, unpack_rows
 from rivven.cluster.metadata.placement import (
     DrainNode,
@@ -159,6 +159,11 @@ def test_approval_is_for_one_key():
     with pytest.raises(RivvenError, match="that key"):
         controller.do(AdmitNode(2, "other2"))
     assert controller.do(AdmitNode(2, "key2")).member == controller.enrol(2, approved=False).member > 0
+
+
+def test_the_levels_of_this_release():
+    """The one test that spells the newest level. The others derive it from `LEVELS`."""
+    assert LEVELS == (1, 9)
 
 
 def test_the_level_rises_when_all_know_it_and_then_keeps_older_versions_out():
