@@ -147,10 +147,10 @@ def run(arguments: Sequence[str] | None = None) -> int:
         result = cli.main(args=arguments, prog_name="rivven", standalone_mode=False)
     except click.exceptions.Exit as ended:
         return ended.exit_code
-    except click.exceptions.NoArgsIsHelpError as wanted:
-        wanted.show()
-        return Exit.USAGE
     except click.UsageError as error:
+        if type(error).__name__ == "NoArgsIsHelpError":  # click 8.1 lacks the class.
+            error.show()
+            return Exit.USAGE
         where = error.ctx.command_path if error.ctx is not None else "rivven"
         return _fail(CommandFailed(error.format_message(), f"see `{where} --help`", Exit.USAGE))
     except click.ClickException as error:
@@ -172,7 +172,16 @@ def run(arguments: Sequence[str] | None = None) -> int:
         if error.filename is None:  # Only its traceback tells what failed.
             raise
         return _fail(CommandFailed(str(error)))
+    if result == 0 and _lacks_a_command(sys.argv[1:] if arguments is None else arguments):
+        return Exit.USAGE  # click 8.1 prints the help, and calls that a success.
     return result if isinstance(result, int) else Exit.OK
+
+
+def _lacks_a_command(words: Sequence[str]) -> bool:
+    found: click.Command | None = cli
+    for word in words:
+        found = found.get_command(click.Context(found), word) if isinstance(found, click.Group) else None
+    return found is not None and found.no_args_is_help
 
 
 def _fail(failed: CommandFailed) -> int:
