@@ -18,4 +18,7 @@ compile requirements/engine.lock --group engine
 compile requirements/docs.lock --group docs --only-binary :all:
 compile requirements/oracle.lock --group oracle -c requirements/dev.lock
 compile requirements/fuzz.lock --group fuzz -c requirements/dev.lock
+# Without --upgrade, uv would keep a pin whose floor was lowered.
+compile requirements/lowest.lock pyproject.toml --extra all --group lowest --resolution lowest-direct --upgrade
 compile tests/ecosystem/tools/quix/requirements.lock tests/ecosystem/tools/quix/requirements.in
+python3 tools/wheels.py

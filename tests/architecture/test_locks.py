@@ -1,0 +1,37 @@
+"""tools/lowest.py tests the floors themselves, and tools/wheels.py words what the manual says."""
+
+import re
+import tomllib
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+from tests.architecture.source import ROOT
+from tools import wheels
+
+
+@pytest.mark.parametrize("folder", [".", "client"])
+def test_the_lowest_lock_pins_every_floor(folder):
+    pins = re.findall(r"(?m)^([\w.-]+)==(\S+)", (ROOT / "requirements/lowest.lock").read_text())
+    declared = tomllib.loads((ROOT / folder / "pyproject.toml").read_text())
+    project, groups = declared["project"], declared.get("dependency-groups", {})
+    lists = [project["dependencies"], *project["optional-dependencies"].values(), groups.get("lowest", [])]
+    floors = set()
+    for requirement in (Requirement(line) for lines in lists for line in lines):
+        [floor] = [each.version for each in requirement.specifier if each.operator == ">="]
+        floors.add((canonicalize_name(requirement.name), Version(floor)))
+    names = {name for name, _ in floors}
+    assert floors == {(name, Version(pin)) for name, pin in pins if name in names}, "run `make lock`"
+
+
+def test_the_tools_of_the_lowest_lock_have_the_floors_of_development():
+    groups = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
+    assert set(groups["lowest"]) <= {*groups["dev"], *groups["build"]}
+
+
+def test_a_missing_wheel_is_named_with_its_pythons():
+    missing = {("macOS on ARM", python): ["b"] for python in wheels.pythons()}
+    missing["macOS on ARM", "3.13"].append("a")
+    assert wheels.table(missing) == ["| `a` | macOS on ARM | 3.13 |", "| `b` | macOS on ARM | all |"]
