@@ -96,8 +96,8 @@ class CandidateSchema:
         given = StoredSchema(context, -1, UUID(int=0), "", kind, text, references)
         _check_size(given)
         if kind not in SCHEMA_TYPES or not text.strip():
-            named = hide_secrets(cut_short(offered.schema_type or "", 40)).upper()
-            problem = "Empty schema" if kind in SCHEMA_TYPES else f"Invalid schema type {named}"
+            typed = hide_secrets(cut_short(offered.schema_type or "", 40)).upper()
+            problem = "Empty schema" if kind in SCHEMA_TYPES else f"Invalid schema type {typed}"
             raise RegistryRefusal(42201, problem)
         needed, source = _digests_needed(index, given), index.source(given)
         normalize = self._normalize = self._request.flag("normalize") or bool(config.get("normalize"))
