@@ -19,6 +19,7 @@ from rivven_cli.audit_tenant import download, is_tenant, tenant_events
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, output_option, show_next, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session, session_of
+from rivven_client import rest
 from rivven_client.failures import ClientFailed
 
 if TYPE_CHECKING:
@@ -430,7 +431,7 @@ def _conditions(filters: dict[str, str | None]) -> dict[str, str]:
         if "reason" in given:
             raise click.UsageError("Give --reason or --unknown-user, not both.")
         admin = session_of(click.get_current_context()).admin
-        given["reason"] = f"*{admin.get('/v1/audit/name-digest', {'name': typed})['name_digest']}*"
+        given["reason"] = f"*{rest.name_digest(admin, query={'name': typed})['name_digest']}*"
     warn_of_empty_range(given.get("since"), given.get("until"))
     return given
 

@@ -14,6 +14,7 @@ from rivven_cli.audit_follow import FOLLOW_SECONDS
 from rivven_cli.exits import Exit
 from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
+from rivven_client import rest
 from rivven_client.failures import ClientFailed
 
 if TYPE_CHECKING:
@@ -43,13 +44,13 @@ def remote_events(
 
     def page(node: int, admin: AdminApi) -> list[dict[str, Any]]:
         wanted: dict[str, str | int] = {**query, "limit": limit, "after": last.get(node, -1)}
-        found: list[dict[str, Any]] = admin.get("/v1/audit/events", wanted)["items"]
+        found: list[dict[str, Any]] = rest.audit_events(admin, query=wanted)["items"]
         last[node] = found[-1]["sequence"] if found else last.get(node, -1)
         return found
 
     def forget_if_replaced(node: int, admin: AdminApi) -> None:
         """Resets the position in a replaced node's trail, whose sequence numbers start again."""
-        if admin.get("/v1/audit/head")["next_sequence"] <= last.get(node, -1):
+        if rest.audit_head(admin)["next_sequence"] <= last.get(node, -1):
             del last[node]
 
     nodes = _nodes(session.admin, only)
@@ -71,7 +72,7 @@ def remote_events(
 def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> int:
     """Have each node check its own chain, show the results, and return the exit code."""
     nodes = _nodes(session.patient_admin(VERIFY_SECONDS), only)
-    reports = nodes.ask(lambda _, admin: admin.get("/v1/audit/verification"))
+    reports = nodes.ask(lambda _, admin: rest.verify_audit(admin))
     trails = [{"node": node, "intact": not report["findings"], **report} for node, report in reports.items()]
     intact = all(trail["intact"] for trail in trails)
     if output == "table":
@@ -99,7 +100,7 @@ def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> in
 def _nodes(admin: AdminApi, only: tuple[int, ...]) -> NodeFinder:
     from rivven_client.nodes import NodeFinder
 
-    return NodeFinder(admin, admin.get("/v1/cluster"), only or None)
+    return NodeFinder(admin, rest.cluster_status(admin), only or None)
 
 
 def _say_missing(nodes: NodeFinder, said: set[int]) -> set[int]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from rivven_cli.audit_follow import FOLLOW_SECONDS
 from rivven_cli.session import CliSession
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -22,7 +23,7 @@ PAGE_EVENTS = 1_000
 def is_tenant(session: CliSession) -> bool:
     """Whether the profile logs in to a tenant. The root gets 404, as does anybody at an older broker."""
     try:
-        session.admin.get("/v1/audit/keys")
+        rest.audit_keys(session.admin)
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
             raise
@@ -37,7 +38,7 @@ def download(admin: AdminApi, directory: Path, only: tuple[int, ...] = ()) -> tu
     """
     from rivven.audit.tenant_verify import Repeats, pem_of
 
-    page = admin.get("/v1/audit/lines")
+    page = rest.audit_lines(admin)
     end, whole, repeats = page["end"], page["start"] == 0, Repeats()
     logs: dict[int, BinaryIO] = {}
     with ExitStack() as opened:
@@ -52,8 +53,8 @@ def download(admin: AdminApi, directory: Path, only: tuple[int, ...] = ()) -> tu
                 logs[node].write(line + b"\n")
             if (offset := page["items"][-1]["offset"] + 1) >= end:
                 break
-            page = admin.get("/v1/audit/lines", {"offset": offset})
-    keys = [(key["node"], key["pem"]) for key in admin.get("/v1/audit/keys")["items"]]
+            page = rest.audit_lines(admin, query={"offset": offset})
+    keys = [(key["node"], key["pem"]) for key in rest.audit_keys(admin)["items"]]
     for node in logs:
         (directory / f"node-{node}" / "signing.pub").write_bytes(pem_of(keys, node))
     return [directory / f"node-{node}" for node in sorted(logs)], whole
@@ -67,7 +68,7 @@ def tenant_events(
     after = -1
     while True:
         wanted: dict[str, str | int] = {**query, "limit": min(max(1, count), PAGE_EVENTS), "after": after}
-        found = admin.get("/v1/audit/events", wanted)["items"]
+        found = rest.audit_events(admin, query=wanted)["items"]
         after = found[-1]["offset"] if found else after
         yield from (event for event in found if count and (not only or event["node"] in only))
         if not follow:

@@ -13,6 +13,7 @@ from rivven.text import visible
 from rivven_cli.authz_try import replay, test
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 
 @click.group()
@@ -48,8 +49,6 @@ def explain(
     output: str,
 ) -> None:
     """Show the decision, every engine's verdict, and what would change it."""
-    from rivven_client.admin import path
-
     query: list[tuple[str, str]] = [("action", action), ("resource", resource)]
     query += [("groups", group) for group in groups]
     given = {
@@ -60,7 +59,7 @@ def explain(
         "client_id": client_id,
     }
     query += [(name, value) for name, value in given.items() if value is not None]
-    answer = session.admin.get(path("authz", "explain"), query)
+    answer = rest.explain(session.admin, query=query)
     if output == "table":
         _print_explanation(answer)
     else:
@@ -75,12 +74,10 @@ def explain(
 @pass_session
 def who_can(session: CliSession, action: str, resource: str, from_address: str | None, output: str) -> None:
     """List the users and groups that may: rivven authz who-can produce topic:orders."""
-    from rivven_client.admin import path
-
     query = {"action": action, "resource": resource}
     if from_address is not None:
         query["address"] = from_address
-    answer = session.admin.get(path("authz", "who-can"), query)
+    answer = rest.who_can(session.admin, query=query)
     if output == "table":
         show_rows(output, answer["holders"], ("principal", "decided_by", "rule"))
         if not answer["complete"]:
@@ -95,10 +92,8 @@ def who_can(session: CliSession, action: str, resource: str, from_address: str |
 @pass_session
 def describe(session: CliSession, principal: str | None, output: str) -> None:
     """List what ACLs, roles and policies say about somebody; yourself by default."""
-    from rivven_client.admin import path
-
     query = {} if principal is None else {"principal": principal}
-    answer = session.admin.get(path("authz", "permissions"), query)
+    answer = rest.permissions(session.admin, query=query)
     if output != "table":
         show_one(output, answer)
         return

@@ -22,8 +22,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
-from rivven_client import bridges
-from rivven_client.admin import path
+from rivven_client import bridges, rest
 
 _COLUMNS = ("name", "state", "address", "into", "topics", "groups", "mirrors")
 _PARTITION_COLUMNS = ("topic", "partition", "leader", "end", "source_end", "lag", "stopped", "problem")
@@ -73,7 +72,7 @@ def create(session: CliSession, /, source: Path, dry_run: bool, output: str, **g
         raise click.UsageError("Bridges are the operator's: name the namespace with --into.")
     body = {key: value for key, value in given.items() if value is not None}
     body |= {"properties": bridges.source_properties(source), "validate_only": dry_run}
-    made = session.admin.post(path("bridges"), body)
+    made = rest.create_bridge(session.admin, body=body)
     if made["note"]:
         warn(made["note"])
     what = f"the bridge {made['name']} from cluster {made['source_cluster']} at {made['address']}"
@@ -92,7 +91,7 @@ def alter(session: CliSession, /, name: str, source: Path | None, output: str, *
     given["properties"] = source and bridges.source_properties(source)
     if all(value is None for value in given.values()):
         raise click.UsageError("Give --from, --topics or --groups.")
-    changed = session.admin.patch(path("bridges", name), given)
+    changed = rest.change_bridge(session.admin, name, body=given)
     if changed["note"]:
         warn(changed["note"])
     done(output, f"updated the bridge {name}", changed)
@@ -103,7 +102,7 @@ def alter(session: CliSession, /, name: str, source: Path | None, output: str, *
 @pass_session
 def list_bridges(session: CliSession, output: str) -> None:
     """List the bridges into this cluster."""
-    found = list(session.admin.listing(path("bridges")))
+    found = list(rest.list_bridges(session.admin))
     show_rows(output, [*map(_counted, found)] if output == "table" else found, _COLUMNS)
 
 
@@ -113,7 +112,7 @@ def list_bridges(session: CliSession, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show the lag of each partition of the bridge NAME, and all that does not follow."""
-    found = session.admin.get(path("bridges", name))
+    found = rest.get_bridge(session.admin, name)
     if output != "table":
         show_one(output, found)
         return
@@ -146,7 +145,7 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def pause(session: CliSession, name: str, output: str) -> None:
     """Copy nothing until the bridge NAME is resumed. Its topics can be read meanwhile."""
-    done(output, f"paused the bridge {name}", session.admin.post(path("bridges", name, "pause")))
+    done(output, f"paused the bridge {name}", rest.pause_bridge(session.admin, name))
 
 
 @bridge.command("resume")
@@ -190,8 +189,8 @@ def export(session: CliSession, source: Path, output: str) -> None:
 def promote(session: CliSession, name: str, force: bool, wait_ms: int, dry_run: bool, output: str) -> None:
     """Make the topics of the bridge NAME writable once all is copied. Stop the source's producers first."""
     if dry_run:
-        session.admin.dry_run().post(path("bridges", name, "promote"), {"force": force})
-        lag = session.admin.get(path("bridges", name))["lag"]
+        rest.promote_bridge(session.admin.dry_run(), name, force)
+        lag = rest.get_bridge(session.admin, name)["lag"]
         would(
             output,
             f"promote the bridge {name}, whose lag is {'unknown' if lag is None else lag}",
@@ -214,7 +213,7 @@ def promote(session: CliSession, name: str, force: bool, wait_ms: int, dry_run: 
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete the bridge NAME. Its mirrors become ordinary topics, with the records that they have."""
     if dry_run:
-        session.admin.dry_run().delete(path("bridges", name))
+        rest.delete_bridge(session.admin.dry_run(), name)
         would(output, f"delete the bridge {name}, and make its mirrors ordinary topics", {"name": name})
         return
     confirm(f"Delete the bridge {name}? Its mirrors stay, take producers, and never follow again.", yes)

@@ -21,7 +21,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
-from rivven_client.admin import path
+from rivven_client import rest
 
 _COLUMNS = ("name", "state", "region", "topics", "groups", "unmask", "giver", "expires", "last_used_from")
 
@@ -85,7 +85,7 @@ def allow(
     if directory is not None:
         check_directory(directory)
     body = {"name": name, "topics": _words(topics), "groups": _words(groups), "region": region, "ttl_ms": ttl}
-    made = session.admin.post(path("bridge-consents"), body | {"unmask": _words(unmask)})
+    made = rest.create_consent(session.admin, body=body | {"unmask": _words(unmask)})
     made["kafka_user"] = f"rivven-token:{made['token_id']}"
     shown = (
         "name",
@@ -111,7 +111,7 @@ def allow(
 @pass_session
 def consents(session: CliSession, all_: bool, output: str) -> None:
     """At the source: list the consents to bridges."""
-    found = session.admin.listing(path("bridge-consents"))
+    found = rest.list_consents(session.admin)
     show_rows(
         output, [_row(each) for each in found if all_ or each["state"] in ("active", "refused")], _COLUMNS
     )
@@ -126,9 +126,9 @@ def consents(session: CliSession, all_: bool, output: str) -> None:
 def revoke(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """At the source: end the consent NAME, and with it the bridge's connections."""
     if dry_run:
-        session.admin.dry_run().delete(path("bridge-consents", name))
+        rest.delete_consent(session.admin.dry_run(), name)
         would(output, f"revoke the consent {name}", {"name": name})
         return
     confirm(f"Revoke the consent {name}?", yes)
-    ended = session.admin.delete(path("bridge-consents", name))
+    ended = rest.delete_consent(session.admin, name)
     done(output, f"revoked the consent {name}", session.with_unheard(output, ended))

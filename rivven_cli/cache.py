@@ -13,6 +13,7 @@ from rivven_cli.amounts import DURATION_MS
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, would, yes_option
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 
 @click.group()
@@ -83,9 +84,9 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 @pass_session
 def get(session: CliSession, name: str, key: str, output: str) -> None:
     """Print a key's value: as it is into a pipe or file, and as text on a terminal."""
-    from rivven_client.cache import entry_path
+    from rivven_client.cache import entry_names
 
-    value = session.admin.get_bytes(entry_path(name, key))
+    value = rest.get_cache_entry(session.admin, *entry_names(name, key))
     if value is None:
         raise CommandFailed("this key has no value", code=Exit.NOT_FOUND)
     text = value.decode(errors="backslashreplace")
@@ -108,11 +109,11 @@ def get(session: CliSession, name: str, key: str, output: str) -> None:
 @pass_session
 def put(session: CliSession, name: str, key: str, value: str | None, ttl: int | None, output: str) -> None:
     """Store VALUE, or else the standard input."""
-    from rivven_client.cache import entry_path
+    from rivven_client.cache import entry_names
 
     query = None if ttl is None else {"ttl": f"{ttl}ms"}
     content = sys.stdin.buffer.read() if value is None else os.fsencode(value)
-    session.admin.put_bytes(entry_path(name, key), content, query)
+    rest.put_cache_entry(session.admin, *entry_names(name, key), body=content, query=query)
     done(output, f"{len(content)} bytes stored", {"cache": name, "key": key, "bytes": len(content)})
 
 
@@ -124,11 +125,11 @@ def put(session: CliSession, name: str, key: str, value: str | None, ttl: int | 
 @pass_session
 def remove(session: CliSession, name: str, key: str, dry_run: bool, output: str) -> None:
     """Remove a key's value, if it has one."""
-    from rivven_client.cache import entry_path
+    from rivven_client.cache import entry_names
 
     if dry_run:
-        session.admin.dry_run().delete(entry_path(name, key))
+        rest.delete_cache_entry(session.admin.dry_run(), *entry_names(name, key))
         would(output, f"remove the value of {key}, if it has one", {"cache": name, "key": key})
         return
-    session.admin.delete(entry_path(name, key))
+    rest.delete_cache_entry(session.admin, *entry_names(name, key))
     done(output, "removed", {"cache": name, "key": key, "removed": True})

@@ -17,6 +17,7 @@ from rivven_cli.output import confirm, done, dry_run_option, output_option, show
 from rivven_cli.progress import Progress
 from rivven_cli.remote import restore
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 _node = click.argument("node", type=click.IntRange(0))
 
@@ -63,7 +64,7 @@ def admit(
     key = waiting["fingerprint"] if fingerprint is None else fingerprint
     if fingerprint is None and not dry_run:
         confirm(f"Node {node} at {waiting['address']} has the key {key}. Does its log show the same?", yes)
-    _change(session, node, "admit", fingerprint=key, dry_run=dry_run)
+    rest.admit_node(session.admin, node, body={"fingerprint": key, "dry_run": dry_run})
     facts = {"node": node, "fingerprint": key, "admitted": not dry_run}
     done(output, f"node {node} {_is(dry_run)} admitted with the key {key}", facts)
 
@@ -98,7 +99,7 @@ def drain(
         raise click.UsageError("--throttle does not go with --undo.")
     copies = _with_further(fetch(session), node)["copies"]
     rate = {} if throttle is None else {"throttle": throttle}
-    _change(session, node, "drain", draining=not undo, dry_run=dry_run, **rate)
+    rest.drain_node(session.admin, node, body={"draining": not undo, "dry_run": dry_run, **rate})
     if undo:
         message = f"node {node} {_is(dry_run)} in use again; `rivven cluster rebalance` gives it its share"
     elif dry_run or no_wait:
@@ -141,10 +142,10 @@ def _wait_until_empty(session: CliSession, node: int, copies: int, within: float
 @pass_session
 def remove(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
     """Take a drained node out of the cluster for good. If it runs, it ends."""
-    _change(session, node, "remove", force=force, dry_run=True)
+    rest.remove_node(session.admin, node, body={"force": force, "dry_run": True})
     if not dry_run:
         confirm(f"Remove node {node} for good{', with all records that only it has' if force else ''}?", yes)
-        _change(session, node, "remove", force=force)
+        rest.remove_node(session.admin, node, body={"force": force})
     done(output, f"node {node} {_is(dry_run)} removed", {"node": node, "removed": not dry_run})
 
 
@@ -157,12 +158,12 @@ def remove(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool
 @pass_session
 def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
     """Give up the disk of a node that is down. It may then join with an empty one, or with a backup."""
-    _change(session, node, "replace", force=force, dry_run=True)
+    rest.replace_node(session.admin, node, body={"force": force, "dry_run": True})
     if not dry_run:
         confirm(
             f"Give up the disk of node {node}{', with all records that only it has' if force else ''}?", yes
         )
-        _change(session, node, "replace", force=force)
+        rest.replace_node(session.admin, node, body={"force": force})
     message = f"node {node} {_is(dry_run)} replaced; it can then be started with `rivven cluster join`"
     done(output, message, {"node": node, "replaced": not dry_run})
 
@@ -174,10 +175,10 @@ def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: boo
 @pass_session
 def upgrade(session: CliSession, yes: bool, dry_run: bool, output: str) -> None:
     """Raise the cluster to the newest level that all nodes know. Older versions then cannot join."""
-    levels = session.admin.post("/v1/cluster/upgrade", {"dry_run": True})
+    levels = rest.upgrade_cluster(session.admin, body={"dry_run": True})
     if levels["before"] != levels["after"] and not dry_run:
         confirm(f"Raise the level to {levels['after']}? It cannot be lowered again.", yes)
-        levels = session.admin.post("/v1/cluster/upgrade")
+        levels = rest.upgrade_cluster(session.admin)
     message = f"the cluster {_is(dry_run)} at level {levels['after']}, the newest that all nodes know"
     done(output, message, levels)
 
@@ -197,18 +198,12 @@ def elect(
         raise click.UsageError("--unclean needs --topic.")
     if unclean and not dry_run:
         confirm(f"Give up the records of {topic} that only the missing replicas have?", yes)
-    counts = session.admin.post(
-        "/v1/cluster/elections", {"topic": topic, "unclean": unclean, "dry_run": dry_run}
-    )
+    counts = rest.elect_leaders(session.admin, body={"topic": topic, "unclean": unclean, "dry_run": dry_run})
     message = f"{counts['elected']} partitions {'would have' if dry_run else 'have'} a new leader"
     if counts["impossible"]:
         message += f"; for {counts['impossible']} the node that should lead is not available"
     done(output, message, counts)
     return Exit.REFUSED if counts["impossible"] else Exit.OK
-
-
-def _change(session: CliSession, node: int, verb: str, **body: object) -> None:
-    session.admin.post(f"/v1/cluster/nodes/{node}/{verb}", body)
 
 
 def _is(dry_run: bool) -> str:

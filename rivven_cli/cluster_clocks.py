@@ -13,13 +13,12 @@ from rivven.text import span_text
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, warn, would, yes_option
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 CLOCKS_APART_MS = 2_000
 """The clock skew above which the status warns. The measured skew includes a heartbeat's travel time."""
 WITNESS_MS = 60_000
 """This machine's clock confirms a node's if they are at most this far apart."""
-
-_ROUTE = "/v1/cluster/trust-clock"
 
 
 @click.command("trust-clock")
@@ -33,7 +32,7 @@ def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool,
 
     Without NODE, it takes a node whose clock agrees with this machine's.
     """
-    found = session.admin.post(_ROUTE, {"node_id": node, "dry_run": True})
+    found = rest.trust_clock(session.admin, body={"node_id": node, "dry_run": True})
     own_ms = time.time_ns() // 1_000_000
     clocks = {each["id"]: each["clock_ms"] for each in found["nodes"] if each["clock_ms"] is not None}
     if node is None:
@@ -56,7 +55,7 @@ def trust_clock(session: CliSession, node: int | None, yes: bool, dry_run: bool,
         would(output, change, found | {"node_id": node, "now_ms": now_ms})
         return
     confirm(f"Shall the nodes {change}? What has expired by then is deleted for good.", yes)
-    found = session.admin.post(_ROUTE, {"node_id": node})
+    found = rest.trust_clock(session.admin, body={"node_id": node})
     for each in found["nodes"]:
         if each["clock_ms"] is None:
             warn(f"node {each['id']} did not answer, and was not told")

@@ -14,9 +14,9 @@ from rivven_cli.exits import Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, yes_option
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
-PATH = "/v1/cluster/rebalance"
 PLAN_ATTEMPTS = 3
 RETURN_SECONDS = 30.0
 """How long the last moves wait for a node that is down. A restart takes less."""
@@ -78,11 +78,11 @@ def _plan(session: CliSession) -> Any:
     admin = session.patient_admin(120)
     for _ in range(PLAN_ATTEMPTS - 1):
         try:
-            return admin.get(PATH)
+            return rest.plan_rebalance(admin)
         except ClientFailed as failure:
             if failure.kind is not FailureKind.TIMEOUT:
                 raise
-    return admin.get(PATH)
+    return rest.plan_rebalance(admin)
 
 
 def _name(move: Any) -> str:
@@ -110,7 +110,7 @@ class _Rebalance:
                 progress.update(max(0, len(self._plan) - unfinished), len(self._plan))
                 try:
                     if self._step(found):
-                        self._session.patient_admin(120).post("/v1/cluster/elections")
+                        rest.elect_leaders(self._session.patient_admin(120))
                         break
                 except ClientFailed as failure:
                     if not is_passing(failure):
@@ -121,7 +121,7 @@ class _Rebalance:
     def _step(self, found: Status) -> bool:
         """Starts the moves that can start. Returns whether there is nothing more to wait for."""
         if not self._rate_is_set:
-            self._session.admin.post(PATH, {"items": [], **self._rate})
+            rest.rebalance(self._session.admin, body={"items": [], **self._rate})
             self._rate_is_set = True
         moving = found["moving"]["count"]
         if not self._plan or not (self._waiting or moving):
@@ -139,7 +139,7 @@ class _Rebalance:
     def _begin(self, moves: list[Any]) -> None:
         """Starts the moves, and skips any that a concurrent change has made invalid."""
         try:
-            self._session.admin.post(PATH, {"items": moves, **self._rate})
+            rest.rebalance(self._session.admin, body={"items": moves, **self._rate})
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.INVALID, FailureKind.NOT_FOUND):
                 raise

@@ -11,6 +11,7 @@ from rivven_cli.cluster_status import Status, listed, watch, within_option
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 _PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
@@ -123,22 +124,18 @@ def _go_on(session: CliSession, found: Status, leaving: list[dict[str, Any]], ma
 
     If replicas are stranded, only the drains in `marked`, which this command began, are undone.
     """
-
-    def change(node: dict[str, Any], verb: str, **body: object) -> None:
-        session.admin.post(f"/v1/cluster/nodes/{node['id']}/{verb}", body)
-
     copies = sum(node["copies"] for node in leaving)
     if unmarked := [node for node in leaving if not node["draining"]]:
         for node in unmarked:
             marked.add(node["id"])
-            change(node, "drain", draining=True)
+            rest.drain_node(session.admin, node["id"], body={"draining": True})
     elif not copies:
         for node in sorted(leaving, key=lambda node: node.get("beside") is None):
-            change(node, "remove")
+            rest.remove_node(session.admin, node["id"], body={})
     elif sum(node["stranded"] for node in leaving) >= copies:
         for node in leaving:
             if node["id"] in marked:
-                change(node, "drain", draining=False)
+                rest.drain_node(session.admin, node["id"], body={"draining": False})
         raise CommandFailed(
             f"these partitions have no leader, or no node to go to: {listed(**found['stranded'])}",
             "the nodes stay as they were; see `rivven cluster status`",

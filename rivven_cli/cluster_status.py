@@ -14,6 +14,7 @@ from rivven_cli.cluster_clocks import clock_advice
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -138,7 +139,7 @@ def _whole(session: CliSession, nodes: int, within: float | None) -> Status:
 
 
 def fetch(session: CliSession) -> Status:
-    found: Status = session.admin.get("/v1/cluster")
+    found: Status = rest.cluster_status(session.admin)
     if "nodes" not in found:
         raise CommandFailed("this broker's version has no clusters", "upgrade it", Exit.REFUSED)
     return found

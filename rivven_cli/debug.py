@@ -12,6 +12,7 @@ from rivven_cli.amounts import Time
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, output_option, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 _node_option = click.option(
     "--node",
@@ -121,7 +122,11 @@ def _levels(
     """Makes the change, if any, and prints the loggers `shown`, or all. Fails if a node was missed."""
     from rivven_cli.debug_nodes import DebugNodes
 
-    answers, failures = DebugNodes(session, nodes).ask("log-levels", change)
+    found = DebugNodes(session, nodes)
+    if change is None:
+        answers, failures = found.ask(rest.log_levels)
+    else:
+        answers, failures = found.ask(lambda api, node: rest.change_log_levels(api, node, body=change))
     if not answers:
         raise next(iter(failures.values()))
     rows = [

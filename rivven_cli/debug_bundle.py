@@ -16,6 +16,7 @@ import click
 from rivven.text import hide_tokens, json_text
 from rivven_cli.debug_nodes import DebugNodes
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_client import rest
 from rivven_client.failures import FailureKind
 
 _JSON_PARTS = ("versions", "configuration", "settings", "health", "loggers", "stalls")
@@ -34,12 +35,12 @@ def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, 
     """Returns the summary, and the archive's files by name. Raises ClientFailed if the caller is denied."""
     from rivven import __version__
 
-    answers, failures = nodes.ask("diagnostics")
+    answers, failures = nodes.ask(rest.diagnostics)
     for failure in failures.values():
         if failure.kind is FailureKind.DENIED and not answers:
             raise failure
     # An older node still serves its metrics, and so does one that isolation has stopped.
-    metrics, _ = nodes.ask_directly(failures, lambda api: api.get_bytes("/metrics"))
+    metrics, _ = nodes.ask_directly(failures, rest.metrics)
     files, rows = {"cluster.json": hide_tokens(_json(nodes.status))}, []
     for node in nodes.ids:
         own, problems, member = {}, [], nodes.members.get(node, {})

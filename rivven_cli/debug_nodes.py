@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
 
 import click
 
 from rivven_cli.session import CliSession
+from rivven_client import rest
 from rivven_client.admin import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.nodes import NodeFinder, together
@@ -23,7 +24,7 @@ class DebugNodes:
     def __init__(self, session: CliSession, only: Collection[int]) -> None:
         if session.admin.realm:
             raise click.UsageError("Nodes are the operator's: leave out --tenant and --namespace.")
-        self.status = session.admin.get("/v1/cluster")
+        self.status = rest.cluster_status(session.admin)
         self._first = first = self.status["node_id"]
         self._finder = NodeFinder(session.admin, self.status, {first, *only} if only else None)
         self._apis: dict[int, AdminApi] = self._finder.ask(lambda _node, api: api)
@@ -31,19 +32,19 @@ class DebugNodes:
         self.members = {node["id"]: node for node in self.status["nodes"] if node["state"] != "replaced"}
         self.ids = sorted(set(only) or {first, *self.members})
 
-    def ask(self, part: str, change: Mapping[str, Any] | None = None) -> Results:
-        """GETs that part of each node, or PATCHes it with `change`."""
-        return together({node: partial(self._ask, node, part, change) for node in self.ids})
+    def ask(self, call: Callable[[AdminApi, int], Any]) -> Results:
+        """Makes the call for each node, with its id."""
+        return together({node: partial(self._ask, node, call) for node in self.ids})
 
     def ask_directly(self, nodes: Collection[int], question: Callable[[AdminApi], Any]) -> Results:
         """Asks those of `nodes` whose own Admin API answers."""
         return together({node: partial(question, api) for node, api in self._apis.items() if node in nodes})
 
-    def _ask(self, node: int, part: str, change: Mapping[str, Any] | None) -> Any:
+    def _ask(self, node: int, call: Callable[[AdminApi, int], Any]) -> Any:
         via = node if node in self._apis else self._first
-        api, path = self._apis[via], f"/v1/debug/nodes/{node}/{part}"
+        api = self._apis[via]
         try:
-            return api.get(path) if change is None else api.patch(path, change)
+            return call(api, node)
         except ClientFailed as failure:
             reason = failure.reason
             if failure.kind is FailureKind.NOT_FOUND:

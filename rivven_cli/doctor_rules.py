@@ -7,7 +7,7 @@ from itertools import islice
 
 from rivven_cli.findings import SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.session import CliSession
-from rivven_client.admin import path
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.security import allowed_on_cluster, list_rules
 from rivven_keys.rule_names import (
@@ -60,14 +60,14 @@ def _roles(session: CliSession) -> Doubted:
     from rivven_cli.applying.things import ApplySite
 
     site = ApplySite(session)
-    for role in site.api.listing(site.route(site.realm, "roles")):
+    for role in rest.list_roles(site.api, realm=site.realm):
         for permit in role["permissions"]:
             yield f"role {role['name']} on {permit['resource']}", doubt_about_resource(permit["resource"])
-        for each in site.api.listing(site.route(site.realm, "roles", role["name"], "members")):
+        for each in rest.list_members(site.api, role["name"], realm=site.realm):
             yield f"member {each['member']} of role {role['name']}", doubt_about_principal(each["member"])
 
 
 def _scopes(session: CliSession) -> Doubted:
-    for token in session.admin.listing(path("tokens")):
+    for token in rest.list_tokens(session.admin):
         for entry in token["scope"] or () if token["state"] == "active" else ():
             yield f"scope {entry} of token {token['id']}", doubt_about_scope(entry)

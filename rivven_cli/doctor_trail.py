@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from rivven_cli.audit_tenant import is_tenant
 from rivven_cli.findings import SKIPPED, WARNING, CheckFinding
 from rivven_cli.session import CliSession
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ def trail_findings(session: CliSession) -> Iterator[CheckFinding]:
         if own := session.may_be_a_tenant and is_tenant(session):
             results = [search(0, session.admin)]
         else:
-            nodes = NodeFinder(session.admin, session.admin.get("/v1/cluster"))
+            nodes = NodeFinder(session.admin, rest.cluster_status(session.admin))
             results, missing = list(nodes.ask(search).values()), nodes.missing
     except ClientFailed as failure:
         yield CheckFinding("audit", _TRIED, SKIPPED, failure.reason)
@@ -65,7 +66,7 @@ def _search(deadline: float, _node: int, admin: AdminApi) -> tuple[set[tuple[str
     found: set[tuple[str, str, str]] = set()
     after = ""
     while True:
-        page = admin.get("/v1/audit/exposed-tokens", {"after": after})
+        page = rest.exposed_tokens(admin, query={"after": after})
         found |= {(each["kind"], each["id"], each["tenant"]) for each in page["items"]}
         if not (after := page["next"]) or time.monotonic() > deadline:
             return found, not after

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from rivven_cli.session import CliSession
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class EveryNode:
-    """Queries `/v1/NOUN` on all nodes, where `noun` is a plural. Every method raises ClientFailed."""
+    """Queries all nodes for `noun`, the plural that messages use. Every method raises ClientFailed."""
 
     def __init__(self, session: CliSession, noun: str) -> None:
         self._noun = noun
@@ -45,8 +46,8 @@ class EveryNode:
     def _nodes(self) -> Any:
         """Returns the nodes from the operator's `/v1/cluster`, or for tenants the newer `/v1/node-urls`."""
         admin = self._session.admin
-        of_a_tenant = admin.realm or "tenant" in admin.get("/v1/whoami")
-        return admin.get("/v1/node-urls" if of_a_tenant else "/v1/cluster")
+        of_a_tenant = admin.realm or "tenant" in rest.whoami(admin)
+        return rest.node_urls(admin) if of_a_tenant else rest.cluster_status(admin)
 
     def _admin(self, prefix: str) -> AdminApi:
         url = self._urls.get(prefix, "")
@@ -54,9 +55,9 @@ class EveryNode:
             raise ClientFailed("no such node with an Admin API runs", FailureKind.NOT_FOUND)
         return self._session.admin.at(url or self._own_url)
 
-    def listings(self, **query: str) -> dict[str, list[dict[str, Any]]]:
+    def listings(self, call: rest.GetAll[()], **query: str) -> dict[str, list[dict[str, Any]]]:
         """The lists of the nodes that answer, by prefix. `require_complete` reports the others."""
-        return self.answers(lambda admin: list(admin.listing(f"/v1/{self._noun}", query)))
+        return self.answers(lambda admin: list(call(admin, query=query)))
 
     def answers(self, ask: Callable[[AdminApi], Any]) -> dict[str, Any]:
         """Like `listings`, for any request."""

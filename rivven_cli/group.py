@@ -28,6 +28,7 @@ from rivven_cli.output import (
 from rivven_cli.pairs import name_values
 from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -57,7 +58,11 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
 
     nodes = EveryNode(session, "streams-groups")
     if streams:
-        states = {row["group"]: row["state"].lower() for own in nodes.listings().values() for row in own}
+        states = {
+            row["group"]: row["state"].lower()
+            for own in nodes.listings(rest.list_streams_groups).values()
+            for row in own
+        }
         rows = [{"group": name, "state": states[name], "kind": "streams"} for name in sorted(states)]
     else:
         found = list_groups(session.connection)
@@ -352,12 +357,9 @@ def _any_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_
 
 
 def _streams_group(session: CliSession, name: str) -> tuple[_Row, list[_Row], list[_Row]]:
-    from rivven_client.admin import path
     from rivven_client.groups import offsets_with_ends
 
-    found = EveryNode(session, "streams-groups").at_owner(
-        lambda admin: admin.get(path("streams-groups", name))
-    )
+    found = EveryNode(session, "streams-groups").at_owner(lambda admin: rest.get_streams_group(admin, name))
     for member in found["members"]:
         for role in ("active", "standby"):
             member[role] = [f"{key}_{index}" for key, own in sorted(member[role].items()) for index in own]

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from rivven.text import shell_word
+from rivven_client import rest
 from rivven_client.admin import AdminApi
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import Profile
@@ -67,7 +68,7 @@ def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
     """Returns "" if the user has all these rights, so that the denial has another cause."""
     try:
         api = AdminApi(profile, timeout_s)
-        answers = [api.get("/v1/authz/explain", {"action": a, "resource": r}) for a, r in needs]
+        answers = [rest.explain(api, query={"action": a, "resource": r}) for a, r in needs]
     except ClientFailed:
         return f"it needs {_listed(needs)}; {_explain(profile, needs[0])}"
     if any("realm" in each and each["resource"] == "cluster" for each in answers):

@@ -10,6 +10,7 @@ import click
 from rivven_cli.amounts import Time
 from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, would, yes_option
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 
 @click.group()
@@ -52,15 +53,13 @@ def create(
     **settings: Any,
 ) -> None:
     """Trust an identity provider, or replace all of its settings."""
-    from rivven_client.admin import path
-
     if not all("=" in pair for pair in roles):
         raise click.UsageError("--group-role is written GROUP=ROLE.")
     body = {name: value for name, value in settings.items() if value not in (None, ())}
     body |= {"issuer": url, "group_roles": dict(pair.rsplit("=", 1) for pair in roles)}
     if ca_file is not None:
         body["ca_pem"] = ca_file.read_text(encoding="ascii", errors="ignore")
-    done(output, f"issuer {url} trusted", session.admin.post(path("tenants", tenant, "idp-issuers"), body))
+    done(output, f"issuer {url} trusted", rest.trust_issuer(session.admin, tenant, body=body))
 
 
 @issuer.command("list")
@@ -69,9 +68,7 @@ def create(
 @pass_session
 def list_(session: CliSession, tenant: str, output: str) -> None:
     """List a tenant's identity providers."""
-    from rivven_client.admin import path
-
-    found = list(session.admin.listing(path("tenants", tenant, "idp-issuers")))
+    found = list(rest.list_issuers(session.admin, tenant))
     show_rows(output, found, ("issuer", "audiences", "prefix", "claim_mappings"))
 
 
@@ -84,12 +81,10 @@ def list_(session: CliSession, tenant: str, output: str) -> None:
 @pass_session
 def delete(session: CliSession, tenant: str, url: str, yes: bool, dry_run: bool, output: str) -> None:
     """Stop trusting an identity provider. Its sessions and the tokens made with it end."""
-    from rivven_client.admin import path
-
     if dry_run:
-        session.admin.dry_run().delete(path("tenants", tenant, "idp-issuers", url))
+        rest.delete_issuer(session.admin.dry_run(), tenant, url)
         would(output, f"delete issuer {url}, and end its sessions", {"issuer": url})
         return
     confirm(f"End all sessions of issuer {url}?", yes)
-    session.admin.delete(path("tenants", tenant, "idp-issuers", url))
+    rest.delete_issuer(session.admin, tenant, url)
     done(output, f"issuer {url} removed", {"issuer": url})

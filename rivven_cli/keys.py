@@ -28,6 +28,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 LONG_SECONDS = 130.0
 """The timeout of calls that use the key provider once for each topic. The broker answers within 120 s."""
@@ -112,13 +113,11 @@ def init(config_path: Path, data_dir: Path | None, output: str) -> None:
 @pass_session
 def list_(session: CliSession, topics: bool, output: str) -> None:
     """List key-encryption keys with the topics, segments and bytes under each."""
-    from rivven_client.admin import path
-
     if topics:
-        rows = list(session.admin.listing(path("keys", "topics")))
+        rows = list(rest.list_topic_keys(session.admin))
         show_rows(output, rows, _TOPIC_COLUMNS)
         return
-    found: dict[str, Any] = session.admin.get(path("keys"))
+    found: dict[str, Any] = rest.key_status(session.admin)
     if output != "table":
         show_one(output, found)
         return
@@ -155,23 +154,21 @@ def rotate(session: CliSession, name: str, signing: str | None, secret: str | No
 
     With key_source file, --key with a new name makes a key for topics to name in encryption.key.
     """
-    from rivven_client.admin import path
-
     if sum(map(bool, (name, signing, secret))) > 1:
         raise click.UsageError("--key, --signing and --secret exclude each other.")
     if secret is not None:
-        made = session.admin.post(path("keys", "secrets", secret, "rotate"))
+        made = rest.rotate_secret(session.admin, secret)
         message = f"{secret}: a new key is in effect"
         if made["key_id"]:
             message += f", {made['key_id']}; {made['kept']} older ones are kept for tokens made before"
         done(output, message, made)
         return
     if signing is not None:
-        made = session.admin.post(path("keys", "signing", signing, "rotate"))
+        made = rest.rotate_signing_key(session.admin, signing)
         message = f"{signing}: signed with key {made['key_id']} from now on; old public keys are kept"
         done(output, message, made)
         return
-    made = session.patient_admin(LONG_SECONDS).post(path("keys", "rotate"), {"key": name})
+    made = rest.rotate_key(session.patient_admin(LONG_SECONDS), name)
     was = f"was {made['previous_key_id']}" if made["previous_key_id"] else "the first of its name"
     lines = [f"new key {made['key_id']} ({was}). {made['effect']}"]
     if made["older_topic_keys"]:
@@ -184,9 +181,7 @@ def rotate(session: CliSession, name: str, signing: str | None, secret: str | No
 @pass_session
 def rewrap(session: CliSession, output: str) -> None:
     """Wrap every topic key under the newest key-encryption key; no data is rewritten."""
-    from rivven_client.admin import path
-
-    made = session.patient_admin(LONG_SECONDS).post(path("keys", "rewrap"))
+    made = rest.rewrap_keys(session.patient_admin(LONG_SECONDS))
     lines = [f"{made['rewrapped']} keys rewrapped, {made['unchanged']} were up to date"]
     if made["retirable"]:
         lines.append(f"not needed here any more: {', '.join(made['retirable'])}")
@@ -206,9 +201,7 @@ def reencrypt(session: CliSession, topic: str, follow: bool, output: str) -> int
     It goes on after a restart of the broker. `--wait` on a topic that is being re-encrypted starts nothing
     anew.
     """
-    from rivven_client.admin import path
-
-    started = session.admin.post(path("keys", "reencrypt"), {"topic": topic})
+    started = rest.reencrypt(session.admin, topic)
     if follow:
         return follow_reencryption(session, topic, output)
     if started["finished"]:
@@ -230,14 +223,12 @@ def start_over(session: CliSession, topic: str, yes: bool, dry_run: bool, output
     Without its keys a topic takes and gives nothing: they may be in another copy of the key store. This gives
     up what was sealed under them.
     """
-    from rivven_client.admin import path
-
     if dry_run:
-        session.admin.dry_run().post(path("keys", "start-over"), {"topic": topic})
+        rest.start_over(session.admin.dry_run(), topic)
         would(output, f"give up the records of {topic} whose keys are lost", {"topic": topic})
         return
     confirm(f"Give up the records of {topic} whose keys are lost?", yes)
-    made = session.patient_admin(LONG_SECONDS).post(path("keys", "start-over"), {"topic": topic})
+    made = rest.start_over(session.patient_admin(LONG_SECONDS), topic)
     done(output, f"{topic}: written under key {made['topic_key']}. {made['effect']}", made)
 
 
@@ -269,12 +260,10 @@ def shred(
     provider: backups of the key store from before are of no use afterwards. Each deleted topic of that name
     that is still kept gets a certificate of its own, which is written beside the first.
     """
-    from rivven_client.admin import path
-
     body = {"topic": topic, "accept_plaintext_history": accept}
     target = free_file(file or Path(f"erasure-{topic}.json"))
     if dry_run:
-        session.patient_admin(LONG_SECONDS).dry_run().post(path("keys", "shred"), body)
+        rest.shred(session.patient_admin(LONG_SECONDS).dry_run(), body=body)
         would(output, f"shred {topic}, and all deleted topics of that name", {"topic": topic})
         return
     confirm(
@@ -282,10 +271,10 @@ def shred(
         " of the key store become useless.",
         yes,
     )
-    certificate = session.patient_admin(LONG_SECONDS).post(path("keys", "shred"), body)
+    certificate = rest.shred(session.patient_admin(LONG_SECONDS), body=body)
 
     def fetch(certificate_id: str) -> Any:
-        return session.admin.get(path("keys", "certificates", certificate_id))
+        return rest.get_erasure_certificate(session.admin, certificate_id)
 
     save_certificate(output, certificate, target, f"{topic} is shredded", {"topic": topic}, fetch)
 
@@ -298,9 +287,7 @@ def certificates(session: CliSession, output: str) -> None:
 
     A pending one is completed by another, once the provider confirms that the last key is destroyed.
     """
-    from rivven_client.admin import path
-
-    rows = list(session.patient_admin(LONG_SECONDS).listing(path("keys", "certificates")))
+    rows = list(rest.list_erasure_certificates(session.patient_admin(LONG_SECONDS)))
     show_rows(output, rows, ("id", "topic", "state", "finished_at", "completes", "problem"))
 
 
@@ -311,11 +298,9 @@ def certificates(session: CliSession, output: str) -> None:
 @pass_session
 def certificate(session: CliSession, id_: str, file: Path, output: str) -> None:
     """Write an erasure certificate to FILE."""
-    from rivven_client.admin import path
-
     if file.exists():
         raise CommandFailed(f"{file} exists already", "name another file", Exit.EXISTS)
-    write_certificate(file, session.admin.get(path("keys", "certificates", id_)))
+    write_certificate(file, rest.get_erasure_certificate(session.admin, id_))
     done(output, f"certificate {id_} written to {file}", {"id": id_, "certificate": str(file)})
 
 
@@ -381,9 +366,7 @@ def verify_certificate(file: Path, public_key: Path, output: str) -> None:
 @pass_session
 def export_public_key(session: CliSession, signing: str, key_id: str | None, output: str) -> None:
     """Print the public key that checks erasure certificates or audit checkpoints (PEM)."""
-    from rivven_client.admin import path
-
-    found = session.admin.get(path("keys", "signing", signing))["items"]
+    found = rest.signing_keys(session.admin, signing)["items"]
     chosen = [item for item in found if (item["key_id"] == key_id if key_id else item["current"])]
     if not chosen:
         known = ", ".join(item["key_id"] for item in found)

@@ -8,6 +8,7 @@ from typing import Any
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done
 from rivven_cli.session import CliSession
+from rivven_client import rest
 
 POLL_SECONDS = 0.5
 
@@ -34,9 +35,7 @@ def follow_reencryption(session: CliSession, topic: str, output: str) -> int:
 
 
 def _progress(session: CliSession, topic: str) -> dict[str, Any]:
-    from rivven_client.admin import path
-
-    for progress in session.admin.listing(path("keys", "reencryption")):
+    for progress in rest.list_reencryptions(session.admin):
         if progress["topic"] == topic:
             found: dict[str, Any] = progress
             return found

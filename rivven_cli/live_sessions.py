@@ -6,6 +6,7 @@ from typing import Any
 
 from rivven_cli.every_node import EveryNode
 from rivven_cli.session import CliSession
+from rivven_client import rest
 
 
 class LiveSessions(EveryNode):
@@ -15,12 +16,10 @@ class LiveSessions(EveryNode):
     def fetch(self) -> list[dict[str, Any]]:
         return [
             live | {"id": prefix + live["id"]}
-            for prefix, own in self.listings().items()
+            for prefix, own in self.listings(rest.list_sessions).items()
             for live in sorted(own, key=lambda live: (live["connected_at_ms"], len(live["id"]), live["id"]))
         ]
 
     def end(self, session_id: str) -> None:
-        from rivven_client.admin import path
-
         node, slash, number = session_id.rpartition("/")
-        (self._admin(node + slash) if slash else self._session.admin).delete(path("sessions", number))
+        rest.end_session(self._admin(node + slash) if slash else self._session.admin, number)

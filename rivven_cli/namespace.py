@@ -16,6 +16,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.pairs import name_values
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 quota_option = click.option(
     "--quota",
@@ -77,9 +78,9 @@ def list_(session: CliSession, tenant: str | None, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show a namespace with its quotas."""
-    from rivven_client.tenants import namespace_path
+    from rivven_client.tenants import namespace_parts
 
-    show_one(output, session.admin.get(namespace_path(name)))
+    show_one(output, rest.get_namespace(session.admin, *namespace_parts(name)))
 
 
 @namespace.command("alter")
@@ -92,11 +93,13 @@ def alter(
     session: CliSession, name: str, quotas: tuple[str, ...], removed: tuple[str, ...], output: str
 ) -> None:
     """Change the quotas of a namespace. Those that are not named stay."""
-    from rivven_client.tenants import namespace_path
+    from rivven_client.tenants import namespace_parts
 
     if not quotas and not removed:
         raise click.UsageError("Give --quota or --remove-quota.")
-    changed = session.admin.patch(namespace_path(name), {"quotas": given_quotas(quotas, removed)})
+    changed = rest.change_namespace(
+        session.admin, *namespace_parts(name), body={"quotas": given_quotas(quotas, removed)}
+    )
     done(output, f"namespace {name} changed", changed)
 
 
@@ -108,14 +111,14 @@ def alter(
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a namespace with its topics, groups, ACLs and data rules. Its sessions end."""
-    from rivven_client.tenants import END_SECONDS, namespace_path
+    from rivven_client.tenants import END_SECONDS, namespace_parts
 
-    route = namespace_path(name)
+    parts = namespace_parts(name)
     if dry_run:
-        session.admin.dry_run().delete(route)
-        used = session.admin.get(route)["used"]
+        rest.delete_namespace(session.admin.dry_run(), *parts)
+        used = rest.get_namespace(session.admin, *parts)["used"]
         would(output, f"delete namespace {name} with {holdings(used)}", {"name": name, "used": used})
         return
     confirm(f"Delete namespace {name} with all its topics?", yes)
-    session.patient_admin(END_SECONDS).delete(route)
+    rest.delete_namespace(session.patient_admin(END_SECONDS), *parts)
     done(output, f"namespace {name} deleted", {"name": name})

@@ -9,6 +9,7 @@ import click
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 _COLUMNS = ("level", "id", "file", "line", "reason")
 
@@ -96,7 +97,7 @@ def schema(output: str) -> None:
 @pass_session
 def list_(session: CliSession, output: str) -> None:
     """List the policies in force, with where each is written (needs Describe on the cluster)."""
-    rows = list(session.admin.listing("/v1/policies"))
+    rows = list(rest.list_policies(session.admin))
     show_rows(output, rows, ("id", "effect", "file", "line"))
 
 

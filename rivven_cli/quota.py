@@ -9,6 +9,7 @@ import click
 from rivven_cli.amounts import plain_settings
 from rivven_cli.output import done, dry_run_option, output_option, readable, show_rows, would
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 DEFAULT = "<default>"
 """The entity name of the default quota, which applies to every entity that has no quota of its own."""
@@ -55,9 +56,9 @@ def delete(
 ) -> None:
     """Delete quotas."""
     if dry_run:
-        body = {"entity": _named(entity), "values": dict.fromkeys(names)}
-        session.admin.dry_run().post("/v1/quotas", body)
-        would(output, f"delete {', '.join(names)}", body)
+        named, values = _named(entity), dict.fromkeys(names)
+        rest.change_quota(session.admin.dry_run(), named, values)
+        would(output, f"delete {', '.join(names)}", {"entity": named, "values": values})
         return
     _alter(session, _named(entity), dict.fromkeys(names), "removed", output)
 
@@ -67,15 +68,13 @@ def delete(
 @pass_session
 def list_(session: CliSession, output: str) -> None:
     """List every quota."""
-    from rivven_client.admin import path
-
     rows = [
         {
             "entity": quota["key"],
             "quota": name,
             "value": readable(name, value, exact=True) if output == "table" else value,
         }
-        for quota in session.admin.listing(path("quotas"))
+        for quota in rest.list_quotas(session.admin)
         for name, value in quota["values"].items()
     ]
     show_rows(output, rows, ("entity", "quota", "value"))
@@ -88,9 +87,7 @@ def _alter(
     verb: str,
     output: str,
 ) -> None:
-    from rivven_client.admin import path
-
-    answer = session.admin.post(path("quotas"), {"entity": entity, "values": values})
+    answer = rest.change_quota(session.admin, entity, values)
     done(output, f"{', '.join(values)} {verb} for {answer['key']}", answer)
 
 

@@ -8,6 +8,7 @@ import click
 
 from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, would
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 if TYPE_CHECKING:
     from rivven_client.rbac import RbacApi
@@ -120,4 +121,4 @@ def revoke(session: CliSession, role: str, members: tuple[str, ...], dry_run: bo
 @pass_session
 def whoami(session: CliSession, output: str) -> None:
     """Show whom the broker takes you for, and in which tenant and namespace."""
-    show_one(output, session.admin.get("/v1/whoami"))
+    show_one(output, rest.whoami(session.admin))

@@ -15,6 +15,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, warn
 from rivven_cli.server import start_failures
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
@@ -56,7 +57,7 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         from rivven_client.remote import ANSWER_SECONDS
 
         with _needing_a_bucket():
-            found = session.patient_admin(ANSWER_SECONDS).get("/v1/remote")
+            found = rest.remote_status(session.patient_admin(ANSWER_SECONDS))
     else:
         from rivven.features.tiered_storage.backup.restore import offline_status
 

@@ -16,6 +16,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 _name = click.argument("name", callback=lambda _ctx, _argument, name: name and name.removeprefix("role:"))
 _permissions = click.option(
@@ -51,7 +52,6 @@ def create(
     output: str,
 ) -> None:
     """Create a role: rivven role create shipping --permission 'topic:orders-*:consume'."""
-    from rivven_client.admin import path
     from rivven_client.failures import ClientFailed, FailureKind
 
     if not permissions:
@@ -59,14 +59,14 @@ def create(
     body = {"description": description, "permissions": [_permission(text) for text in permissions]}
     what = "created"
     try:
-        session.admin.post(path("roles"), {"name": name, **body})
+        rest.create_role(session.admin, body={"name": name, **body})
     except ClientFailed as failure:
         if not replace_ or failure.kind is not FailureKind.EXISTS:
             raise
-        session.admin.put(path("roles", name), body)
+        rest.put_role(session.admin, name, body=body)
         what = "changed"
     if members:
-        session.admin.post(path("roles", name, "members"), {"members": list(members)})
+        rest.add_members(session.admin, name, list(members))
     done(output, f"role {name} {what}", session.with_unheard(output, {"role": name}))
 
 
@@ -75,11 +75,9 @@ def create(
 @pass_session
 def list_(session: CliSession, output: str) -> None:
     """List roles and where they are defined."""
-    from rivven_client.admin import path
-
     rows = [
         {**role, "permissions": [_text(permission) for permission in role["permissions"]]}
-        for role in session.admin.listing(path("roles"))
+        for role in rest.list_roles(session.admin)
     ]
     show_rows(output, rows, ("name", "source", "permissions", "description"))
 
@@ -90,10 +88,8 @@ def list_(session: CliSession, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show a role and who has it."""
-    from rivven_client.admin import path
-
-    found = session.admin.get(path("roles", name))
-    members = [member["member"] for member in session.admin.listing(path("roles", name, "members"))]
+    found = rest.get_role(session.admin, name)
+    members = [member["member"] for member in rest.list_members(session.admin, name)]
     permissions = [_text(permission) for permission in found["permissions"]]
     show_one(output, {**found, "permissions": permissions, "members": members})
 
@@ -106,18 +102,16 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a role; nobody has it any more."""
-    from rivven_client.admin import path
-
     if dry_run:
-        source = session.admin.get(path("roles", name))["source"]
+        source = rest.get_role(session.admin, name)["source"]
         if source != "metadata":
             raise CommandFailed(f"role {name} is {source}: no command deletes it", "", Exit.EXISTS)
-        members = [member["member"] for member in session.admin.listing(path("roles", name, "members"))]
+        members = [member["member"] for member in rest.list_members(session.admin, name)]
         facts = {"role": name, "members": members}
         done(output, f"role {name} would go, and be taken from {', '.join(members) or 'nobody'}", facts)
         return
     confirm(f"Delete role {name} and take it from everybody?", yes)
-    session.admin.delete(path("roles", name))
+    rest.delete_role(session.admin, name)
     done(output, f"deleted role {name}", session.with_unheard(output, {"deleted": name}))
 
 
@@ -128,9 +122,7 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 @pass_session
 def grant(session: CliSession, name: str, members: tuple[str, ...], output: str) -> None:
     """Give users and groups a role."""
-    from rivven_client.admin import path
-
-    changed = session.admin.post(path("roles", name, "members"), {"members": list(members)})["changed"]
+    changed = rest.add_members(session.admin, name, list(members))["changed"]
     done(output, f"granted {name} to {', '.join(changed) or 'nobody new'}", {"granted": changed})
 
 
@@ -142,17 +134,15 @@ def grant(session: CliSession, name: str, members: tuple[str, ...], output: str)
 @pass_session
 def revoke(session: CliSession, name: str, members: tuple[str, ...], dry_run: bool, output: str) -> None:
     """Take a role from users and groups. Their connections stay; their next request is decided anew."""
-    from rivven_client.admin import path
-
     if dry_run:
         for member in members:
-            session.admin.dry_run().delete(path("roles", name, "members", member))
+            rest.remove_member(session.admin.dry_run(), name, member)
         would(output, f"take {name} from {', '.join(members)}", {"role": name, "members": list(members)})
         return
     changed = [
         binding
         for member in members
-        for binding in session.admin.delete(path("roles", name, "members", member))["changed"]
+        for binding in rest.remove_member(session.admin, name, member)["changed"]
     ]
     done(
         output,

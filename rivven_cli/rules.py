@@ -27,6 +27,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.rules_scan import scan
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -204,7 +205,7 @@ def delete(session: CliSession, /, names: tuple[str, ...], output: str, **option
 @pass_session
 def list_(session: CliSession, revision: int | None, output: str) -> None:
     """List the rules. With -o yaml, the output is a file for `apply`."""
-    found = session.admin.get("/v1/rules", None if revision is None else {"revision": revision})["rules"]
+    found = rest.get_rules(session.admin, query=None if revision is None else {"revision": revision})["rules"]
     if output == "table":
         rows = [rule | {"when": rule["config"].get("when", "write")} for rule in found]
         show_rows(output, rows, ("name", "type", "when", "topics"))
@@ -217,7 +218,7 @@ def list_(session: CliSession, revision: int | None, output: str) -> None:
 @pass_session
 def history(session: CliSession, output: str) -> None:
     """List the revisions that are kept: who made each, when, and what it changed."""
-    revisions = list(session.admin.listing("/v1/rules/revisions"))
+    revisions = list(rest.list_rule_revisions(session.admin))
     if output == "table":
         for each in revisions:
             each["time"] = f"{datetime.fromtimestamp(each['at_ms'] / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
@@ -262,7 +263,7 @@ def test(
 
     with _rules_in(file) as documents:
         body = trial_body(topic, documents, as_, [os.fsencode(each) for each in values] or None, limit)
-        answer = session.admin.post("/v1/rules/test", body)
+        answer = rest.try_rules(session.admin, body=body)
     for note in answer["notes"]:
         warn(note)
     if output != "table":

@@ -8,7 +8,7 @@ import click
 
 from rivven_cli.output import output_option, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
-from rivven_client.admin import path
+from rivven_client import rest
 
 _COLUMNS = ("field", "pattern", "severity", "count")
 
@@ -24,7 +24,7 @@ def scan(session: CliSession, topic: str, resume: str, output: str) -> None:
     place: str | None = resume
     try:
         while place is not None:
-            step = session.admin.get(path("rules", "scan", topic), {"after": place} if place else None)
+            step = rest.scan_topic(session.admin, topic, query={"after": place} if place else None)
             counts.update(
                 {tuple(each[name] for name in _COLUMNS[:3]): each["count"] for each in step["findings"]}
             )

@@ -30,6 +30,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.passwords import password_file_option, read_password
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 _network_option = click.option(
@@ -110,14 +111,12 @@ def create(
 
     Without --password-file, a random password is shown once.
     """
-    from rivven_client.admin import path
-
     body = {"name": name, "invite": invite, "quotas": given_quotas(quotas), "networks": list(networks)}
     body |= {"key": key, "key_rotation_days": key_rotation_days, "display_name": display_name or ""}
     body |= {"regions": list(regions)} if regions else {}
     try:
         made = _let_in(
-            session, name, lambda named: session.admin.post(path("tenants"), body | named), output, admins
+            session, name, lambda named: rest.create_tenant(session.admin, body=body | named), output, admins
         )
     except ClientFailed as failure:
         if failure.kind is not FailureKind.NOT_FOUND:
@@ -138,9 +137,7 @@ def create(
 @pass_session
 def list_(session: CliSession, output: str) -> None:
     """List the tenants."""
-    from rivven_client.admin import path
-
-    show_rows(output, list(session.admin.listing(path("tenants"))), ("name", "state", "used", "quotas"))
+    show_rows(output, list(rest.list_tenants(session.admin)), ("name", "state", "used", "quotas"))
 
 
 @tenant.command("describe")
@@ -149,9 +146,7 @@ def list_(session: CliSession, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show a tenant: its state, quotas, key, networks and regions."""
-    from rivven_client.admin import path
-
-    show_one(output, session.admin.get(path("tenants", name)))
+    show_one(output, rest.get_tenant(session.admin, name))
 
 
 @tenant.command("usage")
@@ -160,9 +155,9 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def usage(session: CliSession, name: str, output: str) -> None:
     """Show what a tenant, or TENANT/NAMESPACE, uses in the whole cluster, beside its quotas."""
-    from rivven_client.tenants import usage_path
+    from rivven_client.tenants import usage_of
 
-    found = session.admin.get(usage_path(name))
+    found = usage_of(session.admin, name)
     if output != "table":
         show_one(output, found)
         return
@@ -206,8 +201,6 @@ def alter(
     output: str,
 ) -> None:
     """Change a tenant's quotas, or replace its networks or regions. What is not named stays."""
-    from rivven_client.admin import path
-
     if networks and any_network:
         raise click.UsageError("--network and --any-network exclude each other.")
     if regions and any_region:
@@ -221,7 +214,7 @@ def alter(
     }
     if not (body := {field: value for field, value in body.items() if value is not None}):
         raise click.UsageError("Name something to change, such as --quota topics=100.")
-    done(output, f"tenant {name} changed", session.admin.patch(path("tenants", name), body))
+    done(output, f"tenant {name} changed", rest.change_tenant(session.admin, name, body=body))
 
 
 @tenant.command("suspend")
@@ -232,14 +225,12 @@ def alter(
 @pass_session
 def suspend(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Keep all of a tenant's clients out. Their sessions end, and its data stays."""
-    from rivven_client.admin import path
-
     if dry_run:
-        session.admin.dry_run().post(path("tenants", name, "suspend"))
+        rest.suspend_tenant(session.admin.dry_run(), name)
         would(output, f"suspend tenant {name}, and end its sessions", {"name": name})
         return
     _confirm_on_a_terminal(f"End all sessions of tenant {name}?", yes)
-    done(output, f"tenant {name} suspended", session.admin.post(path("tenants", name, "suspend")))
+    done(output, f"tenant {name} suspended", rest.suspend_tenant(session.admin, name))
 
 
 @tenant.command("resume")
@@ -248,9 +239,7 @@ def suspend(session: CliSession, name: str, yes: bool, dry_run: bool, output: st
 @pass_session
 def resume(session: CliSession, name: str, output: str) -> None:
     """Let a suspended tenant's clients in again."""
-    from rivven_client.admin import path
-
-    done(output, f"tenant {name} resumed", session.admin.post(path("tenants", name, "resume")))
+    done(output, f"tenant {name} resumed", rest.resume_tenant(session.admin, name))
 
 
 @tenant.command("recover-admin")
@@ -267,12 +256,13 @@ def recover_admin(
 
     The user is made, or is enabled and gets a new password.
     """
-    from rivven_client.admin import path
-
-    route = path("tenants", name, "recover-admin")
     _confirm_on_a_terminal(f"Make a way into tenant {name}?", yes)
     _let_in(
-        session, name, lambda named: session.admin.post(route, named | {"invite": invite}), output, admins
+        session,
+        name,
+        lambda named: rest.recover_admin(session.admin, name, body=named | {"invite": invite}),
+        output,
+        admins,
     )
 
 
@@ -304,13 +294,11 @@ def initialize(session: CliSession, /, name: str, invitation_file: Path, output:
 @pass_session
 def rotate_key(session: CliSession, name: str, now: bool, dry_run: bool, output: str) -> None:
     """Sign a tenant's exchanged tokens with its next key."""
-    from rivven_client.admin import path
-
     if dry_run:
-        session.admin.dry_run().post(path("tenants", name, "rotate-key"), {"now": now})
+        rest.rotate_tenant_key(session.admin.dry_run(), name, now)
         would(output, f"rotate the key of tenant {name}{', and end its tokens' * now}", {"name": name})
         return
-    made = session.admin.post(path("tenants", name, "rotate-key"), {"now": now})
+    made = rest.rotate_tenant_key(session.admin, name, now)
     done(output, f"tenant {name} signs with the key {made['kid']}", made)
 
 
@@ -336,13 +324,12 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
     Its offsets, users and rules are only deleted. An erasure that has begun goes on after a crash.
     """
     from rivven_cli.certificates import free_file, save_certificate
-    from rivven_client.admin import path
     from rivven_client.tenants import END_SECONDS
 
     target = free_file(file or Path(f"erasure-{name}.json"))
     if dry_run:
-        session.admin.dry_run().post(path("tenants", name, "erase"))
-        used = session.admin.get(path("tenants", name))["used"]
+        rest.erase_tenant(session.admin.dry_run(), name)
+        used = rest.get_tenant(session.admin, name)["used"]
         would(
             output,
             f"erase tenant {name} with {holdings(used)}, and destroy its key",
@@ -350,7 +337,7 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
         )
         return
     confirm(f"Erase tenant {name}? Nobody can bring its records back, not even from a backup.", yes)
-    certificate = session.patient_admin(END_SECONDS).post(path("tenants", name, "erase"))
+    certificate = rest.erase_tenant(session.patient_admin(END_SECONDS), name)
     save_certificate(output, certificate, target, f"tenant {name} is erased", {"tenant": name})
 
 
@@ -362,16 +349,15 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a tenant with all that it has. Unlike `erase`, this leaves its backups readable."""
-    from rivven_client.admin import path
     from rivven_client.tenants import END_SECONDS
 
     if dry_run:
-        session.admin.dry_run().delete(path("tenants", name))
-        used = session.admin.get(path("tenants", name))["used"]
+        rest.delete_tenant(session.admin.dry_run(), name)
+        used = rest.get_tenant(session.admin, name)["used"]
         would(output, f"delete tenant {name} with {holdings(used)}", {"name": name, "used": used})
         return
     confirm(f"Delete tenant {name} with all its topics and users?", yes)
-    session.patient_admin(END_SECONDS).delete(path("tenants", name))
+    rest.delete_tenant(session.patient_admin(END_SECONDS), name)
     done(output, f"tenant {name} deleted", {"name": name})
 
 

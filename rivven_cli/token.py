@@ -21,6 +21,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 _COLUMNS = ("id", "name", "owner", "state", "scope", "expires", "last_used", "last_used_from")
 
@@ -61,7 +62,7 @@ def create(
         body["owner"] = _principal(owner)
     if scope:
         body["scope"] = list(scope)
-    _show_secret(output, session.admin.post("/v1/tokens", body))
+    _show_secret(output, rest.create_token(session.admin, body=body))
 
 
 @token.command("list")
@@ -72,7 +73,7 @@ def create(
 def list_(session: CliSession, owner: str | None, all_: bool, output: str) -> None:
     """List the tokens you may see."""
     query = {"owner": _principal(owner)} if owner is not None else None
-    found = session.admin.listing("/v1/tokens", query)
+    found = rest.list_tokens(session.admin, query=query)
     rows = [_row(token) for token in found if all_ or token["state"] == "active"]
     show_rows(output, sorted(rows, key=lambda row: (row["owner"], row["name"])), _COLUMNS)
 
@@ -85,14 +86,12 @@ def list_(session: CliSession, owner: str | None, all_: bool, output: str) -> No
 @pass_session
 def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: str) -> None:
     """End a token for good; its connections are closed. The token's own text names it too."""
-    from rivven_client.admin import path
-
     found = _find(session, token_)
     if dry_run:
         show_rows(output, [_row(found)], _COLUMNS)
         return
     confirm(f"Revoke token {found['name']} ({found['id']}) of {found['owner']}?", yes)
-    session.admin.delete(path("tokens", found["id"]))
+    rest.revoke_token(session.admin, found["id"])
     done(
         output,
         f"revoked token {found['name']} ({found['id']})",
@@ -110,20 +109,18 @@ def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: s
 @pass_session
 def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output: str) -> None:
     """Give a token a new secret and show it, this once."""
-    from rivven_client.admin import path
-
     found = _find(session, token_)
     body = {"overlap_ms": overlap}
     if dry_run:
-        session.admin.dry_run().post(path("tokens", found["id"]) + "/rotate", body)
+        rest.rotate_token(session.admin.dry_run(), found["id"], body=body)
         would(output, f"give up the secret of token {found['name']} ({found['id']})", {"id": found["id"]})
         return
-    _show_secret(output, session.admin.post(path("tokens", found["id"]) + "/rotate", body))
+    _show_secret(output, rest.rotate_token(session.admin, found["id"], body=body))
 
 
 def _find(session: CliSession, wanted: str) -> dict[str, Any]:
     """The one active token of this id, name or text; raises CommandFailed."""
-    active = [token for token in session.admin.listing("/v1/tokens") if token["state"] == "active"]
+    active = [token for token in rest.list_tokens(session.admin) if token["state"] == "active"]
     if all(token["name"] != wanted for token in active) or hide_secrets(wanted) != wanted:
         wanted = id_in(wanted)
     found = [token for token in active if wanted in (token["id"], token["name"])]

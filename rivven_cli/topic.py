@@ -24,6 +24,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.pairs import name_values
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
 
@@ -176,7 +177,7 @@ def _local_starts(session: CliSession, name: str) -> dict[int, int]:
     from rivven_client.profile import ProfileError
 
     try:
-        found = session.admin.get(f"/v1/topics/{name}/tiers")
+        found = rest.topic_tiers(session.admin, name)
     except (ClientFailed, ProfileError) as failure:
         click.echo(f"The first local offsets are not known: {failure}", err=True)
         return {}
@@ -241,10 +242,8 @@ def alter(
 
 
 def _alter_replicas(session: CliSession, name: str, replicas: int | str, dry_run: bool, output: str) -> None:
-    from rivven_client.admin import path
-
     body = {"replicas": replicas, "dry_run": dry_run}
-    moves = session.patient_admin(120).post(path("cluster", "topics", name, "replicas"), body)["items"]
+    moves = rest.change_replicas(session.patient_admin(120), name, body=body)["items"]
     if dry_run:
         show_rows(output, moves, ("partition", "before", "after"))
         return
@@ -320,9 +319,7 @@ def purge(
     from rivven_client.deleted_topics import purge_topic
 
     if dry_run:
-        from rivven_client.admin import path
-
-        session.admin.dry_run().post(path("deleted-topics", name, "purge"), {"id": topic_id})
+        rest.purge_topic(session.admin.dry_run(), name, topic_id)
         would(output, f"purge the deleted topic {name}", {"topic": name})
         return
     confirm(f"Purge the deleted topic {name}? It cannot be restored afterwards.", yes)
@@ -430,10 +427,8 @@ def add_partitions(session: CliSession, name: str, total: int, dry_run: bool, ou
 @pass_session
 def export(session: CliSession, name: str, to: str, unmask: tuple[str, ...], output: str) -> None:
     """Let another namespace import a topic and read it."""
-    from rivven_client.admin import path
-
     body = {"topic": name, "to": to} | ({"unmask": list(unmask)} if unmask else {})
-    made = session.admin.post(path("exports"), body)
+    made = rest.create_export(session.admin, body=body)
     done(output, f"topic {name} is exported to {to}", session.with_unheard(output, made))
 
 
@@ -445,13 +440,13 @@ def export(session: CliSession, name: str, to: str, unmask: tuple[str, ...], out
 @pass_session
 def unexport(session: CliSession, name: str, to: str, dry_run: bool, output: str) -> None:
     """Withdraw an export."""
-    from rivven_client.sharing import export_path
+    from rivven_client.sharing import withdraw_export
 
     if dry_run:
-        session.admin.dry_run().delete(export_path(name, to))
+        withdraw_export(session.admin.dry_run(), name, to)
         would(output, f"withdraw the export of {name} to {to}", {"topic": name, "to": to})
         return
-    session.admin.delete(export_path(name, to))
+    withdraw_export(session.admin, name, to)
     facts = session.with_unheard(output, {"topic": name, "to": to})
     done(output, f"the export of {name} to {to} is withdrawn", facts)
 
@@ -461,9 +456,7 @@ def unexport(session: CliSession, name: str, to: str, dry_run: bool, output: str
 @pass_session
 def exports(session: CliSession, output: str) -> None:
     """List the topics that this namespace exports."""
-    from rivven_client.admin import path
-
-    show_rows(output, list(session.admin.listing(path("exports"))), ("topic", "to", "unmask"))
+    show_rows(output, list(rest.list_exports(session.admin)), ("topic", "to", "unmask"))
 
 
 @topic.command("import")
@@ -473,9 +466,7 @@ def exports(session: CliSession, output: str) -> None:
 @pass_session
 def import_(session: CliSession, source: str, alias: str | None, output: str) -> None:
     """Give a topic that is exported to this namespace a name in it."""
-    from rivven_client.admin import path
-
-    made = session.admin.post(path("imports"), {"source": source, "alias": alias})
+    made = rest.create_import(session.admin, source, alias)
     done(output, f"{source} is imported as {made['alias']}", made)
 
 
@@ -486,13 +477,11 @@ def import_(session: CliSession, source: str, alias: str | None, output: str) ->
 @pass_session
 def unimport(session: CliSession, name: str, dry_run: bool, output: str) -> None:
     """Withdraw an import. The topic stays with its owner."""
-    from rivven_client.admin import path
-
     if dry_run:
-        session.admin.dry_run().delete(path("imports", name))
+        rest.delete_import(session.admin.dry_run(), name)
         would(output, f"withdraw the import {name}", {"alias": name})
         return
-    session.admin.delete(path("imports", name))
+    rest.delete_import(session.admin, name)
     done(output, f"the import {name} is withdrawn", session.with_unheard(output, {"alias": name}))
 
 
@@ -501,9 +490,7 @@ def unimport(session: CliSession, name: str, dry_run: bool, output: str) -> None
 @pass_session
 def imports(session: CliSession, output: str) -> None:
     """List the topics that this namespace imports."""
-    from rivven_client.admin import path
-
-    show_rows(output, list(session.admin.listing(path("imports"))), ("alias", "source", "readable"))
+    show_rows(output, list(rest.list_imports(session.admin)), ("alias", "source", "readable"))
 
 
 def _plain(partitions: list[dict[str, Any]]) -> list[dict[str, Any]]:

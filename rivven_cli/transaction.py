@@ -18,6 +18,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -36,7 +37,11 @@ def transaction() -> None:
 def list_(session: CliSession, idle_too: bool, output: str) -> None:
     """List open transactions, the oldest first."""
     nodes = EveryNode(session, "transactions")
-    rows = [row for own in nodes.listings(all=str(idle_too).lower()).values() for row in own]
+    rows = [
+        row
+        for own in nodes.listings(rest.list_transactions, all=str(idle_too).lower()).values()
+        for row in own
+    ]
     rows.sort(key=lambda row: (-(row["open_for_ms"] or 0), row["id"]))
     show_rows(output, rows, ("id", "state", "producer_id", "producer_epoch", "open_for_ms", "timeout_ms"))
     nodes.report_gaps()
@@ -64,8 +69,6 @@ def describe(session: CliSession, name: str, output: str) -> None:
 @pass_session
 def abort(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Abort an ongoing transaction. Its producer is fenced, and has to start again."""
-    from rivven_client.admin import path
-
     if dry_run:
         state = _described(session, name)["state"]
         if state != "Ongoing":
@@ -73,7 +76,7 @@ def abort(session: CliSession, name: str, yes: bool, dry_run: bool, output: str)
         done(output, f"would abort the transaction of {name}", {"aborted": name, "dry_run": True})
         return
     confirm(f"Abort the transaction of {name}?", yes)
-    EveryNode(session, "transactions").at_owner(lambda admin: admin.post(path("transactions", name, "abort")))
+    EveryNode(session, "transactions").at_owner(lambda admin: rest.abort_transaction(admin, name))
     done(output, f"transaction of {name} aborted", {"aborted": name})
 
 
@@ -95,8 +98,6 @@ def delete(
     output: str,
 ) -> None:
     """Delete transactional ids that have no open transaction. Their producers have to start again."""
-    from rivven_client.admin import path
-
     if prefix is not None and name is None:
         if not dry_run:
             confirm(f"Delete the transactional ids {prefix}*?", yes)
@@ -109,7 +110,7 @@ def delete(
         done(output, f"would delete the transactional id {name}", {"deleted": name, "dry_run": True})
     else:
         confirm(f"Delete the transactional id {name}?", yes)
-        EveryNode(session, "transactions").at_owner(lambda admin: admin.delete(path("transactions", name)))
+        EveryNode(session, "transactions").at_owner(lambda admin: rest.delete_transaction(admin, name))
         done(output, f"transactional id {name} deleted", {"deleted": name})
 
 
@@ -119,7 +120,7 @@ def _delete_many(session: CliSession, body: dict[str, Any], output: str) -> None
     def at_node(admin: AdminApi) -> None:
         answer = {"more": True}
         while answer["more"]:
-            answer = admin.post("/v1/transaction-deletions", body)
+            answer = rest.delete_transactions(admin, body=body)
             total["deleted"] += answer["deleted"]
         total["kept"] += answer["kept"]
 
@@ -131,6 +132,4 @@ def _delete_many(session: CliSession, body: dict[str, Any], output: str) -> None
 
 
 def _described(session: CliSession, name: str) -> Any:
-    from rivven_client.admin import path
-
-    return EveryNode(session, "transactions").at_owner(lambda admin: admin.get(path("transactions", name)))
+    return EveryNode(session, "transactions").at_owner(lambda admin: rest.get_transaction(admin, name))

@@ -22,7 +22,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.transform_test import try_module
-from rivven_client.admin import path
+from rivven_client import rest
 
 _COLUMNS = ("name", "state", "lag", "module", "version", "serial", "input", "outputs", "deployer", "reason")
 
@@ -69,7 +69,7 @@ def create(session: CliSession, /, name: str, form: str, **options: Any) -> None
     if options["dead_letter"]:
         options["on_error"] = options["on_error"] or "dead_letter"
     body = {key: value for key, value in options.items() if value is not None}
-    made = session.admin.put(path("transforms", name), body)
+    made = rest.put_transform(session.admin, name, body=body)
     what = f"{made['module']} version {made['version']}"
     done(form, f"deployed {name} with serial {made['serial']}: {what}, as {made['deployer']}", made)
 
@@ -79,7 +79,7 @@ def create(session: CliSession, /, name: str, form: str, **options: Any) -> None
 @pass_session
 def list_transforms(session: CliSession, output: str) -> None:
     """List transforms with their state and lag, and why they have stopped or were rolled back."""
-    show_rows(output, list(session.admin.listing(path("transforms"))), _COLUMNS)
+    show_rows(output, list(rest.list_transforms(session.admin)), _COLUMNS)
 
 
 @transform.command("logs")
@@ -88,7 +88,7 @@ def list_transforms(session: CliSession, output: str) -> None:
 @pass_session
 def logs(session: CliSession, name: str, output: str) -> None:
     """Show what the transform NAME has printed. You must be able to read its input as its deployer can."""
-    answer = session.admin.get(path("transforms", name, "logs"))
+    answer = rest.transform_logs(session.admin, name)
     if output == "table":
         for line in answer["items"]:
             at = datetime.fromtimestamp(line["at_ms"] // 1000, UTC)
@@ -110,9 +110,9 @@ def logs(session: CliSession, name: str, output: str) -> None:
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete the transform NAME. Its topics and its group's offsets stay."""
     if dry_run:
-        session.admin.dry_run().delete(path("transforms", name))
+        rest.delete_transform(session.admin.dry_run(), name)
         would(output, f"delete the transform {name}", {"name": name})
         return
     confirm(f"Delete the transform {name}?", yes)
-    session.admin.delete(path("transforms", name))
+    rest.delete_transform(session.admin, name)
     done(output, f"deleted the transform {name}", session.with_unheard(output, {"name": name}))

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from rivven_cli.output import warn
 from rivven_cli.session import CliSession
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def revoking(session: CliSession, user: str | None = None, password: str | None 
     if not reason:
         seconds = connection.timeout_s if clustered else min(connection.timeout_s, ALONE_SECONDS)
         try:
-            answer = AdminApi(profile, seconds).get("/v1/cluster/unheard")
+            answer = rest.unheard_nodes(AdminApi(profile, seconds))
         except ClientFailed as failure:
             earlier = failure.kind is FailureKind.NOT_FOUND
             reason = "the node that was asked runs an earlier version" if earlier else failure.reason

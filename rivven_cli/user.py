@@ -24,6 +24,7 @@ from rivven_cli.output import (
 from rivven_cli.passwords import generated_password, password_file_option, typed_password
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import revoking
+from rivven_client import rest
 from rivven_client.failures import ClientFailed
 
 MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512")
@@ -156,9 +157,7 @@ def list_(session: CliSession, output: str) -> None:
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show a user: enabled or not, super user or not, groups, roles of the users file, mechanisms."""
-    from rivven_client.admin import path
-
-    show_one(output, session.admin.get(path("users", name)))
+    show_one(output, rest.get_user(session.admin, name))
 
 
 @user.command("enable")
@@ -298,9 +297,7 @@ def _warn_of_rights(session: CliSession, name: str) -> None:
 
 def _check_admin_api(session: CliSession) -> None:
     """Fails before a user is created if the Admin API, which sets groups, is unreachable or refuses us."""
-    from rivven_client.admin import path
-
-    session.admin.get(path("users"))
+    rest.list_users.first_page(session.admin)
 
 
 def _exists(session: CliSession, name: str) -> bool:
@@ -310,16 +307,12 @@ def _exists(session: CliSession, name: str) -> bool:
 
 
 def _alter(session: CliSession, name: str, change: dict[str, Any]) -> dict[str, Any]:
-    from rivven_client.admin import path
-
-    changed: dict[str, Any] = session.admin.patch(path("users", name), change)
+    changed: dict[str, Any] = rest.change_user(session.admin, name, body=change)
     return changed
 
 
 def _rehearse(session: CliSession, name: str, change: dict[str, Any]) -> None:
-    from rivven_client.admin import path
-
-    session.admin.dry_run().patch(path("users", name), change)
+    rest.change_user(session.admin.dry_run(), name, body=change)
 
 
 def _tell(output: str, line: str, facts: Mapping[str, Any]) -> None:

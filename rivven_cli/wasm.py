@@ -22,6 +22,7 @@ from rivven_cli.output import (
     would,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 
 KEY_BYTES_MAX = 4_096
 
@@ -126,9 +127,7 @@ def trust(session: CliSession, file: Path, name: str | None, output: str) -> Non
 
     with _about(file):  # A private key that is given by mistake must not leave this machine.
         pem = public_pem(public_key(_read(file, KEY_BYTES_MAX)))
-    made = session.admin.post(
-        "/v1/wasm/vendors", {"pem": pem, "name": file.stem[:100] if name is None else name}
-    )
+    made = rest.trust_vendor(session.admin, pem, file.stem[:100] if name is None else name)
     done(output, f"the vendor's key {made['key_id']} is trusted", made)
 
 
@@ -139,13 +138,11 @@ def trust(session: CliSession, file: Path, name: str | None, output: str) -> Non
 @pass_session
 def distrust(session: CliSession, key_id: str, dry_run: bool, output: str) -> None:
     """Stop trusting a vendor. Transforms with its modules stop."""
-    from rivven_client.admin import path
-
     if dry_run:
-        session.admin.dry_run().delete(path("wasm", "vendors", key_id))
+        rest.delete_vendor(session.admin.dry_run(), key_id)
         would(output, f"stop trusting the vendor's key {key_id}", {"key_id": key_id})
         return
-    session.admin.delete(path("wasm", "vendors", key_id))
+    rest.delete_vendor(session.admin, key_id)
     done(
         output, f"the vendor's key {key_id} is not trusted", session.with_unheard(output, {"key_id": key_id})
     )
@@ -156,7 +153,7 @@ def distrust(session: CliSession, key_id: str, dry_run: bool, output: str) -> No
 @pass_session
 def vendors(session: CliSession, output: str) -> None:
     """List the trusted vendors."""
-    show_rows(output, list(session.admin.listing("/v1/wasm/vendors")), ("key_id", "name"))
+    show_rows(output, list(rest.list_vendors(session.admin)), ("key_id", "name"))
 
 
 @wasm.command("import")
@@ -167,7 +164,7 @@ def import_(session: CliSession, file: BinaryIO, output: str) -> None:
     """Import a module. The broker verifies the vendor's signature, and the cluster countersigns."""
     from rivven_client.wasm import IMPORT_SECONDS, SENT_BYTES_MAX
 
-    made = session.patient_admin(IMPORT_SECONDS).post("/v1/wasm/modules", file.read(SENT_BYTES_MAX))
+    made = rest.import_module(session.patient_admin(IMPORT_SECONDS), body=file.read(SENT_BYTES_MAX))
     done(output, f"imported {made['name']}/{made['version']} with the SHA-256 {made['sha256']}", made)
 
 
@@ -178,13 +175,9 @@ def import_(session: CliSession, file: BinaryIO, output: str) -> None:
 def list_(session: CliSession, revoked: bool, output: str) -> None:
     """List the imported modules."""
     if revoked:
-        show_rows(
-            output, list(session.admin.listing("/v1/wasm/revocations")), ("sha256", "modules", "reason")
-        )
+        show_rows(output, list(rest.list_module_revocations(session.admin)), ("sha256", "modules", "reason"))
         return
-    found = sorted(
-        session.admin.listing("/v1/wasm/modules"), key=lambda each: (each["name"], each["version"])
-    )
+    found = sorted(rest.list_modules(session.admin), key=lambda each: (each["name"], each["version"]))
     show_rows(output, found, ("name", "version", "size", "vendor", "sha256", "problem"))
 
 
@@ -196,13 +189,11 @@ def list_(session: CliSession, revoked: bool, output: str) -> None:
 @pass_session
 def delete(session: CliSession, name: str, version: int, dry_run: bool, output: str) -> None:
     """Delete a module that no transform uses. It can be imported again."""
-    from rivven_client.admin import path
-
     if dry_run:
-        session.admin.dry_run().delete(path("wasm", "modules", name, str(version)))
+        rest.delete_module(session.admin.dry_run(), name, version)
         would(output, f"delete {name}/{version}", {"name": name, "version": version})
         return
-    session.admin.delete(path("wasm", "modules", name, str(version)))
+    rest.delete_module(session.admin, name, version)
     done(output, f"removed {name}/{version}", {"name": name, "version": version})
 
 
@@ -224,14 +215,12 @@ def revoke(
     digests = [module.lower()] if is_digest else digests_of(session.admin, module, version)
     if dry_run:
         for each in digests:
-            session.admin.dry_run().post("/v1/wasm/revocations", {"sha256": each, "reason": reason})
+            rest.revoke_module(session.admin.dry_run(), each, reason)
         would(output, f"revoke {', '.join(digests)} for ever", {"sha256": digests})
         return
     if len(digests) > 1:
         confirm(f"Revoke all {len(digests)} versions of {module} for ever?", yes)
-    made = [
-        session.admin.post("/v1/wasm/revocations", {"sha256": each, "reason": reason}) for each in digests
-    ]
+    made = [rest.revoke_module(session.admin, each, reason) for each in digests]
     names = [name for each in made for name in each["modules"] or [each["sha256"]]]
     done(output, f"revoked {', '.join(names)}", session.with_unheard(output, {"revocations": made}))
 
@@ -243,7 +232,7 @@ def key_(session: CliSession, output: str) -> None:
     """Print the cluster's public key, which runners pin."""
     from rivven_keys.wasm_signatures import public_key, public_pem
 
-    found = session.admin.get("/v1/wasm/key")
+    found = rest.wasm_key(session.admin)
     if output == "table":
         with _about(session.admin.url):
             click.echo(public_pem(public_key(found["pem"])), nl=False)

@@ -1,6 +1,6 @@
 """A blocking client of the Admin API, which maps HTTP errors to `ClientFailed` kinds by their remedy.
 
-It uses the standard library's HTTP/1.1 and defines no routes. TLS is verified with the profile's CA.
+It uses the standard library's HTTP/1.1, and `rest` has the routes. TLS is verified with the profile's CA.
 Passwords and tokens are sent over TLS only.
 """
 
@@ -131,9 +131,9 @@ class AdminApi:
         """Sends DELETE. Returns the decoded JSON response, or None if empty. Raises ClientFailed."""
         return self._call("DELETE", path, body or {}, query)
 
-    def get_bytes(self, path: str) -> bytes | None:
+    def get_bytes(self, path: str, query: Query | None = None) -> bytes | None:
         """GETs a raw response body, or None if the route reports no value. Raises ClientFailed."""
-        found: bytes | None = self._call("GET", path, None, raw=True)
+        found: bytes | None = self._call("GET", path, None, query, raw=True)
         return found
 
     def put_bytes(self, path: str, body: bytes, query: Query | None = None) -> None:

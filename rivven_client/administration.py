@@ -17,7 +17,7 @@ from typing import Any, Self, Unpack
 import rivven_client.groups as _groups
 import rivven_client.security as _security
 import rivven_client.topics as _topics
-from rivven_client.admin import path
+from rivven_client import rest
 from rivven_client.arguments import check, check_options
 from rivven_client.bridges import BridgeCalls
 from rivven_client.cache import TOPIC_PREFIX, cache_settings
@@ -83,7 +83,7 @@ class Admin(
 
         Call it after `delete_user`, `put_user` or an ACL change, since Kafka's responses cannot name them.
         """
-        return list(self.api.get(path("cluster", "unheard"))["unheard_nodes"])
+        return list(rest.unheard_nodes(self.api)["unheard_nodes"])
 
     @reads
     def cluster(self) -> _topics.ClusterInfo:
@@ -216,7 +216,7 @@ class Admin(
     @reads
     def tokens(self) -> list[Item]:
         """The API tokens that you may see."""
-        return list(self.api.listing(path("tokens")))
+        return list(rest.list_tokens(self.api))
 
     @changes
     def create_token(
@@ -234,12 +234,12 @@ class Admin(
             wanted["owner"] = owner
         if scope:
             wanted["scope"] = list(scope)
-        return _item(self.api.post(path("tokens"), wanted))
+        return _item(rest.create_token(self.api, body=wanted))
 
     @changes
     def rotate_token(self, id_: str, *, overlap: timedelta = timedelta()) -> Item:
         """Give a token a new secret; the old one works on for `overlap`."""
-        return _item(self.api.post(path("tokens", id_, "rotate"), {"overlap_ms": _ms(overlap)}))
+        return _item(rest.rotate_token(self.api, id_, body={"overlap_ms": _ms(overlap)}))
 
     @changes
     def revoke_token(self, id_: str) -> list[int]:
@@ -248,12 +248,12 @@ class Admin(
         `id_` may be the token's text, of which only the id is sent.
         """
         text = re.search(r"rvn_([a-z2-7]{16})", id_)
-        return self._revoked(path("tokens", text[1] if text else id_))
+        return self._revoked(rest.revoke_token, text[1] if text else id_)
 
     @reads
     def roles(self) -> list[Item]:
         """Every role with its permissions."""
-        return list(self.api.listing(path("roles")))
+        return list(rest.list_roles(self.api))
 
     @changes
     def create_role(self, name: str, permissions: Mapping[str, Sequence[str]], description: str = "") -> None:
@@ -261,60 +261,63 @@ class Admin(
         listed = [
             {"resource": resource, "actions": list(actions)} for resource, actions in permissions.items()
         ]
-        self.api.post(path("roles"), {"name": name, "permissions": listed, "description": description})
+        rest.create_role(self.api, body={"name": name, "permissions": listed, "description": description})
 
     @changes
     def delete_role(self, name: str) -> list[int]:
         """Deletes a role with its memberships. Returns the nodes that have not confirmed this."""
-        return self._revoked(path("roles", name))
+        return self._revoked(rest.delete_role, name)
 
     @changes
     def grant(self, role: str, *members: str) -> None:
         """Give a role to `user:NAME` and `group:NAME`."""
-        self.api.post(path("roles", role, "members"), {"members": list(members)})
+        rest.add_members(self.api, role, list(members))
 
     @changes
     def revoke(self, role: str, *members: str) -> list[int]:
         """Revokes a role from users and groups. Returns the nodes that have not confirmed this."""
-        return self._revoked(*(path("roles", role, "members", member) for member in members))
+        api = self.api
+        for member in members:
+            rest.remove_member(api, role, member)
+        return sorted(api.unheard)
 
     @reads
     def policies(self) -> list[Item]:
         """The Cedar policies in force."""
-        return list(self.api.listing(path("policies")))
+        return list(rest.list_policies(self.api))
 
     @reads
     def keys(self) -> Item:
         """Returns the key-encryption keys, each with the topics and segments that depend on it."""
-        return _item(self.api.get(path("keys")))
+        return _item(rest.key_status(self.api))
 
     @changes
     def rotate_key(self, name: str = "") -> Item:
         """Make a new key-encryption key, in effect at once."""
-        return _item(self.api.post(path("keys", "rotate"), {"key": name}))
+        return _item(rest.rotate_key(self.api, name))
 
     @reads
     def quotas(self) -> list[Item]:
         """Every quota."""
-        return list(self.api.listing(path("quotas")))
+        return list(rest.list_quotas(self.api))
 
     @changes
     def set_quota(self, entity: Mapping[str, str | None], /, **values: float | None) -> None:
         """Set quotas of `{"user": "ann"}`, for example, and remove those that are None."""
-        self.api.post(path("quotas"), {"entity": dict(entity), "values": values})
+        rest.change_quota(self.api, dict(entity), values)
 
     @reads
     def explain(self, principal: str, action: str, resource: str) -> Item:
         """Returns whether a principal may perform an action on a resource, and the reason."""
         query = {"principal": principal, "action": action, "resource": resource}
-        return _item(self.api.get(path("authz", "explain"), query))
+        return _item(rest.explain(self.api, query=query))
 
     @reads
     def audit(self) -> list[Item]:
         """The newest audit events of all nodes, by time. Each node that is missing is logged."""
         api = self.api
-        nodes = NodeFinder(api, api.get(path("cluster")))
-        found = nodes.ask(lambda _, own: _items(own.get(path("audit", "events"), {"limit": AUDIT_EVENTS})))
+        nodes = NodeFinder(api, rest.cluster_status(api))
+        found = nodes.ask(lambda _, own: _items(rest.audit_events(own, query={"limit": AUDIT_EVENTS})))
         for node, failure in nodes.missing.items():
             _log.warning("the audit events of node %d are missing: %s", node, failure.reason)
         return nodes.by_time(found)[-AUDIT_EVENTS:]

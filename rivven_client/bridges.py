@@ -6,7 +6,8 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError, read_pairs, read_text
@@ -32,19 +33,19 @@ def source_properties(source: str | Path | Mapping[str, str]) -> dict[str, str]:
 def resume(api: AdminApi, name: str, accept_gaps: Sequence[str]) -> Item:
     """Resumes a bridge, and accepts gaps in the topics matching `accept_gaps`. Raises ClientFailed."""
     patterns = [accept_gaps] if isinstance(accept_gaps, str) else [*accept_gaps]
-    return dict(api.post(path("bridges", name, "resume"), {"accept_gaps": patterns} if patterns else None))
+    return dict(rest.resume_bridge(api, name, body={"accept_gaps": patterns} if patterns else None))
 
 
 def source_access(api: AdminApi, source: str | Path | Mapping[str, str]) -> Item:
     """Returns the ACLs and quotas of a source cluster. Raises ClientFailed and ProfileError."""
-    return dict(api.post(path("bridge-exports"), {"properties": source_properties(source)}))
+    return dict(rest.bridge_exports(api, body={"properties": source_properties(source)}))
 
 
 def promote(
     api: AdminApi, name: str, force: bool, seconds: float, tell: Callable[[str], None] = lambda _text: None
 ) -> Item:
     """Begin a promotion and wait for its end, also while nodes fail. Raises ClientFailed."""
-    found, deadline = api.post(path("bridges", name, "promote"), {"force": force}), time.monotonic() + seconds
+    found, deadline = rest.promote_bridge(api, name, force), time.monotonic() + seconds
     begun = found["since_ms"]
     while found["state"] in ("promoting", "closing") or found["since_ms"] < begun:  # an outdated node
         if time.monotonic() > deadline:
@@ -52,7 +53,7 @@ def promote(
             raise ClientFailed(reason, FailureKind.TIMEOUT)
         time.sleep(_LOOK_SECONDS)
         try:
-            found = api.get(path("bridges", name))
+            found = rest.get_bridge(api, name)
             tell(found["waiting"])
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
@@ -66,9 +67,9 @@ def promote(
 
 def delete(api: AdminApi, name: str, seconds: float) -> None:
     """Delete a bridge, and wait until its mirrors are ordinary topics. Raises ClientFailed."""
-    api.delete(path("bridges", name))
+    rest.delete_bridge(api, name)
     deadline = time.monotonic() + seconds
-    while any(each["name"] == name for each in api.listing(path("bridges"))):
+    while any(each["name"] == name for each in rest.list_bridges(api)):
         if time.monotonic() > deadline:
             raise ClientFailed("the bridge goes once all its partitions have a leader", FailureKind.TIMEOUT)
         time.sleep(_LOOK_SECONDS)
@@ -89,7 +90,7 @@ class BridgeCalls(Calls):
         """Copy topics and group offsets from the cluster that a properties file, or its settings, name."""
         body = {"name": name, "properties": source_properties(source), "topics": [*topics], "into": into}
         return dict(
-            self.api.post(path("bridges"), {**body, "groups": [*groups], "source_region": source_region})
+            rest.create_bridge(self.api, body={**body, "groups": [*groups], "source_region": source_region})
         )
 
     @changes
@@ -104,22 +105,22 @@ class BridgeCalls(Calls):
         """Replaces a bridge's credentials or patterns. Mirroring continues from its current offsets."""
         properties = None if source is None else source_properties(source)
         body = {"properties": properties, "topics": topics, "groups": groups}
-        return dict(self.api.patch(path("bridges", name), body))
+        return dict(rest.change_bridge(self.api, name, body=body))
 
     @reads
     def bridges(self) -> list[Item]:
         """The bridges, each with its `state`."""
-        return list(self.api.listing(path("bridges")))
+        return list(rest.list_bridges(self.api))
 
     @reads
     def bridge_status(self, name: str) -> Item:
         """A bridge with its `lag`, its `partitions` and its problems."""
-        return dict(self.api.get(path("bridges", name)))
+        return dict(rest.get_bridge(self.api, name))
 
     @changes
     def pause_bridge(self, name: str) -> Item:
         """Copy nothing until the bridge is resumed."""
-        return dict(self.api.post(path("bridges", name, "pause")))
+        return dict(rest.pause_bridge(self.api, name))
 
     @changes
     def resume_bridge(self, name: str, *, accept_gaps: Sequence[str] = ()) -> Item:
@@ -154,19 +155,17 @@ class BridgeCalls(Calls):
     ) -> Item:
         """Consents to a bridge, on the source cluster. The response's `token` is shown only once."""
         body = {"name": name, "topics": [*topics], "groups": [*groups], "region": region, "unmask": [*unmask]}
-        return dict(
-            self.api.post(path("bridge-consents"), body | ({} if ttl_ms is None else {"ttl_ms": ttl_ms}))
-        )
+        return dict(rest.create_consent(self.api, body=body | ({} if ttl_ms is None else {"ttl_ms": ttl_ms})))
 
     @reads
     def bridge_consents(self) -> list[Item]:
         """At the source: the consents, each with its `state`."""
-        return list(self.api.listing(path("bridge-consents")))
+        return list(rest.list_consents(self.api))
 
     @changes
     def revoke_bridge_consent(self, name: str) -> Item:
         """At the source: end a consent, and with it the bridge's connections."""
-        return dict(self.api.delete(path("bridge-consents", name)))
+        return dict(rest.delete_consent(self.api, name))
 
 
 class AwaitedBridgeCalls:

@@ -6,7 +6,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Generic, Self, Unpack
 
-from rivven_client.admin import path
+from rivven_client import rest
 from rivven_client.arguments import check, check_options
 from rivven_client.calls import Calls, changes, reads
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
@@ -73,19 +73,19 @@ class Cache(Calls, Generic[Sendable]):
     @changes
     def delete(self, key: str) -> None:
         """Remove a key's value, if it has one."""
-        self.api.delete(entry_path(self.name, key))
+        rest.delete_cache_entry(self.api, *entry_names(self.name, key))
 
     @reads
     def _get(self, key: str) -> bytes | None:
-        return self.api.get_bytes(entry_path(self.name, key))
+        return rest.get_cache_entry(self.api, *entry_names(self.name, key))
 
     @changes
     def _put(self, key: str, content: bytes, ttl: timedelta | None) -> None:
         query = None if ttl is None else {"ttl": f"{ttl // timedelta(milliseconds=1)}ms"}
-        self.api.put_bytes(entry_path(self.name, key), content, query)
+        rest.put_cache_entry(self.api, *entry_names(self.name, key), body=content, query=query)
 
 
-def entry_path(cache: str, key: str) -> str:
+def entry_names(cache: str, key: str) -> tuple[str, str]:
     if not cache or not key:
         raise WrongArgument("neither the name of a cache nor a key can be empty")
-    return path("caches", cache, key)
+    return cache, key

@@ -10,6 +10,7 @@ from rivven_client.admin import AdminApi
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import FailureKind, NoQuorum, OutcomeUnknown, Unavailable
+from rivven_client.rest import Delete
 
 Caller = TypeVar("Caller", bound="Calls")
 Given = ParamSpec("Given")
@@ -35,10 +36,9 @@ class Calls:
         """The Admin API, for routes that have no method here."""
         return AdminApi(self.connection.profile, self.connection.timeout_s)
 
-    def _revoked(self, *paths: str) -> list[int]:
+    def _revoked(self, delete: Delete[str], name: str) -> list[int]:
         api = self.api
-        for each in paths:
-            api.delete(each)
+        delete(api, name)
         return sorted(api.unheard)
 
 

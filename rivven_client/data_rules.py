@@ -5,9 +5,11 @@ from __future__ import annotations
 import base64
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.failures import ClientFailed
 
@@ -34,17 +36,15 @@ def trial_body(
     return body
 
 
-def _send(
-    request: Callable[[str, Item], Any], route: str, body: Item, lift: Sequence[str], dry_run: bool
-) -> Item:
+def _send(request: Callable[..., Any], body: Item, lift: Sequence[str], dry_run: bool) -> Item:
     """Sends a rules change. `lift` and `dry_run` are sent only if set, since older nodes refuse them."""
     body = body | ({"dry_run": True} if dry_run else {})
     try:
-        answer = request(route, body | ({"lift": list(lift)} if lift else {}))
+        answer = request(body=body | ({"lift": list(lift)} if lift else {}))
     except ClientFailed as failure:
         if dry_run or not lacks_member(failure, "lift"):
             raise
-        answer = request(route, body)  # Older nodes lift masks without asking.
+        answer = request(body=body)  # Older nodes lift masks without asking.
     if "lifted" not in answer and (names := ", ".join(answer["removed"] + answer["changed"])):
         answer["warnings"].insert(0, f"the node runs an older version, and may have lifted a mask: {names}")
     return {"dry_run": False, "lifted": [], **answer}
@@ -61,9 +61,10 @@ def replace_rules(
     revision: int | None = None,
     lift: Sequence[str] = (),
     dry_run: bool = False,
-    route: str = "/v1/rules",
+    realm: str = "",
 ) -> Item:
-    return _send(api.put, route, {"rules": list(rules), "revision": revision}, lift, dry_run)
+    body = {"rules": list(rules), "revision": revision}
+    return _send(partial(rest.put_rules, api, realm=realm), body, lift, dry_run)
 
 
 def patch_rules(
@@ -75,14 +76,14 @@ def patch_rules(
     dry_run: bool = False,
 ) -> Item:
     body = {"rules": list(rules), "remove": list(remove), "revision": revision}
-    return _send(api.patch, path("rules"), body, lift, dry_run)
+    return _send(partial(rest.change_rules, api), body, lift, dry_run)
 
 
 def roll_back(
     api: AdminApi, to: int, revision: int | None = None, lift: Sequence[str] = (), dry_run: bool = False
 ) -> Item:
     body = {"revision": to} | ({} if revision is None else {"in_force": revision})
-    return _send(api.post, path("rules", "rollback"), body, lift, dry_run)
+    return _send(partial(rest.roll_back_rules, api), body, lift, dry_run)
 
 
 def _changed(api: AdminApi, answer: Item) -> Item:
@@ -95,7 +96,7 @@ class DataRuleCalls(Calls):
     @reads
     def data_rules(self, revision: int | None = None) -> Item:
         """The `rules` in force and their `revision`, or those of an earlier revision."""
-        return dict(self.api.get(path("rules"), None if revision is None else {"revision": revision}))
+        return dict(rest.get_rules(self.api, query=None if revision is None else {"revision": revision}))
 
     @changes
     def apply_data_rules(
@@ -130,7 +131,7 @@ class DataRuleCalls(Calls):
     @reads
     def data_rule_history(self) -> list[Item]:
         """The revisions that are kept, the oldest first, each with who made it and when."""
-        return list(self.api.listing(path("rules", "revisions")))
+        return list(rest.list_rule_revisions(self.api))
 
     @changes
     def roll_back_data_rules(self, revision: int, *, lift: Sequence[str] = (), dry_run: bool = False) -> Item:
@@ -149,7 +150,7 @@ class DataRuleCalls(Calls):
         limit: int = 10,
     ) -> Item:
         """What `as_="user:analyst"` would see of a topic's newest records, or of `values`, under `rules`."""
-        return dict(self.api.post(path("rules", "test"), trial_body(topic, rules, as_, values, limit)))
+        return dict(rest.try_rules(self.api, body=trial_body(topic, rules, as_, values, limit)))
 
 
 class AwaitedDataRuleCalls:

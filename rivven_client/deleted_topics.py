@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 
 
 def deleted_topics(api: AdminApi) -> list[Item]:
-    return list(api.listing(path("deleted-topics")))
+    return list(rest.list_deleted_topics(api))
 
 
 def restore_topic(
@@ -15,11 +16,11 @@ def restore_topic(
 ) -> Item:
     # An older broker refuses a field that it does not know.
     body = {"name": new_name, "id": topic_id, **({"allow_new_readers": True} if allow_new_readers else {})}
-    return dict(api.post(path("deleted-topics", name, "restore"), body))
+    return dict(rest.restore_topic(api, name, body=body))
 
 
 def purge_topic(api: AdminApi, name: str, topic_id: str | None) -> list[str]:
-    return list(api.post(path("deleted-topics", name, "purge"), {"id": topic_id})["ids"])
+    return list(rest.purge_topic(api, name, topic_id)["ids"])
 
 
 class DeletedTopicCalls(Calls):

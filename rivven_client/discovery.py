@@ -6,6 +6,7 @@ import socket
 from dataclasses import replace
 from urllib.parse import urlsplit
 
+from rivven_client import rest
 from rivven_client.admin import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
@@ -33,7 +34,7 @@ def find_admin_url(profile: Profile, timeout_s: float) -> str:
     if not profile.settings.get("security.protocol", "").upper().endswith("SSL"):
         # Anybody on the way could have forged the answer, so the password goes only to a host that was typed.
         found = _at_host(found.split(",")[0], servers[0][0])
-    AdminApi(replace(profile, admin_url=found), timeout_s).get("/v1/whoami")
+    rest.whoami(AdminApi(replace(profile, admin_url=found), timeout_s))
     return found
 
 

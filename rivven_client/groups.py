@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from rivven_client import rest
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument, from_kafka_error
@@ -93,16 +94,14 @@ def admin_api(connection: Connection) -> AdminApi:
 
 def share_and_streams_groups(connection: Connection) -> dict[GroupSummary, set[str]]:
     """The groups that `list_groups` leaves out, each with the topics that its members read."""
-    rows = admin_api(connection).listing("/v1/groups", {"kinds": "share,streams"})
+    rows = rest.list_groups(admin_api(connection), query={"kinds": "share,streams"})
     return {GroupSummary(row["group"], row["state"].lower(), row["kind"]): {*row["reading"]} for row in rows}
 
 
 def group_from_api(connection: Connection, group: str) -> GroupInfo | None:
     """A group of any kind as the Admin API describes it, or None if there is none."""
-    from rivven_client.admin import path
-
     try:
-        found = admin_api(connection).get(path("groups", group))
+        found = rest.get_group(admin_api(connection), group)
     except ClientFailed as failure:
         if failure.kind is FailureKind.NOT_FOUND:
             return None
@@ -220,14 +219,10 @@ def positions(connection: Connection, group: str) -> tuple[dict[TopicPartitionKe
 
 def set_start_offsets(connection: Connection, group: str, offsets: Mapping[TopicPartitionKey, int]) -> None:
     """Set the start offsets of a share group without members, topic by topic. A missing group is created."""
-    from rivven_client.admin import path
-
     for topic in dict.fromkeys(topic for topic, _ in offsets):
         own = {number: offset for (name, number), offset in offsets.items() if name == topic}
         try:
-            admin_api(connection).put(
-                path("groups", group, "start-offsets"), {"topic": topic, "offsets": own}
-            )
+            rest.put_start_offsets(admin_api(connection), group, body={"topic": topic, "offsets": own})
         except ClientFailed as failure:
             if failure.kind is not FailureKind.EXISTS:
                 raise

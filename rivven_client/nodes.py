@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, TypeVar
 
+from rivven_client import rest
 from rivven_client.admin import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -57,7 +58,7 @@ class NodeFinder:
         self._apis = {key: self._apis[key] for key in sorted(self._apis) if only is None or key in only}
 
     def _look_at(self, api: AdminApi, urls: Mapping[str, float | None]) -> dict[str, ClientFailed]:
-        asks = {url: partial(api.at(url, seconds).get, "/v1/cluster") for url, seconds in urls.items()}
+        asks = {url: partial(rest.cluster_status, api.at(url, seconds)) for url, seconds in urls.items()}
         answers, failures = together(asks)
         for url, found in answers.items():
             if isinstance(found, dict) and found.get("cluster_id") == self._cluster_id:

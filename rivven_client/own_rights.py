@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from rivven_client import rest
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed
 from rivven_client.topics import topic_settings
@@ -42,6 +43,6 @@ def may(connection: Connection, action: str, resource: str) -> bool:
     question = {"action": action, "resource": resource}
     try:
         api = AdminApi(connection.profile, connection.timeout_s / 3)
-        return bool(api.get("/v1/authz/explain", question)["allowed"])
+        return bool(rest.explain(api, query=question)["allowed"])
     except ClientFailed:
         return True

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -18,44 +19,45 @@ class RbacApi:
 
     def policies(self) -> list[Item]:
         wanted = (f"{self._namespace}/", "*/", "/") if self._namespace else ""
-        found = self.api.listing(self._path("policies"))
+        found = rest.list_rbac_policies(self.api, self._tenant_of())
         return [each for each in found if (each["object"].partition("/")[2] + "/").startswith(wanted)]
 
     def groupings(self) -> list[Item]:
-        found = self.api.listing(self._path("groupings"))
+        found = rest.list_groupings(self.api, self._tenant_of())
         return [each for each in found if not self._namespace or each["namespace"] in (None, self._namespace)]
 
     def add(self, role: str, action: str, object_: str) -> None:
-        self.api.post(self._path("policies", object_), {"subject": role, "action": action, "object": object_})
+        body = {"subject": role, "action": action, "object": object_}
+        rest.add_rbac_policy(self.api, self._tenant_of(object_), body=body)
 
     def remove(self, role: str, action: str, object_: str) -> None:
         body = {"subject": role, "action": action, "object": object_}
-        self.api.delete(self._path("policies", object_), body=body)
+        rest.remove_rbac_policy(self.api, self._tenant_of(object_), body=body)
 
     def assign(self, role: str, member: str) -> None:
-        self.api.post(self._path("groupings"), self._grouping(role, member))
+        rest.add_grouping(self.api, self._tenant_of(), body=self._grouping(role, member))
 
     def unassign(self, role: str, member: str) -> None:
-        self.api.delete(self._path("groupings"), body=self._grouping(role, member))
+        rest.remove_grouping(self.api, self._tenant_of(), body=self._grouping(role, member))
 
     def _grouping(self, role: str, member: str) -> Item:
         return {"role": role, "user": member, "namespace": self._namespace or None}
 
-    def _path(self, noun: str, object_: str = "") -> str:
-        """Returns the route in the tenant of `object_`, or else the caller's. The broker validates it."""
+    def _tenant_of(self, object_: str = "") -> str:
+        """Returns the tenant of `object_`, or else the caller's. The broker validates it."""
         if named := re.match("[a-z-]+:([a-z0-9-]+)(/|$)", object_):
-            return path("tenants", named[1], "rbac", noun)
-        self._tenant = self._tenant or self.api.get(path("whoami")).get("tenant", "")
+            return named[1]
+        self._tenant = self._tenant or rest.whoami(self.api).get("tenant", "")
         if not self._tenant:
             raise ClientFailed("policies belong to a tenant: log in as USER@TENANT", FailureKind.DENIED)
-        return path("tenants", self._tenant, "rbac", noun)
+        return self._tenant
 
 
 class RbacCalls(Calls):
     @reads
     def whoami(self) -> Item:
         """Returns your principal, tenant and namespace, as the broker sees them."""
-        return dict(self.api.get(path("whoami")))
+        return dict(rest.whoami(self.api))
 
     @reads
     def rbac_policies(self) -> list[Item]:

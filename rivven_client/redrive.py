@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Literal
 
-from rivven_client.admin import path
+from rivven_client import rest
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, Refused, from_kafka_error
 from rivven_client.groups import admin_api, group_from_api, set_start_offsets
@@ -290,7 +290,7 @@ class Redrive:
         return {each.partition: each.committed for each in found.offsets if each.topic == self._source}
 
     def _masks(self, topic: str) -> dict[str, Any]:
-        found: dict[str, Any] = admin_api(self._connection).get(path("topics", topic, "masks"))
+        found: dict[str, Any] = rest.topic_masks(admin_api(self._connection), topic)
         if found["on_read"]:
             reason = f"you read {topic} masked, and would send masked records; you need unmask on its rules"
             raise ClientFailed(reason, FailureKind.DENIED)

@@ -116,6 +116,12 @@ class RegistryApi(AdminApi):
         follow(schema, context)
         return list(found.items())
 
+    def referrers(self, subject: str, version: int) -> Iterator[str]:
+        """The subjects whose schemas refer to this version."""
+        scope = {"subject": f":.{context_of(subject)}:"}
+        for schema_id in self.get(registry_path("subjects", subject, "versions", version, "referencedby")):
+            yield from self.get(registry_path("schemas", "ids", schema_id, "subjects"), scope)
+
     def register(self, subject: str, body: Item, *, normalize: bool = False) -> Item:
         """Add a version, unless the subject has this schema. The answer has at least its `id`."""
         return dict(self._post(registry_path("subjects", subject, "versions"), body, normalize=normalize))

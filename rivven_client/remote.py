@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, reads
 
 ANSWER_SECONDS = 120.0
@@ -12,9 +13,9 @@ ANSWER_SECONDS = 120.0
 def verified(api: AdminApi, topic: str | None, quick: bool) -> Item:
     """Ask for all parts of a verification, and add them up."""
     asked = {"topic": topic, "quick": quick}
-    whole = dict(api.post(path("remote", "verify"), asked))
+    whole = dict(rest.verify_remote(api, body=asked))
     while after := whole.pop("next"):
-        part = api.post(path("remote", "verify"), asked | {"after": after})
+        part = rest.verify_remote(api, body=asked | {"after": after})
         whole = {name: whole[name] + part[name] for name in whole} | {"next": part["next"]}
     return whole
 
@@ -26,7 +27,7 @@ class RemoteCalls(Calls):
     @reads
     def remote_status(self) -> Item:
         """The backup's `age_seconds`, the `keks` that a restore needs, and the node's `faults`."""
-        return dict(self._patient().get(path("remote")))
+        return dict(rest.remote_status(self._patient()))
 
     @reads
     def verify_remote(self, topic: str | None = None, *, quick: bool = False) -> Item:

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 
 
 def list_revocations(api: AdminApi) -> list[Item]:
-    return list(api.listing(path("revocations")))
+    return list(rest.list_revocations(api))
 
 
 def create_revocation(api: AdminApi, kind: str, value: str, **optional: str | int | None) -> Item:
     return dict(
-        api.post(path("revocations"), {"kind": kind, "value": value, **optional}) or {}
+        rest.create_revocation(api, body={"kind": kind, "value": value, **optional}) or {}
     )  # A dry run has no body.
 
 
 def delete_revocation(api: AdminApi, id_: str) -> None:
-    api.delete(path("revocations", id_))
+    rest.delete_revocation(api, id_)
 
 
 class RevocationCalls(Calls):

@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
@@ -129,7 +130,7 @@ def delete_user(connection: Connection, user: str) -> None:
 
 def user_rights(api: AdminApi, user: str, groups: Sequence[str] = ()) -> list[str]:
     """One line for each role and ACL that applies to the name, whether or not the user exists."""
-    return list(api.get(path("users", user, "rights"), [("groups", group) for group in groups])["rights"])
+    return list(rest.user_rights(api, user, query=[("groups", group) for group in groups])["rights"])
 
 
 def allowed_on_cluster(connection: Connection) -> Sequence[Any]:

@@ -4,47 +4,48 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from rivven_client.admin import path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 
 
-def export_path(topic: str, to: str) -> str:
+def withdraw_export(api: AdminApi, topic: str, to: str) -> None:
     tenant, _, namespace = to.partition("/")
-    return path("exports", topic, tenant, namespace)
+    rest.delete_export(api, topic, tenant, namespace)
 
 
 class SharingCalls(Calls):
     @reads
     def exports(self) -> list[Item]:
         """The topics that this namespace exports, and to whom."""
-        return list(self.api.listing(path("exports")))
+        return list(rest.list_exports(self.api))
 
     @changes
     def export_topic(self, topic: str, *, to: str, unmask: Iterable[str] = ()) -> Item:
         """Let the namespace `to`, such as `zeta/prod`, import a topic, without the masks in `unmask`."""
         rules = [unmask] if isinstance(unmask, str) else list(unmask)
         body = {"topic": topic, "to": to} | ({"unmask": rules} if rules else {})
-        return dict(self.api.post(path("exports"), body))
+        return dict(rest.create_export(self.api, body=body))
 
     @changes
     def withdraw_export(self, topic: str, *, to: str) -> None:
         """Withdraws a topic's export, so that the namespace `to` can no longer read it."""
-        self.api.delete(export_path(topic, to))
+        withdraw_export(self.api, topic, to)
 
     @reads
     def imports(self) -> list[Item]:
         """The topics that this namespace imports, and whether each can still be read."""
-        return list(self.api.listing(path("imports")))
+        return list(rest.list_imports(self.api))
 
     @changes
     def import_topic(self, source: str, *, alias: str | None = None) -> Item:
         """Give an exported topic, such as `acme/prod/orders`, a name in this namespace."""
-        return dict(self.api.post(path("imports"), {"source": source, "alias": alias}))
+        return dict(rest.create_import(self.api, source, alias))
 
     @changes
     def withdraw_import(self, alias: str) -> None:
         """Removes an import and frees its alias. The source topic is not affected."""
-        self.api.delete(path("imports", alias))
+        rest.delete_import(self.api, alias)
 
 
 class AwaitedSharingCalls:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 
 _CHARACTERS = 1_000
@@ -13,11 +14,11 @@ _CHARACTERS = 1_000
 
 
 def list_sources(api: AdminApi) -> list[Item]:
-    return list(api.listing(path("sources")))
+    return list(rest.list_sources(api))
 
 
 def forget_source(api: AdminApi, name: str) -> None:
-    api.delete(path("sources", name))
+    rest.delete_source(api, name)
 
 
 class SourceCalls(Calls):
@@ -38,7 +39,7 @@ class SourceCalls(Calls):
             key: value.encode(errors="replace").decode()[:_CHARACTERS] if isinstance(value, str) else value
             for key, value in report.items()
         }
-        self.api.post(path("sources", name, "reports"), body)
+        rest.report_source(self.api, name, body=body)
 
 
 class AwaitedSourceCalls:

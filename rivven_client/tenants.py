@@ -6,7 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
@@ -19,34 +20,28 @@ END_SECONDS = 130.0
 """The timeout for deleting a tenant or namespace. The broker answers within 120 s."""
 
 
-def namespace_path(name: str) -> str:
-    """The route of the namespace `acme/prod`. Raises ClientFailed."""
-    tenant, own = _parts(name)
-    return path("tenants", tenant, "namespaces", own)
-
-
-def usage_path(name: str) -> str:
-    """The route of the usage of the tenant `acme`, or of the namespace `acme/prod`."""
-    return f"{namespace_path(name)}/usage" if "/" in name else path("tenants", name, "usage")
+def usage_of(api: AdminApi, name: str) -> Any:
+    """The usage of the tenant `acme`, or of the namespace `acme/prod`."""
+    return rest.namespace_usage(api, *namespace_parts(name)) if "/" in name else rest.tenant_usage(api, name)
 
 
 def create_namespace(api: AdminApi, name: str, quotas: GivenQuotas) -> Item:
-    tenant, own = _parts(name)
-    return dict(api.post(path("tenants", tenant, "namespaces"), {"name": own, "quotas": dict(quotas)}))
+    tenant, own = namespace_parts(name)
+    return dict(rest.create_namespace(api, tenant, body={"name": own, "quotas": dict(quotas)}))
 
 
 def list_namespaces(api: AdminApi, tenant: str | None) -> list[Item]:
-    return list(api.listing(path("namespaces") if tenant is None else path("tenants", tenant, "namespaces")))
+    return list(rest.list_namespaces(api) if tenant is None else rest.list_tenant_namespaces(api, tenant))
 
 
 def initialize_tenant(connection: Connection, name: str, invitation: str, body: Mapping[str, Any]) -> Item:
     if not (invitation.isascii() and invitation.isprintable() and invitation):
         raise ClientFailed("an invitation is one word that begins with rvi_", FailureKind.INVALID)
     api = AdminApi(replace(connection.profile, admin_token=invitation), connection.timeout_s)
-    return dict(api.post(path("tenants", name, "initialize"), body))
+    return dict(rest.initialize_tenant(api, name, body=body))
 
 
-def _parts(name: str) -> tuple[str, str]:
+def namespace_parts(name: str) -> tuple[str, str]:
     tenant, _, own = name.partition("/")
     if not tenant or not own:
         raise ClientFailed("a namespace is named TENANT/NAMESPACE, as in acme/prod", FailureKind.INVALID)
@@ -68,17 +63,17 @@ class TenantCalls(Calls):
     @reads
     def tenants(self) -> list[Item]:
         """All tenants."""
-        return list(self.api.listing(path("tenants")))
+        return list(rest.list_tenants(self.api))
 
     @reads
     def tenant(self, name: str) -> Item:
         """One tenant with its state, quotas and counts."""
-        return dict(self.api.get(path("tenants", name)))
+        return dict(rest.get_tenant(self.api, name))
 
     @reads
     def tenant_usage(self, name: str) -> Item:
         """What a tenant, or a namespace such as `acme/prod`, uses in the whole cluster."""
-        return dict(self.api.get(usage_path(name)))
+        return dict(usage_of(self.api, name))
 
     @changes
     def create_tenant(
@@ -102,7 +97,7 @@ class TenantCalls(Calls):
         body |= {"key": key, "key_rotation_days": key_rotation_days, "display_name": display_name}
         body |= {"regions": list(regions)} if regions else {}
         return dict(
-            self.api.post(path("tenants"), body | _admins(admin, password, issuers, admin_principals))
+            rest.create_tenant(self.api, body=body | _admins(admin, password, issuers, admin_principals))
         )
 
     @changes
@@ -139,17 +134,17 @@ class TenantCalls(Calls):
             "display_name": display_name,
         }
         body |= {} if regions is None else {"regions": list(regions)}
-        return dict(self.api.patch(path("tenants", name), body))
+        return dict(rest.change_tenant(self.api, name, body=body))
 
     @changes
     def suspend_tenant(self, name: str) -> Item:
         """Keep all of a tenant's clients out. Their sessions end, and its data stays."""
-        return dict(self.api.post(path("tenants", name, "suspend")))
+        return dict(rest.suspend_tenant(self.api, name))
 
     @changes
     def resume_tenant(self, name: str) -> Item:
         """Let a suspended tenant's clients in again."""
-        return dict(self.api.post(path("tenants", name, "resume")))
+        return dict(rest.resume_tenant(self.api, name))
 
     @changes
     def recover_admin(
@@ -157,22 +152,22 @@ class TenantCalls(Calls):
     ) -> Item:
         """Give a tenant an administrator again. The tenant's own audit trail shows it."""
         body = {"admin": admin, "password": password, "invite": invite}
-        return dict(self.api.post(path("tenants", tenant, "recover-admin"), body))
+        return dict(rest.recover_admin(self.api, tenant, body=body))
 
     @changes
     def erase_tenant(self, name: str) -> Item:
         """Delete a tenant and destroy its key for ever. The answer is the signed certificate."""
-        return dict(self.api.post(path("tenants", name, "erase")))
+        return dict(rest.erase_tenant(self.api, name))
 
     @changes
     def delete_tenant(self, name: str) -> None:
         """Delete a tenant with all that it has. Its key stays, so backups can still be read."""
-        self.api.delete(path("tenants", name))
+        rest.delete_tenant(self.api, name)
 
     @changes
     def delete_namespace(self, name: str) -> None:
         """Delete a namespace, such as `acme/prod`, with its topics, groups and rules."""
-        self.api.delete(namespace_path(name))
+        rest.delete_namespace(self.api, *namespace_parts(name))
 
     @reads
     def namespaces(self, tenant: str | None = None) -> list[Item]:
@@ -182,7 +177,7 @@ class TenantCalls(Calls):
     @reads
     def namespace(self, name: str) -> Item:
         """One namespace, such as `acme/prod`."""
-        return dict(self.api.get(namespace_path(name)))
+        return dict(rest.get_namespace(self.api, *namespace_parts(name)))
 
     @changes
     def create_namespace(self, name: str, *, quotas: GivenQuotas | None = None) -> Item:
@@ -192,24 +187,24 @@ class TenantCalls(Calls):
     @changes
     def alter_namespace(self, name: str, *, quotas: GivenQuotas) -> Item:
         """Change the quotas of a namespace. Those that are not named stay."""
-        return dict(self.api.patch(namespace_path(name), {"quotas": dict(quotas)}))
+        return dict(rest.change_namespace(self.api, *namespace_parts(name), body={"quotas": dict(quotas)}))
 
     @reads
     def issuers(self, tenant: str) -> list[Item]:
         """A tenant's identity providers."""
-        return list(self.api.listing(path("tenants", tenant, "idp-issuers")))
+        return list(rest.list_issuers(self.api, tenant))
 
     @changes
     def put_issuer(self, /, tenant: str, issuer: str, audiences: Sequence[str], **settings: Any) -> Item:
         """Trust an identity provider, or replace its settings, such as `groups_claim` and `ca_pem`."""
         listed = [audiences] if isinstance(audiences, str) else list(audiences)
         body = {"issuer": issuer, "audiences": listed, **settings}
-        return dict(self.api.post(path("tenants", tenant, "idp-issuers"), body))
+        return dict(rest.trust_issuer(self.api, tenant, body=body))
 
     @changes
     def delete_issuer(self, tenant: str, issuer: str) -> None:
         """Stop trusting an identity provider. Its sessions and the tokens made with it end."""
-        self.api.delete(path("tenants", tenant, "idp-issuers", issuer))
+        rest.delete_issuer(self.api, tenant, issuer)
 
     @changes
     def exchange_token(
@@ -217,12 +212,12 @@ class TenantCalls(Calls):
     ) -> Item:
         """Get a short, narrower `access_token` for this client's credential."""
         body = {"requested": list(requested), "resources": list(resources)}
-        return dict(self.api.post(path("tenants", tenant, "token", "exchange"), body))
+        return dict(rest.exchange_token(self.api, tenant, body=body))
 
     @changes
     def rotate_tenant_key(self, tenant: str, *, now: bool = False) -> Item:
         """Sign a tenant's exchanged tokens with its next key. With `now`, the earlier tokens end at once."""
-        return dict(self.api.post(path("tenants", tenant, "rotate-key"), {"now": now}))
+        return dict(rest.rotate_tenant_key(self.api, tenant, now))
 
 
 class AwaitedTenantCalls:

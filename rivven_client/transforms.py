@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from rivven_client.admin import path
+from rivven_client import rest
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 
 _LINES, _CHARACTERS = 200, 1_000
@@ -42,34 +42,32 @@ class TransformCalls(Calls):
         body |= {"start": start, "fuel": fuel, "memory_bytes": memory_bytes}
         body |= {"output_bytes": output_bytes, "timeout_ms": timeout_ms, "partitioner": partitioner}
         given = {key: value for key, value in body.items() if value is not None}
-        return dict(self.api.put(path("transforms", name), given))
+        return dict(rest.put_transform(self.api, name, body=given))
 
     @reads
     def transforms(self) -> list[Item]:
         """The transforms that you may see, each with its `state`, `reason` and `lag`."""
-        return list(self.api.listing(path("transforms")))
+        return list(rest.list_transforms(self.api))
 
     @reads
     def transform_logs(self, name: str) -> list[Item]:
         """The newest lines that a transform has printed, each with its `text`."""
-        return list(self.api.get(path("transforms", name, "logs"))["items"])
+        return list(rest.transform_logs(self.api, name)["items"])
 
     @changes
     def delete_transform(self, name: str) -> list[int]:
         """Deletes a transform. Returns the nodes that have not confirmed this yet."""
-        return self._revoked(path("transforms", name))
+        return self._revoked(rest.delete_transform, name)
 
     @reads
     def transform_assignments(self, runner: str) -> list[Item]:
         """For a runner: `name`, `serial` and signed `statement` of all that is to run. Renews tokens."""
-        return list(self.api.post(path("transform-assignments"), {"runner": runner})["items"])
+        return list(rest.transform_assignments(self.api, body={"runner": runner})["items"])
 
     @changes
     def transform_credential(self, name: str, serial: int, runner: str) -> Item:
         """For a runner: the `token` of a deployment. This revokes the runner's earlier one."""
-        return dict(
-            self.api.post(path("transforms", name, "credential"), {"serial": serial, "runner": runner})
-        )
+        return dict(rest.transform_credential(self.api, name, body={"serial": serial, "runner": runner}))
 
     @changes
     def report_transform(
@@ -87,7 +85,7 @@ class TransformCalls(Calls):
         body = {"serial": serial, "runner": runner, "event": event, "reason": reason}
         if regression:  # Older nodes refuse the key.
             body["regression"] = True
-        self.api.post(path("transforms", name, "reports"), {**body, "partition": partition, "offset": offset})
+        rest.report_transform(self.api, name, body={**body, "partition": partition, "offset": offset})
 
     @changes
     def send_transform_logs(self, name: str, serial: int, runner: str, lines: Sequence[str]) -> None:
@@ -97,7 +95,7 @@ class TransformCalls(Calls):
         ]
         for start in range(0, len(cut), _LINES // 2):  # With JSON's escapes, all might not fit into one body.
             body = {"serial": serial, "runner": runner, "lines": cut[start : start + _LINES // 2]}
-            self.api.post(path("transforms", name, "logs"), body)
+            rest.add_transform_logs(self.api, name, body=body)
 
 
 class AwaitedTransformCalls:

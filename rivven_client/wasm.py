@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -27,10 +28,8 @@ class WasmKey(NamedTuple):
 
 def digests_of(api: AdminApi, name: str, version: int | None) -> list[str]:
     """The SHA-256 of a module's versions, or of one. Raises ClientFailed if there is none."""
-    found = {
-        f"{each['name']}/{each['version']}": each["sha256"] for each in api.listing(path("wasm", "modules"))
-    }
-    for each in api.listing(path("wasm", "revocations")):
+    found = {f"{each['name']}/{each['version']}": each["sha256"] for each in rest.list_modules(api)}
+    for each in rest.list_module_revocations(api):
         found = dict.fromkeys(each["modules"], each["sha256"]) | found
     wanted = name if version is None else f"{name}/{version}"
     digests = {digest for key, digest in found.items() if wanted in (key, key.partition("/")[0])}
@@ -43,41 +42,41 @@ class WasmCalls(Calls):
     @reads
     def wasm_key(self) -> WasmKey:
         """The public key that runners pin, and the statements that lead to it from earlier keys."""
-        found = self.api.get(path("wasm", "key"))
+        found = rest.wasm_key(self.api)
         return WasmKey(*(found[name] for name in WasmKey._fields))
 
     @reads
     def wasm_vendors(self) -> list[Item]:
         """The vendors whose modules may be imported."""
-        return list(self.api.listing(path("wasm", "vendors")))
+        return list(rest.list_vendors(self.api))
 
     @changes
     def trust_wasm_vendor(self, pem: str, name: str = "") -> Item:
         """Trust a public Ed25519 key. The answer has its `key_id`."""
-        return dict(self.api.post(path("wasm", "vendors"), {"pem": pem, "name": name}))
+        return dict(rest.trust_vendor(self.api, pem, name))
 
     @changes
     def distrust_wasm_vendor(self, key_id: str) -> list[int]:
         """Distrusts a vendor, which stops its modules. Returns the nodes that have not confirmed this."""
-        return self._revoked(path("wasm", "vendors", key_id))
+        return self._revoked(rest.delete_vendor, key_id)
 
     @reads
     def wasm_modules(self) -> list[Item]:
         """The imported modules. `problem` says why one may not run."""
-        return list(self.api.listing(path("wasm", "modules")))
+        return list(rest.list_modules(self.api))
 
     @changes
     def import_wasm_module(self, data: bytes) -> Item:
         """Import a module that a trusted vendor has signed. The answer has `name`, `version` and `sha256`."""
         api = AdminApi(self.connection.profile, max(self.connection.timeout_s, IMPORT_SECONDS))
-        return dict(api.post(path("wasm", "modules"), data[:SENT_BYTES_MAX]))
+        return dict(rest.import_module(api, body=data[:SENT_BYTES_MAX]))
 
     @reads
     def wasm_module_bytes(self, name: str, version: int) -> bytes:
         """The module with both signatures. Nothing is verified here."""
         api, pieces = self.api, list[bytes]()
         while len(pieces) * PIECE_BYTES < SENT_BYTES_MAX and (not pieces or len(pieces[-1]) == PIECE_BYTES):
-            piece = api.get_bytes(f"{path('wasm', 'modules', name, str(version))}?piece={len(pieces)}")
+            piece = rest.module_bytes(api, name, version, query={"piece": len(pieces)})
             if piece is None:
                 raise ClientFailed(f"there is no module {name}/{version}", FailureKind.NOT_FOUND)
             pieces.append(piece)
@@ -86,19 +85,19 @@ class WasmCalls(Calls):
     @changes
     def remove_wasm_module(self, name: str, version: int) -> None:
         """Removes a module that no transform uses, which frees its storage. It can be imported again."""
-        self.api.delete(path("wasm", "modules", name, str(version)))
+        rest.delete_module(self.api, name, version)
 
     @reads
     def wasm_revocations(self) -> list[Item]:
         """The revoked modules, by `sha256`."""
-        return list(self.api.listing(path("wasm", "revocations")))
+        return list(rest.list_module_revocations(self.api))
 
     @changes
     def revoke_wasm_module(self, name: str, version: int, reason: str = "") -> Item:
         """Revoke a module's code for ever, under any name. The answer also has the `unheard_nodes`."""
         api = self.api
         [digest] = digests_of(api, name, version)
-        answer = api.post(path("wasm", "revocations"), {"sha256": digest, "reason": reason})
+        answer = rest.revoke_module(api, digest, reason)
         return {**answer, "unheard_nodes": sorted(api.unheard)}
 
 

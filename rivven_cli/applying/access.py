@@ -36,8 +36,7 @@ from rivven_cli.applying.things import (
 )
 from rivven_cli.output import warn
 from rivven_cli.unheard import revoking
-from rivven_client import security, trials
-from rivven_client.admin import path
+from rivven_client import rest, security, trials
 from rivven_client.failures import NotAllowed, Refused
 from rivven_client.security import Rule
 from rivven_keys.rule_names import doubt_about_principal, doubt_about_resource, never_matches
@@ -102,7 +101,7 @@ class UserHandler(Handler):
         yield WantedThing(key, members, password=password, more={"generated": generated})
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
-        self.known = {each["name"]: each for each in self.site.api.listing(path("users"))}
+        self.known = {each["name"]: each for each in rest.list_users(self.site.api)}
         return {
             ThingKey(self.kind, self.site.tenant, name): {
                 "groups": sorted(each["groups"]),
@@ -117,8 +116,8 @@ class UserHandler(Handler):
             rounds, asked = self.known[wanted.key.name]["mechanisms"].values(), wanted.members["iterations"]
             before["iterations"] = max(set(rounds) - {asked}, default=asked)
         if wanted.password is not None:
-            route, body = path("users", wanted.key.name, "password", "compare"), {"password": wanted.password}
-            if before is None or not self.site.api.post(route, body)["same"]:
+            api, name = self.site.api, wanted.key.name
+            if before is None or not rest.compare_password(api, name, wanted.password)["same"]:
                 wanted.members["password"] = "(new)"  # noqa: S105 - what the diff shows
                 if wanted.more["generated"]:
                     wanted.members["iterations"] = GENERATED_ITERATIONS
@@ -142,24 +141,24 @@ class UserHandler(Handler):
 
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], api = changes, self.site.api
-        route, new = path("users", change.key.name), change.differing
+        name, new = change.key.name, change.differing
         if change.wanted is None:
-            api.delete(route)
+            rest.delete_user(api, name)
             return
         # Only Kafka's API takes a number of rounds. Until that call, a new user has a random password.
-        name, rounds = change.key.name, change.after.get("iterations")
+        rounds = change.after.get("iterations")
         password = {"password": None if rounds else change.wanted.password}
         if change.before is None:
-            api.post(path("users"), {"name": name, "groups": new.get("groups", []), **password})
+            rest.create_user(api, body={"name": name, "groups": new.get("groups", []), **password})
             if new.get("enabled") is False:
-                api.patch(route, {"enabled": False})
+                rest.change_user(api, name, body={"enabled": False})
         else:
             old, groups = set(change.before["groups"]), set(change.after["groups"])
             if new.keys() & {"groups", "enabled"}:
                 moves = {"add_groups": sorted(groups - old), "remove_groups": sorted(old - groups)}
-                api.patch(route, {"enabled": new.get("enabled"), **moves})
+                rest.change_user(api, name, body={"enabled": new.get("enabled"), **moves})
             if "password" in new and not rounds:
-                api.put(f"{route}/password", password)
+                rest.put_password(api, name, body=password)
         if rounds and change.wanted.password and new.keys() & {"password", "iterations"}:
             session, mechanisms = self.site.session, [each.value for each in ScramMechanism]
             try:
@@ -167,7 +166,7 @@ class UserHandler(Handler):
                     security.put_user(session.connection, name, change.wanted.password, mechanisms, rounds)
             except (Refused, NotAllowed):
                 if change.before is None:  # The runner takes a refused creation as not made.
-                    api.delete(route)
+                    rest.delete_user(api, name)
                 raise
 
 
@@ -214,7 +213,7 @@ class RoleHandler(Handler):
             yield WantedThing(ThingKey("member", realm, f"{entry.name} {parse_member(member)}"), {})
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
-        found = list(self.site.api.listing(self.site.route(self.site.realm, "roles")))
+        found = list(rest.list_roles(self.site.api, realm=self.site.realm))
         self._sources = {each["name"]: each["source"] for each in found}
         return {
             ThingKey(self.kind, self.site.realm, each["name"]): {
@@ -259,11 +258,11 @@ class RoleHandler(Handler):
         [change], site = changes, self.site
         _, realm, name = change.key
         if change.wanted is None:
-            site.api.delete(site.route(realm, "roles", name))
+            rest.delete_role(site.api, name, realm=realm)
         elif change.before is None:
-            site.api.post(site.route(realm, "roles"), {"name": name, **change.after})
+            rest.create_role(site.api, body={"name": name, **change.after}, realm=realm)
         else:
-            site.api.put(site.route(realm, "roles", name), change.after)
+            rest.put_role(site.api, name, body=change.after, realm=realm)
 
 
 def member_of(key: ThingKey) -> tuple[str, str]:
@@ -284,8 +283,8 @@ class MemberHandler(Handler):
         site = self.site
         return {
             ThingKey(self.kind, site.realm, f"{role['name']} {parse_member(each['member'])}"): {}
-            for role in site.api.listing(site.route(site.realm, "roles"))
-            for each in site.api.listing(site.route(site.realm, "roles", role["name"], "members"))
+            for role in rest.list_roles(site.api, realm=site.realm)
+            for each in rest.list_members(site.api, role["name"], realm=site.realm)
             if keys is not None or each["source"] == "metadata"
         }
 
@@ -299,9 +298,9 @@ class MemberHandler(Handler):
         [change], site = changes, self.site
         role, member = member_of(change.key)
         if change.wanted is None:
-            site.api.delete(site.route(site.realm, "roles", role, "members", member))
+            rest.remove_member(site.api, role, member, realm=site.realm)
         else:
-            site.api.post(site.route(site.realm, "roles", role, "members"), {"members": [member]})
+            rest.add_members(site.api, role, [member], realm=site.realm)
 
     def shown(self, key: ThingKey) -> str:
         return "{1} of {0}".format(*member_of(key))

@@ -6,8 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from rivven_cli.applying.things import FileEntry, Handler, Members, PlannedChange, ThingKey, WantedThing
-from rivven_client import bridges
-from rivven_client.admin import path
+from rivven_client import bridges, rest
 from rivven_client.profile import ProfileError
 
 _FIXED = ("into", "source_region", "target_region")
@@ -49,13 +48,13 @@ class BridgeHandler(Handler):
         names = (*_MEMBERS, *(("address", "state") if keys else ()))
         return {
             ThingKey(self.kind, "", each["name"]): {name: each[name] for name in names}
-            for each in (() if self.site.tenant else self.site.api.listing(path("bridges")))
+            for each in (() if self.site.tenant else rest.list_bridges(self.site.api))
             if keys or each["state"] != "promoted"
         }
 
     def mirrors(self) -> set[str]:
         """Returns the names of the mirror topics in the root realm."""
-        every = self.site.api.listing(path("bridges"))
+        every = rest.list_bridges(self.site.api)
         return {name for each in every if not each["into"] for name in each["mirrors"]}
 
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
@@ -93,5 +92,5 @@ class BridgeHandler(Handler):
         if change.before is None or change.differing.keys() & {"address", "key_id"}:
             body["properties"] = change.wanted.more["properties"]
         if change.before is None:
-            return str(self.site.api.post(path("bridges"), {"name": change.key.name, **body})["note"])
-        return str(self.site.api.patch(path("bridges", change.key.name), body)["note"])
+            return str(rest.create_bridge(self.site.api, body={"name": change.key.name, **body})["note"])
+        return str(rest.change_bridge(self.site.api, change.key.name, body=body)["note"])

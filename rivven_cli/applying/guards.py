@@ -11,8 +11,7 @@ from rivven.core.actions import Permit, grants_of, parse_member
 from rivven.types import Operation, ResourceType
 from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, UserHandler, rule_of
 from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingKey
-from rivven_client import security
-from rivven_client.admin import path
+from rivven_client import rest, security
 from rivven_client.failures import ClientFailed, FailureKind
 
 Things = Mapping[ThingKey, Members]
@@ -95,7 +94,7 @@ def guard_rights(site: ApplySite, changes: Iterable[PlannedChange]) -> None:
     rules = [rule_of(key) for key in before if key.kind == "acl"]
     if beyond_a_namespace:
         _keep_an_administrator(site, users.known, old, _view(after, site))
-        for namespace in site.api.listing(path("namespaces")) if site.tenant else ():
+        for namespace in rest.list_namespaces(site.api) if site.tenant else ():
             rules += security.list_rules(site.connection(namespace["name"]), [{"permission": "deny"}])
     _mark_lifted_denials(site, taking, old, {rule.principal for rule in rules if rule.permission == "deny"})
 
@@ -108,7 +107,7 @@ def _keep_an_administrator(
     site: ApplySite, known: dict[str, Members], old: RightsView, new: RightsView
 ) -> None:
     question = {"action": "ALTER", "resource": "cluster"}
-    holders = site.api.get(site.route(site.tenant, "authz", "who-can"), question)["holders"]
+    holders = rest.who_can(site.api, query=question, realm=site.tenant)["holders"]
     everybody = [parse_member(each["principal"]) for each in holders]
     supers = {f"User:{name}" for name, user in known.items() if user["super_user"]}
     others: set[str] = set()  # Administrators by configuration or policy, which apply leaves alone.
@@ -130,7 +129,7 @@ def _keep_an_administrator(
 def _mark_lifted_denials(
     site: ApplySite, changes: list[PlannedChange], old: RightsView, denied: set[str]
 ) -> None:
-    policies = [] if site.tenant else site.api.listing(path("policies"))
+    policies = [] if site.tenant else rest.list_policies(site.api)
     forbidding = "".join("".join(each["text"].split()) for each in policies if each["effect"] == "forbid")
     for change in changes:
         kind, _, name = change.key
@@ -162,7 +161,10 @@ def guard_quotas(site: ApplySite, planned: Mapping[ThingKey, PlannedChange]) -> 
         try:
             if site.tenant:  # Asking leaves no denial.
                 site.require(realm, "DESCRIBE")
-            found = site.api.get(site.route(realm))
+            tenant, _, short = realm.partition("/")
+            found = (
+                rest.get_namespace(site.api, tenant, short) if short else rest.get_tenant(site.api, tenant)
+            )
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.SETTINGS):
                 raise

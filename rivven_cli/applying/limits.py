@@ -25,6 +25,7 @@ from rivven_cli.applying.things import (
     number_of,
 )
 from rivven_cli.output import warn
+from rivven_client import rest
 from rivven_client.data_rules import lacks_member, replace_rules
 from rivven_client.failures import ClientFailed
 from rivven_client.topics import list_topics
@@ -49,7 +50,7 @@ class QuotaHandler(Handler):
         yield WantedThing(self._key(entry.entity), {"values": values})
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
-        found = self.site.api.listing(self.site.route(self.site.namespace, "quotas"))
+        found = rest.list_quotas(self.site.api, realm=self.site.namespace)
         return {self._key(each["entity"]): {"values": _numbers(each["values"])} for each in found}
 
     def exported(self) -> list[Members]:
@@ -61,9 +62,7 @@ class QuotaHandler(Handler):
     def make(self, changes: Sequence[PlannedChange]) -> None:
         [change], site = changes, self.site
         values = dict.fromkeys((change.before or {}).get("values", ())) | change.after.get("values", {})
-        site.api.post(
-            site.route(site.namespace, "quotas"), {"entity": json.loads(change.key.name), "values": values}
-        )
+        rest.change_quota(site.api, json.loads(change.key.name), values, realm=site.namespace)
 
     def shown(self, key: ThingKey) -> str:
         entity = json.loads(key.name)
@@ -86,7 +85,6 @@ class RuleHandler(Handler):
 
     def __init__(self, site: ApplySite) -> None:
         super().__init__(site)
-        self._route = site.route(site.namespace, "rules")
         self._revision, self._rules = 0, dict[str, Members]()
 
     def wanted(self, entry: RuleFileEntry, folder: Path) -> Iterator[WantedThing]:
@@ -103,7 +101,7 @@ class RuleHandler(Handler):
         yield WantedThing(ThingKey(self.kind, self.site.namespace, members.pop("name")), members)
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
-        found = self.site.api.get(self._route)
+        found = rest.get_rules(self.site.api, realm=self.site.namespace)
         self._revision, self._rules = found["revision"], {each.pop("name"): each for each in found["rules"]}
         return {ThingKey(self.kind, self.site.namespace, name): each for name, each in self._rules.items()}
 
@@ -129,7 +127,7 @@ class RuleHandler(Handler):
         rules = self._after(changes)
         documents = [{"name": name, **members} for name, members in rules.items()]
         lift = [change.key.name for change in changes if change.needs]  # --allow-delete masks was given.
-        answer = replace_rules(self.site.api, documents, self._revision, lift, route=self._route)
+        answer = replace_rules(self.site.api, documents, self._revision, lift, realm=self.site.namespace)
         self._revision, self._rules = answer["revision"], rules
         _show_warnings(answer)
 
@@ -138,7 +136,9 @@ class RuleHandler(Handler):
         documents = [{"name": name, **members} for name, members in self._after(changes).items()]
         if any(each["type"] == "MaskField" for each in documents):
             try:
-                _show_warnings(replace_rules(self.site.api, documents, None, ["*"], True, self._route))
+                _show_warnings(
+                    replace_rules(self.site.api, documents, None, ["*"], True, self.site.namespace)
+                )
             except ClientFailed as failure:  # Planning must work without the right to change rules.
                 older = lacks_member(failure, "dry_run")
                 reason = "the node runs an older version" if older else failure.reason

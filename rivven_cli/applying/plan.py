@@ -14,6 +14,7 @@ from rivven_cli.applying.guards import guard_quotas, guard_rights
 from rivven_cli.applying.kinds import HANDLERS, SECTIONS
 from rivven_cli.applying.things import ApplySite, PlannedChange, ThingKey, WantedThing
 from rivven_cli.exits import CommandFailed, Exit, from_client
+from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 
@@ -66,7 +67,7 @@ class ApplyPlan:
 
     def _read_marks(self) -> None:
         with _refusing("--name: "):
-            marks = list(self.site.api.listing(self.site.route(self.site.realm, "marks")))
+            marks = list(rest.list_marks(self.site.api, realm=self.site.realm))
         own = [each for each in marks if each["set"] == self.name]
         self.revision = min((each["revision"] for each in own), default=0)
         every = {ThingKey(*each["name"].split(":", 2)): each["state"] for each in own}

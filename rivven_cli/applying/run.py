@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import groupby
 from typing import Any
 
@@ -21,14 +22,15 @@ from rivven_cli.applying.things import ApplySite, Members, PlannedChange, ThingK
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
-from rivven_client.admin import path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 
 _NOT_IN_FILES = {
-    "exports": "the export of {topic} to {to}; see `rivven topic export`",
-    "imports": "the import of {source} as {alias}; see `rivven topic import`",
-    "transforms": "the transform {name}; see `rivven transform create`",
-    "bridge-consents": "the consent to the bridge {name}; see `rivven bridge allow`",
+    rest.list_exports: "the export of {topic} to {to}; see `rivven topic export`",
+    rest.list_imports: "the import of {source} as {alias}; see `rivven topic import`",
+    rest.list_transforms: "the transform {name}; see `rivven transform create`",
+    rest.list_consents: "the consent to the bridge {name}; see `rivven bridge allow`",
 }
 _SIGNS = {"create": ("+", "green"), "change": ("~", "yellow"), "delete": ("-", "red")}
 
@@ -61,26 +63,30 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
 
 def _left_out(site: ApplySite) -> Iterator[str]:
     """Yields a description of each resource that an export cannot hold, if the caller may list it."""
-    lists = [(site.route(site.namespace, noun), text, "") for noun, text in _NOT_IN_FILES.items()]
-    lists.append((path("revocations"), "revocations of certificates and JWTs", "DESCRIBE"))
+    lists: list[tuple[Callable[[AdminApi], Iterator[Any]], str, str]] = [
+        (partial(call, realm=site.namespace), text, "") for call, text in _NOT_IN_FILES.items()
+    ]
+    lists.append((rest.list_revocations, "revocations of certificates and JWTs", "DESCRIBE"))
     if site.tenant:
-        lists.append((path("tenants", site.tenant, "idp-issuers"), "the identity provider {issuer}", "ALTER"))
-    for route, text, needed in lists:
+        lists.append(
+            (lambda api: rest.list_issuers(api, site.tenant), "the identity provider {issuer}", "ALTER")
+        )
+    for listing, text, needed in lists:
         with suppress(ClientFailed):  # An older node lacks the route.
             if needed:
                 site.require(site.tenant, needed)
-            yield from dict.fromkeys(text.format_map(each) for each in site.api.listing(route))
+            yield from dict.fromkeys(text.format_map(each) for each in listing(site.api))
     if site.tenant:
         with suppress(ClientFailed):
             site.require(site.tenant, "DESCRIBE")
-            others = (each["name"] for each in site.api.listing(path("namespaces")))
+            others = (each["name"] for each in rest.list_namespaces(site.api))
             yield from (f"what is inside the namespace {name}" for name in others if name != site.namespace)
 
 
 def show_sets(session: CliSession, name: str | None, output: str) -> None:
     """Prints the named sets of the caller's realm, or the resources of one."""
     site = ApplySite(session)
-    labels = site.api.listing(site.route(site.realm, "marks"))
+    labels = rest.list_marks(site.api, realm=site.realm)
     made = [
         (each["set"], ThingKey(*each["name"].split(":", 2))) for each in labels if each["state"] == "made"
     ]
@@ -203,8 +209,8 @@ class ApplyRunner:
         if name is not None:
             marks = dict([*self._unsaid.items()][:MARKS_PER_STEP_MAX]) | dict(claims)
             body = {"marks": {str(key): state for key, state in marks.items()}, "held": [*map(str, held)]}
-            answer = site.api.post(
-                site.route(site.realm, "marks"), {"set": name, "after": self._revision, **body}
+            answer = rest.change_marks(
+                site.api, body={"set": name, "after": self._revision, **body}, realm=site.realm
             )
             self._revision = answer["revision"]
         self._unsaid = {}

@@ -33,7 +33,7 @@ from rivven_cli.output import warn
 from rivven_cli.schema import LEVELS, plain_reason
 from rivven_cli.schema_files import read_schema
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.registry import RegistryApi, context_of, registry_path, schema_body
+from rivven_client.registry import RegistryApi, context_of, schema_body
 
 _Name = Annotated[str, Meta(min_length=1, max_length=512)]
 _Number = Annotated[int, Meta(ge=1, lt=2**31)]
@@ -255,11 +255,7 @@ class SubjectHandler(Handler):
             each.subject for each in declared if any(t.subject == subject for t in each.targets or ())
         }
         for number in self._live[subject]:
-            for schema_id in registry.get(
-                registry_path("subjects", subject, "versions", number, "referencedby")
-            ):
-                scope = {"subject": f":.{context_of(subject)}:"}
-                referrers.update(registry.get(registry_path("schemas", "ids", schema_id, "subjects"), scope))
+            referrers.update(registry.referrers(subject, number))
         for referrer in sorted(referrers - {subject}):
             other = planned.get(change.key._replace(name=referrer))
             if other is None or other.wanted is not None:

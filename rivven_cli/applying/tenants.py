@@ -27,7 +27,7 @@ from rivven_cli.applying.things import (
     no_such,
     number_of,
 )
-from rivven_client.admin import path
+from rivven_client import rest
 from rivven_client.failures import ClientFailed
 from rivven_client.tenants import END_SECONDS
 
@@ -85,7 +85,7 @@ class TenantHandler(Handler):
 
     def present(self, keys: Collection[ThingKey] | None) -> dict[ThingKey, Members]:
         api, own = self.site.api, self.site.tenant
-        found = api.listing(path("tenants")) if not own else [api.get(path("tenants", own))] if keys else []
+        found = rest.list_tenants(api) if not own else [rest.get_tenant(api, own)] if keys else []
         names = ("display_name", "quotas", "networks", "key", "key_rotation_days")
         return {
             ThingKey(self.kind, each["name"], each["name"]): {name: each[name] for name in names}
@@ -100,7 +100,7 @@ class TenantHandler(Handler):
         site.require("")
         if new.keys() & {"key", "key_rotation_days"}:
             try:
-                site.api.get(path("keys"))
+                rest.key_status(site.api)
             except ClientFailed as failure:
                 how = "enable it, or leave out key and key_rotation_days (in a Tenant, spec.encryption)"
                 raise ValueError(
@@ -128,13 +128,13 @@ class TenantHandler(Handler):
         [change], site = changes, self.site
         name = change.key.name
         if change.wanted is None:
-            site.session.patient_admin(END_SECONDS).delete(path("tenants", name))
+            rest.delete_tenant(site.session.patient_admin(END_SECONDS), name)
         elif change.before is not None:
-            site.api.patch(path("tenants", name), _body(change))
+            rest.change_tenant(site.api, name, body=_body(change))
         else:
             admin, password = site.logins[name]
-            made = site.api.post(
-                path("tenants"), {"name": name, "admin": admin, "password": password, **change.after}
+            made = rest.create_tenant(
+                site.api, body={"name": name, "admin": admin, "password": password, **change.after}
             )
             site.logins[name] = admin, password or made["password"]
 
@@ -173,7 +173,7 @@ class NamespaceHandler(Handler):
                 "display_name": each.get("display_name", ""),
                 "quotas": each["quotas"],
             }
-            for each in self.site.api.listing(path("namespaces"))
+            for each in rest.list_namespaces(self.site.api)
         }
         self._tenants = {key.name.partition("/")[0] for key in found}
         for key in keys or ():
@@ -199,8 +199,8 @@ class NamespaceHandler(Handler):
         [change], site = changes, self.site
         tenant, _, short = change.key.name.partition("/")
         if change.wanted is None:
-            site.session.patient_admin(END_SECONDS).delete(site.route(change.key.name))
+            rest.delete_namespace(site.session.patient_admin(END_SECONDS), tenant, short)
         elif change.before is None:
-            site.api.post(site.route(tenant, "namespaces"), {"name": short, **change.after})
+            rest.create_namespace(site.api, tenant, body={"name": short, **change.after})
         else:
-            site.api.patch(site.route(change.key.name), {"quotas": {}} | _body(change))
+            rest.change_namespace(site.api, tenant, short, body={"quotas": {}} | _body(change))

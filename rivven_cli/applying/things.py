@@ -16,7 +16,8 @@ from msgspec import Struct, structs
 from rivven.config.amounts import plain_amount
 from rivven_cli.passwords import read_password
 from rivven_cli.session import CliSession
-from rivven_client.admin import AdminApi, path
+from rivven_client import rest
+from rivven_client.admin import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 
@@ -82,7 +83,7 @@ class ApplySite:
         profile = session.connection.profile
         self.user, self.realm = profile.login[0], profile.realm or profile.login[1]
         if profile.admin_url:  # Topics and ACLs need no Admin API.
-            who = session.admin.get(path("whoami"))
+            who = rest.whoami(session.admin)
             self.user = who["principal"].partition(":")[2]
             self.realm = profile.realm or "/".join(filter(None, (who.get("tenant"), who.get("namespace"))))
         self.tenant = self.realm.partition("/")[0]
@@ -108,17 +109,11 @@ class ApplySite:
             self._connections[namespace] = Connection(profile, self.session.connection.timeout_s)
         return self._connections[namespace]
 
-    def route(self, realm: str, *parts: str) -> str:
-        """The path of a route in the root, a tenant or a namespace."""
-        tenant, _, namespace = realm.partition("/")
-        inside = ("namespaces", namespace) if namespace else ()
-        return path("tenants", tenant, *inside, *parts) if realm else path(*parts)
-
     def require(self, realm: str, operation: str = "ALTER", resource: str = "cluster") -> None:
         """Raises ClientFailed unless the caller may perform `operation` on a resource of the realm."""
         if (realm, operation, resource) not in self._granted:
             question = {"action": operation, "resource": resource}
-            if not self.api.get(self.route(realm, "authz", "explain"), question)["allowed"]:
+            if not rest.explain(self.api, query=question, realm=realm)["allowed"]:
                 reason = f"it needs {operation} on the {resource.replace(':', ' ', 1)}"
                 raise ClientFailed(reason + (f" of {realm}" if realm else ""), FailureKind.DENIED)
             self._granted.add((realm, operation, resource))

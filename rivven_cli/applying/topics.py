@@ -31,8 +31,7 @@ from rivven_cli.applying.things import (
     no_such,
 )
 from rivven_cli.output import warn
-from rivven_client import topics, trials
-from rivven_client.admin import path
+from rivven_client import rest, topics, trials
 from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_client.own_rights import may
 from rivven_client.quorum import current_admin
@@ -94,7 +93,7 @@ class TopicHandler(Handler):
         site, found = self.site, {}
         realms = {site.namespace} if keys is None else {key.realm for key in keys}
         if realms - self._namespaces:
-            self._namespaces.update(each["name"] for each in site.api.listing(path("namespaces")))
+            self._namespaces.update(each["name"] for each in rest.list_namespaces(site.api))
         if not site.tenant and realms != {""}:
             found, realms = (
                 {key: each for key, each in self._in_metadata().items() if key.realm},
@@ -102,7 +101,7 @@ class TopicHandler(Handler):
             )
         imported = set()
         if keys is None and site.tenant:
-            imported = {each["alias"] for each in site.api.listing(site.route(site.namespace, "imports"))}
+            imported = {each["alias"] for each in rest.list_imports(site.api, realm=site.namespace)}
         for realm in realms & self._namespaces:
             connection = site.connection(realm)
             current_admin(connection)
@@ -120,7 +119,7 @@ class TopicHandler(Handler):
 
     def _in_metadata(self) -> dict[ThingKey, Members]:
         """Returns all topics from the cluster metadata, where the operator can also see those of tenants."""
-        items = self.site.api.get(path("metadata"))["items"]
+        items = rest.metadata(self.site.api)["items"]
         first = (each for each in items if each["kind"] == "partition" and each["partition"] == 0)
         replicas = Counter({each["id"]: len(each["replicas"]) - len(each["removing"]) for each in first})
         return {

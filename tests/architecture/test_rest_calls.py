@@ -1,0 +1,91 @@
+"""`rivven_client.rest` spells each call of the Admin API once, as the broker serves it."""
+
+from __future__ import annotations
+
+import ast
+import re
+from functools import cache
+from types import SimpleNamespace
+from typing import get_args
+
+import pytest
+
+from rivven.app.routes import all_routes
+from rivven.http.admin.document import OpenApiDocument
+from rivven.http.admin.places import other_paths
+from rivven_client import rest
+from tests.architecture.source import Module, select
+
+CALLS = {name: call for name, call in vars(rest).items() if isinstance(call, rest.RestCall)}
+MAY_SPELL = ("rivven_client.rest", "rivven_client.admin")
+REGISTRY = ("rivven_client.registry", "rivven_client.registry_import")
+
+
+class Anything:
+    """Stands for the services, which building the table does not use."""
+
+    def __getattr__(self, _name):
+        return self
+
+    def __call__(self, *_given, **_named):
+        return self
+
+
+@cache
+def served():
+    rows = all_routes(Anything(), Anything(), OpenApiDocument())
+    return {(row.method, path): row for row in rows for path in (row.path, *other_paths(row))}
+
+
+def spelled(module: Module) -> list[int]:
+    """The lines that begin a path, or use a function that makes one."""
+    makers = {"rivven_client.admin.path"}
+    if module.name not in REGISTRY:
+        makers.add("rivven_client.registry.registry_path")
+    return [line for line, name in module.uses() if name in makers] + [
+        node.lineno
+        for node in module.nodes
+        if isinstance(node, ast.Constant) and re.match("/v1(/|$)", str(node.value))
+    ]
+
+
+def test_each_call_is_a_route_of_the_broker():
+    assert len(CALLS) > 100
+    assert [name for name, call in CALLS.items() if (call.method, call.route) not in served()] == []
+
+
+def test_no_call_has_two_rows():
+    assert len({(call.method, call.route) for call in CALLS.values()}) == len(CALLS)
+
+
+def test_the_arguments_are_those_of_the_route():
+    for name, call in CALLS.items():
+        members = getattr(call, "members", ())
+        assert len(get_args(call.__orig_class__)) == call.route.count("{") + len(members), name
+        if members:
+            assert set(members) <= served()[call.method, call.route].request.model_fields.keys(), name
+
+
+def test_each_call_is_used_and_no_path_is_spelled_elsewhere():
+    clients = [each for name, each in select("rivven_cli", "rivven_client").items() if name not in MAY_SPELL]
+    assert {each.path: lines for each in clients if (lines := spelled(each))} == {}
+    used = {name.split(".")[2] for each in clients for _, name in each.uses() if ".rest." in name}
+    assert CALLS.keys() - used == set()
+
+
+@pytest.mark.parametrize(
+    "text",
+    ['api.get("/v1/users")', 'api.get(f"/v1/{noun}")', 'from rivven_client.admin import path; path("users")'],
+)
+def test_a_spelled_path_is_found(text):
+    assert spelled(Module("new", "new.py", text)) == [1]
+
+
+@pytest.mark.parametrize(
+    ("realm", "prefix"),
+    [("", "/v1"), ("a b", "/v1/tenants/a%20b"), ("acme/p?", "/v1/tenants/acme/namespaces/p%3F")],
+)
+def test_names_are_escaped_and_members_go_into_the_body(realm, prefix):
+    api = SimpleNamespace(post=lambda *sent: sent)
+    sent = rest.add_members(api, "{a}/b", ["user:c"], realm=realm)
+    assert sent == (f"{prefix}/roles/%7Ba%7D%2Fb/members", {"members": ["user:c"]})
