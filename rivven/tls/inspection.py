@@ -26,6 +26,7 @@ _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 _UNREADABLE = (
     ValueError,
     TypeError,
+    KeyError,  # cryptography 46, for a name with an unknown type of string
     x509.DuplicateExtension,
     x509.InvalidVersion,
     x509.UnsupportedGeneralNameType,
