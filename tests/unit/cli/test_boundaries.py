@@ -45,6 +45,7 @@ MAY_IMPORT_THE_BROKER = {
     "record_format.py",
     "schema.py",
     "schema_records.py",
+    "token.py",
     "top.py",
     "transform_test.py",
     "authz.py",
