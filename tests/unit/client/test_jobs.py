@@ -2,11 +2,15 @@
 
 import asyncio
 
+import confluent_kafka
 import pytest
 
 from rivven_client import Refused, Worker, sync
 
 GOOD = {"group": "g", "handler": print, "servers": "127.0.0.1:1", "tls": False}
+shares = pytest.mark.skipif(
+    not hasattr(confluent_kafka, "ShareConsumer"), reason="needs confluent-kafka 2.15"
+)
 
 
 @pytest.mark.parametrize("kind", [Worker, sync.Worker])
@@ -19,7 +23,7 @@ GOOD = {"group": "g", "handler": print, "servers": "127.0.0.1:1", "tls": False}
         ({"concurrency": 0}, "from 1 to 1000"),
         ({"concurency": 2}, "did you mean 'concurrency'"),
         ({"retry_after_s": -1}, "below 0"),
-        ({"values": "json"}, "values must be a format"),
+        pytest.param({"values": "json"}, "values must be a format", marks=shares),
         ({"settings": {"share.acknowledgement.mode": "implicit"}}, "by itself"),
     ],
 )
@@ -34,11 +38,12 @@ def test_threads_take_no_async_handler():
 
 
 def test_a_library_without_share_consumers(monkeypatch):
-    monkeypatch.delattr("confluent_kafka.ShareConsumer")
+    monkeypatch.delattr("confluent_kafka.ShareConsumer", raising=False)
     with pytest.raises(Refused, match=r"confluent-kafka>=2\.15"):
         Worker("t", **GOOD)
 
 
+@shares
 def test_an_early_stop_counts_and_a_worker_runs_once():
     worker = sync.Worker("t", **GOOD)
     worker.stop()
