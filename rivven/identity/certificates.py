@@ -71,6 +71,7 @@ def read_certificate(der: bytes) -> ClientCertificate:
     except (
         ValueError,
         TypeError,
+        KeyError,  # cryptography 46, for a name with an unknown type of string
         x509.DuplicateExtension,
         x509.InvalidVersion,
         x509.UnsupportedGeneralNameType,

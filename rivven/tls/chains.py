@@ -43,6 +43,6 @@ def _order_problem(chain: Sequence[bytes]) -> str | None:
         for number, issuer in enumerate(parsed[1:], 2):
             if not any(issued_by(certificate, issuer) for certificate in parsed if certificate is not issuer):
                 return f"certificate {number} issued none of the others"
-    except (ValueError, x509.InvalidVersion) as error:
+    except (ValueError, KeyError, x509.InvalidVersion) as error:
         return f"a certificate cannot be read: {error}"
     return None

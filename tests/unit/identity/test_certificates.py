@@ -185,3 +185,10 @@ def test_a_name_that_becomes_a_local_users_ends_only_whoever_was_named_by_the_ce
     assert "local user" in str(known.still_valid(by_certificate, identity.credential))
     assert known.still_valid(by_password, identity.credential) is None
     assert known.still_valid(by_password, Credential("password", "shop")) is None
+
+
+def test_a_name_with_an_unknown_type_of_string_is_malformed(shop: ClientFiles) -> None:
+    der = bytearray(shop.der)
+    der[der.index(bytes.fromhex("0603550403")) + 5] = 0x53  # the tag behind the OID of a common name
+    with pytest.raises(MalformedCertificate):
+        read_certificate(bytes(der))
