@@ -35,3 +35,11 @@ def test_a_missing_wheel_is_named_with_its_pythons():
     missing = {("macOS on ARM", python): ["b"] for python in wheels.pythons()}
     missing["macOS on ARM", "3.13"].append("a")
     assert wheels.table(missing) == ["| `a` | macOS on ARM | 3.13 |", "| `b` | macOS on ARM | all |"]
+
+
+def test_the_stage_of_the_lowest_versions_names_tests_that_exist():
+    named = re.findall(r'"(tests/[^":]+)(?:::(\w+))?"', (ROOT / "tools/lowest.py").read_text())
+    assert named
+    for path, test in named:
+        assert (ROOT / path).exists(), path
+        assert not test or f"def {test}(" in (ROOT / path).read_text(), test
