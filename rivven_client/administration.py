@@ -15,9 +15,9 @@ from types import TracebackType
 from typing import Any, Self, Unpack
 
 import rivven_client.groups as _groups
+import rivven_client.rest as rest
 import rivven_client.security as _security
 import rivven_client.topics as _topics
-from rivven_client import rest
 from rivven_client.arguments import check, check_options
 from rivven_client.bridges import BridgeCalls
 from rivven_client.cache import TOPIC_PREFIX, cache_settings

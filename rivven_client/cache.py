@@ -6,7 +6,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Generic, Self, Unpack
 
-from rivven_client import rest
+import rivven_client.rest as rest
 from rivven_client.arguments import check, check_options
 from rivven_client.calls import Calls, changes, reads
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection

@@ -6,7 +6,7 @@ import socket
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from rivven_client import rest
+import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, TypeVar
 
-from rivven_client import rest
+import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.failures import ClientFailed, FailureKind
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rivven_client import rest
+import rivven_client.rest as rest
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed
 from rivven_client.topics import topic_settings

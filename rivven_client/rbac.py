@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from rivven_client import rest
+import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 from rivven_client.failures import ClientFailed, FailureKind

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Literal
 
-from rivven_client import rest
+import rivven_client.rest as rest
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, FailureKind, Refused, from_kafka_error
 from rivven_client.groups import admin_api, group_from_api, set_start_offsets

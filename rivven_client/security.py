@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
-from rivven_client import rest
+import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection

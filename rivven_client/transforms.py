@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from rivven_client import rest
+import rivven_client.rest as rest
 from rivven_client.calls import Calls, Item, awaited, changes, reads
 
 _LINES, _CHARACTERS = 200, 1_000
