@@ -68,19 +68,19 @@ coverage:  ## the tests of `make test`, with a floor for line and branch coverag
 	RIVVEN_PURE_PYTHON=1 PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) -q --cov --timeout 600 -m "not slow and not nightly"
 
 bench:  ## measure beside Apache Kafka (needs Java and Maven); writes benches/RESULTS.md and the README's figures
-	@$(PYTHON) tools/environment.py test $(VENV)
+	@$(PYTHON) tools/environment.py optimised $(VENV)
 	$(BIN)/python -m benches
 
 bench-quick:  ## name what is slower in this checkout (or NEW=commit) than in BASE=commit, by default HEAD
-	@$(PYTHON) tools/environment.py dev $(VENV)
+	@$(PYTHON) tools/environment.py optimised $(VENV)
 	$(BIN)/python -m benches.compare $(or $(BASE),HEAD) $(NEW)
 
 soak:  ## short jobs with new seeds for MINUTES=30, changed areas first, JOBS=2 at once; the report is in reports/soak
-	@$(PYTHON) tools/environment.py test $(VENV)
+	@$(PYTHON) tools/environment.py optimised $(VENV)
 	@exec $(BIN)/python -m tools.soak --minutes $(MINUTES) --jobs $(JOBS) $(TESTS)
 
 nightly:  ## before a release: all jobs of `make soak` without a budget; it takes hours, and resumes where it was stopped
-	@$(PYTHON) tools/environment.py test $(VENV)
+	@$(PYTHON) tools/environment.py optimised $(VENV)
 	@exec $(BIN)/python -m tools.soak --jobs $(JOBS) $(TESTS)
 
 pythons:  ## the tests of TLS with every other Python from 3.11 to 3.14 that the machine has

@@ -5,8 +5,9 @@ not import the project. It installs exactly what the locks name (`--require-hash
 they have not changed since. An environment whose installation was interrupted, or that came along with a
 moved or copied folder, is made anew.
 Usage: `python3 tools/environment.py TARGET [DIRECTORY]`, the directory being `.venv` in the project. The
-targets are `run` and `dev`, and the same with the Raft engine as `cluster` and `test`. The target
-`docs` installs only what builds the manual, and needs a directory of its own.
+targets are `run` and `dev`, and the same with the Raft engine as `cluster` and `optimised`. The target `test`
+is `optimised` with an engine that is built sooner and runs slower. The target `docs` installs only what
+builds the manual, and needs a directory of its own.
 """
 
 from __future__ import print_function
@@ -51,7 +52,7 @@ INCLUDES = {
 }
 
 # The targets that also get the Raft engine, each with its set of packages. Only `cluster` fails without it.
-WITH_ENGINE = {"cluster": "run", "test": "dev"}
+WITH_ENGINE = {"cluster": "run", "test": "dev", "optimised": "dev"}
 ENGINE_LOCK = "requirements/engine.lock"
 ENGINE_SOURCES = ("native/*.toml", "native/Cargo.lock", "native/*.pyi", "native/src/*.rs")
 RUST_MIN = (1, 85)
@@ -111,6 +112,12 @@ def engine_digest():
             with open(path, "rb") as stream:
                 hashed.update(stream.read())
     return hashed.hexdigest()
+
+
+def engine_folder(optimised):
+    """Where the engine's wheel is kept. Tests take the optimised one if it is there."""
+    kept = os.path.join(ROOT, "native", "target", "wheel-" + engine_digest()[:16])
+    return kept if optimised or os.path.isdir(kept) else kept + "-for-tests"
 
 
 def has_cargo():
@@ -239,26 +246,30 @@ class Environment(object):
                     missing.append(entry.partition("==")[0])
         return missing
 
-    def engine_wheel(self):
+    def engine_wheel(self, optimised=True):
         """The path of the engine's wheel, or None without cargo. It is built once for all environments."""
-        kept = os.path.join(ROOT, "native", "target", "wheel-" + engine_digest()[:16])
+        kept = engine_folder(optimised)
         if not os.path.isdir(kept):
             if not has_cargo():
                 return None
-            print("rivven: building the Raft engine, a minute or two the first time", flush=True)
+            minutes = 5 if optimised else 2
+            print(
+                "rivven: building the Raft engine once, about %d minutes on two cores" % minutes, flush=True
+            )
             if self._install_lock(ENGINE_LOCK, "--only-binary=:all:"):
                 fail("installing %s failed; the lines above say why" % ENGINE_LOCK)
             maturin = os.path.join(self.directory, "bin", "maturin")
-            options = ["--release", "--locked", "--quiet", "--manifest-path", "native/Cargo.toml"]
+            options = ["--release"] if optimised else []
+            options += ["--locked", "--quiet", "--manifest-path", "native/Cargo.toml"]
             shutil.rmtree(kept + ".new", ignore_errors=True)
             if run([maturin, "build", *options, "--interpreter", self.python, "--out", kept + ".new"]):
                 fail("building native/ failed; it needs cargo and a C compiler, and the lines above say more")
             os.rename(kept + ".new", kept)
         return os.path.join(kept, os.listdir(kept)[0])
 
-    def install_engine(self):
+    def install_engine(self, optimised):
         """Install it by path, since its name is not ours at the package index. False without cargo."""
-        wheel = self.engine_wheel()
+        wheel = self.engine_wheel(optimised)
         if wheel and self._pip("--quiet", "install", "--no-index", "--no-deps", "--force-reinstall", wheel):
             fail("installing the Raft engine failed; the lines above say why")
         return wheel is not None
@@ -350,7 +361,8 @@ def prepare(target, environment):
             environment.make()
         if environment.is_current(target, wanted):
             return
-        print("rivven: installing what %s needs, about a minute" % REQUIRED[target][-1], flush=True)
+        takes = "up to four minutes" if target == "dev" else "about a minute"
+        print("rivven: installing what %s needs, %s" % (REQUIRED[target][-1], takes), flush=True)
         with environment.unfinished():
             environment.install(target)
         for included in INCLUDES[target]:
@@ -359,11 +371,12 @@ def prepare(target, environment):
 
 def prepare_engine(target, environment):
     """Add the Raft engine as native/ has it now."""
-    wanted = engine_digest()
+    optimised = target != "test"
+    wanted = os.path.basename(engine_folder(optimised))
     if environment.is_current("engine", wanted):
         return
     with alone():
-        if environment.install_engine():
+        if environment.install_engine(optimised):
             environment.stamp("engine", wanted)
         elif target == "cluster":
             fail(NO_CARGO)
@@ -378,7 +391,7 @@ def interrupt(number, _frame):
 
 def main(arguments):
     if len(arguments) not in (1, 2) or arguments[0] not in [*INCLUDES, *WITH_ENGINE]:
-        fail("usage: python3 tools/environment.py run|cluster|dev|test|docs [DIRECTORY]")
+        fail("usage: python3 tools/environment.py run|cluster|dev|test|optimised|docs [DIRECTORY]")
     target = arguments[0]
     for number in SIGNALS:
         signal.signal(number, interrupt)

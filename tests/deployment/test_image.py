@@ -75,7 +75,9 @@ def buildah(tmp_path_factory, release):
 def test_the_image_founds_a_cluster_read_only_as_user_1000(buildah, tmp_path, engine):
     options = ["--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base"]
     if engine == "prebuilt":
-        options.append(f"--build-context=engine={Path(Environment(sys.prefix).engine_wheel()).parent}")
+        options.append(
+            f"--build-context=engine={Path(Environment(sys.prefix).engine_wheel(optimised=False)).parent}"
+        )
         run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path / "dist", cwd=ROOT)
         options.append(f"--build-context=broker={tmp_path / 'dist'}")
     buildah("build", *options, "--tag=localhost/rivven", ROOT)

@@ -121,12 +121,20 @@ def workshop(environment: ModuleType, tmp_path: Path, monkeypatch: pytest.Monkey
 
 def test_the_engine_is_built_once_for_each_state_of_its_sources(workshop: Workshop) -> None:
     assert workshop.calls("run") == workshop.calls("dev") == ""
-    assert "maturin build --release --locked" in workshop.calls("test")
-    assert workshop.calls("test") == ""
+    assert "maturin build --release --locked" in workshop.calls("optimised")
+    assert workshop.calls("optimised") == workshop.calls("test") == ""
     [only] = workshop.calls("cluster", "another").splitlines()
     assert "install --no-index" in only and only.endswith("/e.whl")
     (workshop.root / "native/src/lib.rs").write_text("")
     assert "maturin build" in workshop.calls("test")
+
+
+def test_a_cluster_never_gets_the_engine_that_was_built_for_tests(workshop: Workshop) -> None:
+    assert "maturin build --locked" in workshop.calls("test")
+    assert workshop.calls("test") == ""
+    calls = workshop.calls("cluster")
+    assert "maturin build --release --locked" in calls
+    assert "install --no-index" in calls and "for-tests" not in calls
 
 
 @pytest.mark.parametrize("cargo", ["exit 127", "echo cargo 1.65.0"])

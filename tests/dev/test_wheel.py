@@ -65,7 +65,7 @@ def printed_line(installed):
 def test_an_installed_wheel_prints_its_files_and_the_line_for_the_engine(installed, tmp_path):
     assert installed("rivven", "config", "sample").stdout == (ROOT / "config/production.yaml").read_text()
     assert installed("rivven", "config", "unit").stdout == (ROOT / "deploy/rivven.service").read_text()
-    engine = shutil.copy(Environment(sys.prefix).engine_wheel(), tmp_path)
+    engine = shutil.copy(Environment(sys.prefix).engine_wheel(optimised=False), tmp_path)
     assert installed("python", "-c", "import rivven_raft").returncode == 1
     line = printed_line(installed)
     assert line[-1] == engine
