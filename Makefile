@@ -14,6 +14,9 @@ PARALLEL := -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 # Which tests `make test` selects. `MARKS=` runs all of them.
 MARKS ?= not slow and not nightly
 
+# With `DURATIONS=file`, `make test` writes there how long each test file took, and prints the slowest.
+TIMED = $(if $(DURATIONS),-p tools.durations --file-durations=$(DURATIONS))
+
 # The budget of `make soak`, and how many jobs it and `make nightly` run at once.
 MINUTES ?= 30
 JOBS ?= 2
@@ -47,7 +50,7 @@ test:  ## the test suite without its slow and nightly parts; ends with the list 
 	@$(PYTHON) tools/environment.py test $(VENV)
 	@test -d tests/conformance/__pycache__ || { for part in $(if $(TESTS),"$(TESTS)",tests/unit --ignore=tests/unit); \
 		do $(PYTEST) --collect-only $$part >/dev/null & done; wait; }
-	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) -m "$(MARKS)" $(TESTS)
+	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) $(TIMED) -m "$(MARKS)" $(TESTS)
 
 slow:  ## the tests that start many processes or run many seeds; CI runs them after `make test`
 	@$(MAKE) test MARKS="slow and not nightly"

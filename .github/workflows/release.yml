@@ -1,4 +1,4 @@
-# Builds the wheels and the image for x86-64 and ARM. For a tag, it attaches them to a draft release.
+# Builds the wheels and the image for x86-64 and ARM. For a tag that passes CI, it attaches them to a draft release.
 name: release
 
 on:
@@ -10,6 +10,9 @@ permissions:
   contents: read
 
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
   build:
     strategy:
       fail-fast: false
@@ -76,7 +79,7 @@ jobs:
 
   draft:
     if: github.ref_type == 'tag'
-    needs: build
+    needs: [ci, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

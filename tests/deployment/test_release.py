@@ -13,7 +13,14 @@ WORKFLOW = ROOT / ".github/workflows/release.yml"
 
 @pytest.mark.slow
 def test_actionlint_finds_nothing():
-    assert run(program("actionlint"), f"-shellcheck={program('shellcheck')}", WORKFLOW) == ""
+    assert (
+        run(program("actionlint"), f"-shellcheck={program('shellcheck')}", *WORKFLOW.parent.iterdir()) == ""
+    )
+
+
+def test_a_release_waits_for_ci():
+    jobs = yaml.safe_load(WORKFLOW.read_text())["jobs"]
+    assert "./.github/workflows/ci.yml" in [jobs[name].get("uses") for name in jobs["draft"]["needs"]]
 
 
 def test_both_machines_build_the_image_from_the_wheels_of_make_dist():

@@ -1,0 +1,88 @@
+"""The stages of `.ci/run`, with programs that only write down how they were called."""
+
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+import yaml
+
+from tests.architecture.source import ROOT
+
+[STAGES] = map(str.split, re.findall(r"(?m)^stages=\((.*)\)", (ROOT / ".ci/run").read_text()))
+
+
+@pytest.fixture
+def ci(tmp_path):
+    """Returns the exit code, and the calls of make. Nothing that installs is on the path."""
+
+    def program(name, script=""):
+        path = tmp_path / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(f"#!/bin/sh\n{script}\n")
+        path.chmod(0o755)
+
+    for name in (".venv/bin/python", "bin/python3", "bin/apt-get", "bin/sudo"):
+        program(name)
+    program("bin/id", "echo 1000")
+    program("bin/make", 'echo "$*" >> calls; case "$*" in $FAILING) exit 1; esac')
+    for name in ("bash", "cat", "dirname", "grep", "rm"):
+        (tmp_path / "bin" / name).symlink_to(shutil.which(name))
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+
+    def run(*arguments, failing="nothing"):
+        (tmp_path / "build/engine").mkdir(parents=True, exist_ok=True)
+        (tmp_path / "calls").write_text("")
+        environment = {"PATH": str(tmp_path / "bin"), "FAILING": failing}
+        command = [tmp_path / ".ci/run", *arguments]
+        done = subprocess.run(command, env=environment, capture_output=True, check=False)
+        return done.returncode, (tmp_path / "calls").read_text().splitlines()
+
+    return run
+
+
+def test_all_tests_follow_the_cheap_stages(ci):
+    code, calls = ci()
+    assert code == 0 and calls[:2] == ["lint", "docs"]
+    whole = "test MARKS=not nightly TESTS= DURATIONS=reports/durations/all.txt"
+    assert sorted(calls[2:]) == sorted([whole, *ci("variants")[1]])
+
+
+def test_a_cheap_stage_stops_the_run(ci):
+    assert ci(failing="lint") == (1, ["lint"])
+    assert ci(failing="docs") == (1, ["lint", "docs"])
+
+
+@pytest.mark.parametrize(("failing", "stage"), [("*DURATIONS*", "unit"), ("*tests/unit/rules*", "variants")])
+def test_a_failed_test_fails_the_run(ci, failing, stage):
+    assert ci(failing=failing)[0] == ci(stage, failing=failing)[0] == 1
+
+
+def test_an_unknown_stage_is_refused(ci):
+    assert ci("uni") == ci("lint", "docs") == (2, [])
+
+
+def test_each_folder_of_tests_is_in_one_stage(ci):
+    calls = "\n".join(call for stage in STAGES for call in ci(stage)[1])
+    selections = [words.split() for words in re.findall("TESTS=(.*) DURATIONS", calls)]
+    for folder in {f"tests/{path.parts[len(ROOT.parts) + 1]}" for path in ROOT.glob("tests/**/test_*.py")}:
+        having = [each for each in selections if {folder, "tests"} & set(each)]
+        assert len([each for each in having if f"--ignore={folder}" not in each]) == 1, folder
+    assert all((ROOT / word.removeprefix("--ignore=")).is_dir() for each in selections for word in each)
+
+
+def test_the_workflow_runs_every_stage():
+    job = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]["stage"]
+    assert job["strategy"]["matrix"]["stage"] == STAGES
+
+
+@pytest.mark.slow
+def test_durations_are_recorded_before_the_summary(tmp_path):
+    (tmp_path / "test_one.py").write_text("def test_a(): pass\ndef test_b(): pass\n")
+    record = tmp_path / "reports/durations.txt"
+    options = ["-n", "1", "-p", "tools.durations", f"--file-durations={record}", f"--rootdir={tmp_path}"]
+    command = [sys.executable, "-m", "pytest", *options, tmp_path]
+    lines = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    assert re.fullmatch(r" +\d+\.\d test_one\.py\n", record.read_text())
+    assert record.read_text().rstrip() in lines and "2 passed" in lines[-1]
