@@ -29,7 +29,7 @@ unexport PYTHONDONTWRITEBYTECODE
 BESIDE = $(BIN)/python tools/compile_rules.py --beside $$$$
 
 .DEFAULT_GOAL := help
-.PHONY: help run cluster compile test slow lint check coverage bench bench-quick soak nightly pythons docs dist sign lock format clean
+.PHONY: help run cluster compile quick test slow lint check coverage bench bench-quick soak nightly pythons docs dist sign lock format clean
 
 help:  ## what can be made
 	@sed -n 's/^\([a-z-]*\):.*##/\1\t/p' $(MAKEFILE_LIST) | expand -t 12
@@ -45,6 +45,10 @@ cluster:  ## start three nodes on this machine (needs Rust once); data and clien
 compile:  ## compile the engine of rules (needs a C compiler); `make run` does so in the background
 	@$(PYTHON) tools/environment.py run $(VENV)
 	@$(BIN)/python tools/compile_rules.py
+
+quick:  ## lint, types, the nearest tests and one seed of each simulation for what differs from origin/main or BASE=commit
+	@$(PYTHON) tools/environment.py test $(VENV)
+	@$(BIN)/python -m tools.quick $(if $(BASE),--base $(BASE)) $(ARGS)
 
 test:  ## the test suite without its slow and nightly parts; ends with the list of skips
 	@$(PYTHON) tools/environment.py test $(VENV)

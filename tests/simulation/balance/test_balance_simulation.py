@@ -22,7 +22,8 @@ def test_it_keeps_every_rule_and_comes_to_rest():
         print("seed", seed)
         seen += World(seed).run()
     wanted = {"down", "full", "racks", "bytes", "partitions", "leaders", "paused", "waiting", "resting"}
-    assert seen.keys() >= wanted | {"a target died", "a controller changed during a move"}
+    if len(SEEDS) > 1:  # One seed alone cannot meet every case.
+        assert seen.keys() >= wanted | {"a target died", "a controller changed during a move"}
 
 
 def counting(own, foreign):

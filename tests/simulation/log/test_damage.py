@@ -141,7 +141,8 @@ def _served(world: World, log: PartitionLog) -> dict[int, bytes]:
 @pytest.mark.slow_variants
 def test_damage_is_named_or_harmless(first: int) -> None:
     outcomes = [simulate(seed) for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS.stop))]
-    assert any(refused for refused, _ in outcomes) and any(served for _, served in outcomes)
+    if len(SEEDS) > 1:  # One seed alone cannot meet every case.
+        assert any(refused for refused, _ in outcomes) and any(served for _, served in outcomes)
 
 
 def test_a_flipped_leader_epoch_is_named() -> None:

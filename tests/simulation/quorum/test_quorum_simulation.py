@@ -218,7 +218,8 @@ async def test_no_history_breaks_a_promise() -> None:
     for seed in SEEDS:
         counts += (await simulate(seed)).counts
     print(f"{len(SEEDS)} seeds: {dict(counts)}")
-    assert set(counts) >= {*FAULTS, "snapshots", "acknowledged", "NotLeading"}
+    if len(SEEDS) > 1:  # One seed alone cannot meet every case.
+        assert set(counts) >= {*FAULTS, "snapshots", "acknowledged", "NotLeading"}
 
 
 async def test_a_seed_gives_the_same_history_again() -> None:

@@ -1,0 +1,85 @@
+"""What `make quick` selects in a small repository, and what it makes of the results."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tools import quick
+
+FILES = {
+    "shop/till.py": "def add_up(prices):\n    total = sum(prices)\n    return total\n",
+    "shop/counter.py": "from shop import (\n    till,\n)\n",
+    "shop/door.py": "BELL = 'ring'\n",
+    "tests/test_direct.py": "from shop.till import add_up\n",
+    "tests/test_indirect.py": "import shop.counter\n",
+    "tests/test_other.py": "import shop.door\n",
+    "tests/test_commands.py": (
+        "pytestmark = pytest.mark.slow\n"
+        "def test_option(): run('--rebate')\n"
+        "def test_help(): run('--help')\n"
+        "@pytest.mark.nightly\n"
+        "def test_long(): run('--rebate')\n"
+    ),
+}
+
+
+def commit():
+    quick.git("add", ".")
+    quick.git("-c", "user.name=A", "-c", "user.email=a@example.com", "commit", "--message=work")
+
+
+@pytest.fixture
+def repository(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
+    for name, text in FILES.items():
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(text)
+    subprocess.run(["git", "init", "--quiet"], check=True)
+    commit()
+
+
+def selected(files=quick.FILES_MAX):
+    return quick.select(quick.changes_since(quick.fork_point(None)), files)
+
+
+def test_without_a_change_nothing_runs(repository):
+    assert selected() == ([], [])
+    assert quick.commands([], [], []) == {}
+
+
+def test_importers_run_and_the_nearest_go_first(repository):
+    Path("shop/till.py").write_text(FILES["shop/till.py"].replace("sum", "max"))
+    assert selected() == (["tests/test_direct.py", "tests/test_indirect.py"], [])
+    assert selected(files=1) == (["tests/test_direct.py"], [])
+
+
+def test_a_word_finds_a_slow_test_that_imports_nothing(repository):
+    Path("shop/options.py").write_text("OPTION = '--rebate'\n")
+    assert selected() == (["tests/test_commands.py"], ["tests/test_commands.py::test_option"])
+
+
+def test_deleted_files_and_commits_that_origin_lacks_count(repository):
+    quick.git("update-ref", "refs/remotes/origin/main", "HEAD")
+    Path("shop/door.py").unlink()
+    Path("tests/test_indirect.py").unlink()
+    Path("tests/test_new.py").write_text("")
+    commit()
+    assert selected() == (["tests/test_other.py"], ["tests/test_new.py"])
+
+
+def test_only_the_affected_simulations_run():
+    files = {test.partition("::")[0] for test in quick.simulations(["rivven/groups/any.py"])}
+    assert "tests/simulation/groups/test_share_simulation.py" in files
+    assert "tests/simulation/log/test_damage.py" not in files
+    assert quick.simulations(["README.md"]) == []
+
+
+def test_one_failed_check_fails_all_and_shows_its_output(capsys):
+    seed = [sys.executable, "-c", "import os; print('hidden'); print(os.environ['RIVVEN_SEEDS'])"]
+    assert quick.run({"good": seed})
+    assert capsys.readouterr().out == "quick: good: 0+1\n"
+    assert not quick.run({"bad": ["sh", "-c", "echo why; exit 5"], "good": seed})
+    assert capsys.readouterr().out == "why\nquick: bad: FAILED\nquick: good: 0+1\n"
