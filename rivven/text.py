@@ -203,7 +203,11 @@ def is_address(text: str) -> bool:
 
 
 REGIONS_MAX = 64
-"""The regions that a tenant, or `allowed_regions`, may name."""
+"""The regions that a tenant, or `allowed_regions`, may name.
+
+Limit (Settings of bridges): regions of a tenant, or in `allowed_regions`. Refusal: 422; the node does not
+start.
+"""
 
 
 def checked_region(name: str) -> str:

@@ -24,7 +24,10 @@ SALT_BYTES: Final = 16
 NONCE_BYTES: Final = 12
 TAG_BYTES: Final = 16
 KEKS_MAX: Final = 10_000
-"""Most KEKs in one file: one a day for 27 years."""
+"""Most KEKs in one file: one a day for 27 years.
+
+Limit (Keys of encrypted storage): keys of a keyring file. Refusal: 422.
+"""
 
 PASSES, MEMORY_KIB, LANES = 3, 65_536, 4
 """The Argon2id costs, from RFC 9106 section 4's second recommendation. They take about 0.1 s per start."""

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 SECRET_BYTES_MAX = 65_536  # a password or key file; anything larger is the wrong file
+"""Limit (Configuration): file of a secret, in bytes. Refusal: exit code 3; the error names file and key."""
 
 
 class SecretReference:

@@ -22,10 +22,19 @@ VENDOR_SECTION: Final = b"rivven.signature"
 CLUSTER_SECTION: Final = b"rivven.cluster.signature"
 
 MODULE_BYTES_MAX: Final = 16 << 20
-"""The size limit of a module without its signatures."""
+"""The size limit of a module without its signatures.
+
+Limit (Admin API): code of a Wasm module, in bytes. Refusal: 413 or 422.
+"""
 SIGNATURE_BYTES_MAX: Final = 1_024
+"""Limit (Admin API): a signature of a Wasm module, in bytes. Refusal: 422."""
+
 FILE_BYTES_MAX: Final = MODULE_BYTES_MAX + 2 * SIGNATURE_BYTES_MAX
+"""Limit (Admin API): a Wasm module with its signatures, in bytes. Refusal: 413."""
+
 SECTIONS_MAX: Final = 1_000
+"""Limit (Admin API): sections of a Wasm module. Refusal: 422."""
+
 TOO_LARGE: Final = f"the module is larger than {MODULE_BYTES_MAX >> 20} MiB"
 
 _HEADER: Final = b"\0asm\1\0\0\0"

@@ -68,7 +68,11 @@ FOLLOWERS_SINCE = 11
 """The first version that may read from a follower (KIP-392)."""
 
 WAITING_PARTITIONS_MAX = 1_000_000
-"""The most partitions in all parked fetches. Each uses about 30 times its request bytes in memory."""
+"""The most partitions in all parked fetches. Each uses about 30 times its request bytes in memory.
+
+Pool (Connections and requests): partitions of fetches that wait for data. Refusal: the fetch is answered at
+once. Share: nine tenths. Kept in: api.fetch.
+"""
 
 MAX_WAIT_MS = 5 * 60 * 1000
 """No fetch parks longer than this whatever it asks for: a dead peer's request must end some day."""

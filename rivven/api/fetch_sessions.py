@@ -33,13 +33,29 @@ FINAL_EPOCH: Final = -1
 EPOCH_MAX: Final = 2**31 - 1
 
 SESSIONS_MAX: Final = 1_000
-"""Kafka's default of max.incremental.fetch.session.cache.slots."""
+"""Kafka's default of max.incremental.fetch.session.cache.slots.
+
+Pool (Connections and requests): fetch sessions. Refusal: session id 0: the client sends full requests.
+Share: nine tenths. Kept in: api.fetch_sessions.
+"""
 PARTITIONS_MAX: Final = 200_000
-"""The most partitions in all fetch sessions together, which take about 70 MB."""
+"""The most partitions in all fetch sessions together, which take about 70 MB.
+
+Pool (Connections and requests): partitions of all fetch sessions. Refusal: session id 0: the client sends
+full requests. Share: nine tenths. Kept in: api.fetch_sessions.
+"""
 PARTITIONS_OF_ONE_MAX: Final = 10_000
-"""The most partitions in one session (3 ms to free). A client that reads more must send full requests."""
+"""The most partitions in one session (3 ms to free). A client that reads more must send full requests.
+
+Limit (Requests and connections): partitions of a fetch session. Refusal: session id 0: the client sends full
+requests.
+"""
 SESSIONLESS_PARTITIONS_MAX: Final = 50_000
-"""The most partitions that are remembered for all connections that fetch without a session (about 30 MB)."""
+"""The most partitions that are remembered for all connections that fetch without a session (about 30 MB).
+
+Pool (Connections and requests): partitions remembered for all fetches without a session. Refusal: each such
+fetch checks all its partitions. Share: nine tenths. Kept in: api.fetch_sessions.
+"""
 IDLE_SECONDS: Final = 120.0
 """A session used within this time is not evicted, as in Kafka."""
 

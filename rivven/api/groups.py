@@ -55,10 +55,16 @@ KEY_GROUP = 0
 KEY_TRANSACTION = 1
 
 PROTOCOLS_MAX = 1_000
-"""Assignment strategies one member may offer; clients offer two or three."""
+"""Assignment strategies one member may offer; clients offer two or three.
+
+Limit (Consumer groups): assignors of a member. Refusal: `INVALID_REQUEST` (42).
+"""
 
 MEMBERS_MAX = 10_000
-"""Members one request may name: more than any group has."""
+"""Members one request may name: more than any group has.
+
+Limit (Consumer groups): members named in one request. Refusal: `INVALID_REQUEST` (42).
+"""
 
 
 # -- who may ------------------------------------------------------------------------------------------------

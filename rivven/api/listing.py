@@ -13,9 +13,15 @@ from rivven.rights.access import Access
 from rivven.types import Operation, ResourceType
 
 PATTERN_CHARACTERS_MAX: Final = 4_096
+"""Limit (Consumer groups): a subscription regex, in characters.
+Refusal: `INVALID_REGULAR_EXPRESSION` (128)."""
 
 PATTERN_STEPS_MAX: Final = 5_000
-"""The size of a compiled pattern. Matching takes at most this many steps for each byte of a name."""
+"""The size of a compiled pattern. Matching takes at most this many steps for each byte of a name.
+
+Limit (Consumer groups): instructions of a compiled subscription regex.
+Refusal: `INVALID_REGULAR_EXPRESSION` (128).
+"""
 
 MATCH_STEPS_MAX: Final = 256 * PATTERN_STEPS_MAX
 """The most matching steps for one name: 20 ms without a pause. No topic name is long enough to exceed it."""

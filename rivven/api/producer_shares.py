@@ -18,7 +18,12 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.log.retention import forget_producers
 
 ENTRIES_MAX = 2_000_000
-"""The most producer state entries on a node. Each covers one producer and partition, in 0.4 to 1 KB."""
+"""The most producer state entries on a node. Each covers one producer and partition, in 0.4 to 1 KB.
+
+Pool (Partitions): idempotent producers, counted once for each partition that a node leads. Refusal: producers
+idle for 15 minutes are forgotten; if there are none, `POLICY_VIOLATION` (44). Share: nine tenths.
+Kept in: api.producer_shares.
+"""
 
 IDLE_MS = 15 * 60_000
 """At the limit, a producer idle for this long is evicted. Clients retry a batch for 2 to 5 minutes."""

@@ -18,7 +18,11 @@ from rivven.core.tasks import wait_for_event
 
 KEPT_ITEMS_MAX = 10_000
 """The feed's size limit, in events plus the partition states, ACLs and members in them. The newest change is
-kept whatever its size."""
+kept whatever its size.
+
+Pool (Metadata): metadata changes kept for Admin API watches. Refusal: 410. Share: every watch reads the same
+items. Kept in: cluster.change_feed.
+"""
 
 _HISTORY = 1 << 40
 """The jump of the feed's index at each metadata recovery, which separates the histories before and after."""

@@ -16,6 +16,8 @@ from rivven.config.values import Address, HostPort, Strict, parse_address
 from rivven.text import is_address
 
 NAMES_MAX = 32  # compared with the Host header of every request
+"""Limit (Configuration): host names of the Admin API. Refusal: exit code 3; the error names file and key.
+Setting: admin.names."""
 
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 _HOST_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")

@@ -12,6 +12,8 @@ from rivven.config.values import FilePath, HostPort, Strict
 from rivven.types import AUDITED_CHANGES
 
 OUTPUTS_MAX = 8  # each takes a thread and a queue
+"""Limit (Configuration): audit outputs. Refusal: exit code 3; the error names file and key.
+Setting: audit.output."""
 
 
 EVENT_NAMES = (
@@ -137,6 +139,9 @@ class AuditConfig(Strict):
     queue_events: int = Field(
         default=10_000, ge=100, le=1_000_000, description="Events that may wait for an output."
     )
+    """Pool (Connections and requests): events that wait for the audit trail. Refusal: the event is only
+    counted, or the request waits (`audit.overflow`). Setting: audit.queue_events. Share: nine tenths.
+    Kept in: audit.trail."""
     fsync_interval_ms: int = Field(
         default=1000,
         ge=0,

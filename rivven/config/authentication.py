@@ -9,6 +9,8 @@ from rivven.config.oidc import OidcConfig
 from rivven.config.values import FilePath, Strict
 
 DECOY_SHAPES_MAX = 16  # each costs a hash at every login
+"""Limit (Configuration): variants of fake SCRAM challenges for unknown users. Refusal: exit code 3; the error
+names file and key. Setting: auth.scram.decoy_shapes."""
 
 ITERATIONS_MIN, ITERATIONS_MAX = 4096, 1_000_000  # Clients refuse other counts.
 

@@ -95,6 +95,7 @@ _TRANSACTIONS = (
         minimum=1,
         maximum=1000,
     ),
+    # Limit (Transactions): timeout of a transaction, in ms. Refusal: `INVALID_TRANSACTION_TIMEOUT` (50).
     _fixed(
         "transaction.max.timeout.ms",
         SettingKind.INT,
@@ -109,6 +110,9 @@ _TRANSACTIONS = (
         "How long a transactional id is kept after its last transaction.",
         minimum=1,
     ),
+    # Pool (Coordinators): transactional ids of a broker, in bytes. Refusal: the user's ids that were unused
+    # for an hour expire; if there are none, `POLICY_VIOLATION` (44). Share: nine tenths.
+    # Kept in: shards.pools, transactions.machine.
     _fixed(
         "transactional.ids.max.bytes",
         SettingKind.LONG,
@@ -119,6 +123,10 @@ _TRANSACTIONS = (
 )
 
 _GROUPS = (
+    # Pool (Coordinators): members of a broker's groups of all types, with subscriptions, metadata,
+    # assignments, waiting joins and pending ids, in bytes. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
+    # Share: nine tenths; its existing groups may grow by a quarter more. Kept in: shards.pools,
+    # groups.groups, groups.charges.
     _fixed(
         "group.members.max.bytes",
         SettingKind.LONG,
@@ -126,6 +134,10 @@ _GROUPS = (
         "Memory for the members of all groups that a broker coordinates, with subscriptions and assignments.",
         minimum=1,
     ),
+    # Pool (Coordinators): a broker's groups, with committed offsets, topologies and the partitions of share
+    # groups, in bytes. Refusal: `INVALID_COMMIT_OFFSET_SIZE` (28), or `GROUP_MAX_SIZE_REACHED` (81) for a
+    # member. Share: nine tenths; its existing groups may grow by a quarter more. Kept in: shards.pools,
+    # groups.groups, groups.charges.
     _fixed(
         "group.offsets.max.bytes",
         SettingKind.LONG,
@@ -141,6 +153,8 @@ _GROUPS = (
         minimum=1,
         maximum=1000,
     ),
+    # Limit (Topics and records): metadata string of a committed offset, in bytes.
+    # Refusal: `OFFSET_METADATA_TOO_LARGE` (12).
     _fixed(
         "offset.metadata.max.bytes",
         SettingKind.INT,
@@ -185,6 +199,7 @@ _GROUPS = (
         "profile.",
         minimum=0,
     ),
+    # Limit (Consumer groups): members of a group. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
     _fixed(
         "group.max.size",
         SettingKind.INT,
@@ -193,6 +208,7 @@ _GROUPS = (
         minimum=1,
     ),
     *_sessions("consumer", "a KIP-848 group"),
+    # Limit (Consumer groups): members of a KIP-848 group. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
     _fixed(
         "group.consumer.max.size",
         SettingKind.INT,
@@ -220,6 +236,7 @@ _GROUPS = (
 
 _STREAMS_GROUPS = (
     *_sessions("streams", "a streams group"),
+    # Limit (Streams groups): members of a streams group. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
     _fixed(
         "group.streams.max.size",
         SettingKind.INT,
@@ -253,6 +270,7 @@ _STREAMS_GROUPS = (
 )
 
 SHARE_LOCKS_MAX = 10_000
+"""Limit (Share groups): records of a partition acknowledged at once. Refusal: `INVALID_REQUEST` (42)."""
 
 _SHARE_GROUPS = (
     *_sessions("share", "a share group"),
@@ -290,6 +308,7 @@ _SHARE_GROUPS = (
         "The greatest share.record.lock.duration.ms of a group.",
         minimum=1,
     ),
+    # Limit (Share groups): deliveries of a record. Refusal: the record is not delivered again.
     _fixed(
         "group.share.delivery.count.limit",
         SettingKind.INT,
@@ -298,6 +317,7 @@ _SHARE_GROUPS = (
         minimum=2,
         maximum=10,
     ),
+    # Limit (Share groups): in-flight records of a partition. Refusal: newer records wait.
     _fixed(
         "group.share.partition.max.record.locks",
         SettingKind.INT,
@@ -306,6 +326,7 @@ _SHARE_GROUPS = (
         minimum=100,
         maximum=SHARE_LOCKS_MAX,
     ),
+    # Limit (Share groups): members of a share group. Refusal: `GROUP_MAX_SIZE_REACHED` (81).
     _fixed(
         "group.share.max.size",
         SettingKind.INT,
@@ -314,6 +335,9 @@ _SHARE_GROUPS = (
         minimum=1,
         maximum=1_000,
     ),
+    # Pool (Connections and requests): share sessions of a broker.
+    # Refusal: `SHARE_SESSION_LIMIT_REACHED` (133). Share: all; when full, the principal with the most is
+    # evicted first. Kept in: api.share.sessions.
     _fixed(
         "group.share.max.share.sessions", SettingKind.INT, 2_000, "Share sessions on one broker.", minimum=1
     ),
@@ -398,6 +422,8 @@ _TOKENS = (
 )
 
 _NETWORK = (
+    # Limit (Requests and connections): a request, in bytes. Refusal: the connection is closed.
+    # Setting: limits.max_batch_size.
     _fixed(
         "socket.request.max.bytes",
         SettingKind.INT,
@@ -406,6 +432,7 @@ _NETWORK = (
         minimum=1024,
         file_key="limits.max_batch_size",
     ),
+    # Limit (Requests and connections): a request before login, in bytes. Refusal: the connection is closed.
     _fixed(
         "sasl.server.max.receive.size",
         SettingKind.INT,
@@ -413,6 +440,9 @@ _NETWORK = (
         "The largest request accepted before authentication.",
         minimum=1024,
     ),
+    # Pool (Connections and requests): memory for requests above 128 KiB, in bytes. Refusal: the connection is
+    # not read until there is room. Setting: limits.request_memory_bytes. Share: nine tenths.
+    # Kept in: api.memory, app.handlers.
     _fixed(
         "queued.max.request.bytes",
         SettingKind.LONG,
@@ -422,6 +452,9 @@ _NETWORK = (
         file_key="limits.request_memory_bytes",
     ),
     _fixed("fetch.max.bytes", SettingKind.INT, 57_671_680, "The largest Fetch response.", minimum=1024),
+    # Pool (Connections and requests): connections, each with at most one delayed request. Refusal: the
+    # connection is closed; for a principal over its share, after the login. Setting: limits.max_connections.
+    # Share: nine tenths; clients that do not log in may take all. Kept in: identity.admission.
     _fixed(
         "max.connections",
         SettingKind.INT,
@@ -430,6 +463,9 @@ _NETWORK = (
         minimum=1,
         file_key="limits.max_connections",
     ),
+    # Pool (Connections and requests): connections from one address. Refusal: the connection is closed; for a
+    # principal over its share, after the login. Setting: limits.max_connections_per_ip. Share: nine tenths;
+    # clients that do not log in may take all. Kept in: identity.admission.
     _fixed(
         "max.connections.per.ip",
         SettingKind.INT,

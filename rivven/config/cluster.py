@@ -15,6 +15,8 @@ from rivven.config.values import FilePath, HostPort, Strict, parse_address
 SECRET_VARIABLE = "RIVVEN_CLUSTER_SECRET"  # noqa: S105 - the name of a variable
 
 JOIN_ADDRESSES_MAX = 100  # a cluster has no more nodes
+"""Limit (Between nodes): addresses for joining a cluster. Refusal: exit code 3; the error names file and key.
+Setting: cluster.join."""
 
 CLUSTER_DEFAULTS = {"min.insync.replicas": 2}
 """Broker settings that have another default in a cluster."""

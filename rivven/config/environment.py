@@ -19,6 +19,7 @@ from rivven.config.problems import ConfigError, ConfigProblem
 
 ENVIRONMENT_PREFIX = "RIVVEN_"
 OVERRIDES_MAX = 500  # variables; every key of the file several times over
+"""Limit (Configuration): `RIVVEN_` variables. Refusal: exit code 3; the error names file and key."""
 
 
 def overrides_from(env: Mapping[str, str], data: dict[str, Any]) -> dict[str, str]:

@@ -15,6 +15,8 @@ _BUILTIN: dict[str, Severity] = {
     **dict.fromkeys(("email", "ip_address", "phone"), "medium"),
 }
 _PATTERNS_MAX = 64
+"""Limit (JSON Schema and patterns): patterns in a section `pii_detection`. Refusal: exit code 3; the error
+names file and key."""
 
 
 class PiiAction(Strict):

@@ -67,11 +67,19 @@ class LimitsConfig(Strict):
         ge=1_048_576,
         description="Memory for responses in flight; Fetch responses shrink when it is used up.",
     )
+    """Pool (Connections and requests): memory for answers to fetches, in bytes. Refusal: a fetch response has
+    only one batch. Setting: limits.response_memory_bytes. Share: nine tenths. Kept in: api.memory,
+    app.handlers."""
     cache_memory_bytes: int = Field(
         default=268_435_456,
         ge=1_048_576,
         description="Memory for the key indexes of topics used as caches, 160 bytes a key.",
     )
+    """Pool (Admin API and console): memory for the keys of caches; each tenant and each root cache counts as
+    one principal, in bytes. Refusal: the oldest keys are forgotten, and a get that may have missed one is
+    refused (422). Setting: limits.cache_memory_bytes. Share: nine tenths. Kept in: features.caches.index."""
     requests_in_flight_per_connection: int = Field(
         default=64, ge=1, le=10_000, description="Requests of one connection worked on at the same time."
     )
+    """Limit (Requests and connections): requests in flight on a connection. Refusal: the connection is not
+    read. Setting: limits.requests_in_flight_per_connection."""

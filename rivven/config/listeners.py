@@ -13,6 +13,9 @@ from rivven.config.values import Address, HostPort, Strict, parse_address
 from rivven.text import is_address
 
 MECHANISMS_MAX = 8  # offered in one SaslHandshake answer
+"""Limit (Configuration): mechanisms of a listener. Refusal: exit code 3; the error names file and key.
+Setting: listeners[].sasl."""
+
 WILDCARD_HOSTS = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared with, never bound here
 
 NAMESPACE_LABEL = "{namespace}."

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 CONFIG_BYTES_MAX = (
     1_048_576  # a hundred times the largest sensible file; stops a wrong path from filling memory
 )
+"""Limit (Configuration): configuration file, in bytes. Refusal: exit code 3; the error names file and key."""
+
 KAFKA_SETTINGS_MAX = 500  # more than Kafka has: each gets its advice
 PROBLEMS_MAX = 20  # more problems would bury the first
 

@@ -44,6 +44,8 @@ from rivven.config.tracing import ClientMetricsConfig, TracingConfig
 from rivven.config.values import FilePath, HostPort, Seconds, Strict, parse_address
 
 LISTENERS_MAX = 16  # each takes a socket and an entry in every Metadata answer
+"""Limit (Configuration): listeners. Refusal: exit code 3; the error names file and key.
+Setting: listeners."""
 
 _NO_PLACE = RegionConfig.model_construct()
 

@@ -12,8 +12,16 @@ from pydantic import Field, model_validator
 from rivven.config.values import FilePath, Strict
 
 RULES_MAX = 64  # each is tried at each login until one matches
+"""Limit (Configuration): rules for names in certificates. Refusal: exit code 3; the error names file and key.
+Setting: auth.mtls_mapping.rules."""
+
 DENIED_MAX = 1_000  # Longer lists belong in denied_file.
+"""Limit (Configuration): refused certificates. Refusal: exit code 3; the error names file and key.
+Setting: auth.mtls.denied."""
+
 TEXT_MAX = 1_024  # characters of a rule or an entry
+"""Limit (Configuration): one certificate mapping rule or deny-list entry, in characters. Refusal: exit code
+3; the error names file and key."""
 
 
 class MtlsMapping(Strict):

@@ -15,9 +15,20 @@ from rivven.config.name_prefixes import prefixes_problem
 from rivven.config.values import Address, FilePath, Strict
 
 ISSUERS_MAX = 32  # each is a task that fetches keys, and a set of keys in memory
+"""Limit (Configuration): identity providers. Refusal: exit code 3; the error names file and key.
+Setting: auth.oidc.issuers."""
+
 NAMES_MAX = 64  # audiences of one issuer
+"""Limit (Configuration): audiences of an identity provider. Refusal: exit code 3; the error names file and
+key. Setting: auth.oidc.issuers[].audiences."""
+
 GROUP_ROLES_MAX = 1_000  # entries of one mapping, looked at on every change of the issuers
+"""Limit (Configuration): group-to-role mappings of an identity provider. Refusal: exit code 3; the error
+names file and key. Setting: auth.oidc.issuers[].group_roles."""
+
 TEXT_MAX = 512  # characters of a URL, an audience, a claim's name
+"""Limit (Configuration): each URL or name of an identity provider, in characters. Refusal: exit code 3; the
+error names file and key."""
 
 DISCOVERY_PATH = "/.well-known/openid-configuration"
 

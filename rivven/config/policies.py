@@ -7,6 +7,8 @@ from pydantic import Field, field_validator
 from rivven.config.values import FilePath, Strict
 
 SUPER_USERS_MAX = 100  # looked up on every decision, shown in every start-up report
+"""Limit (Configuration): super users of the shadow authorisation. Refusal: exit code 3; the error names file
+and key. Setting: authorization.shadow.super_users."""
 
 
 def super_user_names(names: list[str]) -> list[str]:

@@ -8,6 +8,8 @@ from rivven.config.storage import Text
 from rivven.config.values import Strict
 
 PROCESSES_MAX = 64  # each is a node, and a cluster has at most 100
+"""Limit (Between nodes): processes of a machine. Refusal: exit code 3; the error names file and key.
+Setting: processes.count."""
 
 ID_STEP = 1000
 """The difference between the node ids of a machine's consecutive processes."""

@@ -15,7 +15,12 @@ from rivven.config.settings import INT_MAX
 from rivven.config.values import Strict
 
 NETWORKS_MAX = 1_000  # each is compared with the address of a new connection
+"""Limit (Configuration): networks of a listener. Refusal: exit code 3; the error names file and key.
+Setting: listeners[].allowed_cidrs."""
+
 PATTERN_CHARACTERS_MAX = 500  # a topic's name is matched against it on the loop
+"""Limit (Configuration): pattern for names of topics, in characters. Refusal: exit code 3; the error names
+file and key. Setting: validation.topic_name.pattern."""
 
 
 def _is_network(text: str) -> str:

@@ -18,7 +18,12 @@ from rivven.config.values import FilePath, Seconds, Strict
 from rivven_keys.settings import GcpKmsSettings, check_secure_url, check_url
 
 TEXT_MAX = 2_048  # characters of a key id or URL: the longest ARN
+"""Limit (Configuration): each key id or URL of a key provider, in characters. Refusal: exit code 3; the error
+names file and key. Setting: storage.encryption.kms.key_id."""
+
 OPTIONS_MAX = 64  # settings of an installed provider
+"""Limit (Configuration): settings of a key provider plugin. Refusal: exit code 3; the error names file and
+key. Setting: storage.encryption.options."""
 
 Text = Annotated[str, Field(min_length=1, max_length=TEXT_MAX)]
 
@@ -227,6 +232,9 @@ class EncryptionConfig(Strict):
         description="Memory for the newest batches of all topics, in plain. It is part of "
         "limits.response_memory_bytes, and at most a quarter of that.",
     )
+    """Pool (Connections and requests): memory for the newest batches, shared by topics, in bytes.
+    Refusal: consumers read from the disk. Setting: storage.encryption.hot_tail_bytes. Share: nine tenths.
+    Kept in: log.hot_tail."""
     reencrypt_bytes_per_second: int = Field(
         default=50_000_000, ge=65_536, le=1 << 40, description="Speed of re-encryption in the background."
     )

@@ -25,9 +25,14 @@ except ImportError:  # PyYAML built without libyaml
 KeyPath = tuple[str | int, ...]
 
 NESTING_MAX = 20  # the file needs five levels; some ten thousand exhaust the stack of libyaml's composer
+"""Limit (Configuration): nesting depth of a configuration file. Refusal: exit code 3; the error names file
+and key."""
 
 ALIASED_VALUES_MAX = 200_000
-"""The most values that a file's aliases may stand for. A text counts once for each 100 characters."""
+"""The most values that a file's aliases may stand for. A text counts once for each 100 characters.
+
+Limit (Configuration): values behind the aliases of a file for `rivven apply`. Refusal: exit code 16.
+"""
 
 
 class YamlProblem(ValueError):

@@ -14,10 +14,18 @@ from rivven.config.secrets import SecretReference
 from rivven.config.values import FilePath, Strict
 
 PAIRS_MAX = 4
-"""A listener needs one certificate for each kind of key its clients know: ECDSA and RSA, seldom Ed25519."""
+"""A listener needs one certificate for each kind of key its clients know: ECDSA and RSA, seldom Ed25519.
+
+Limit (Configuration): certificates of a listener. Refusal: exit code 3; the error names file and key.
+Setting: server.tls.certificates.
+"""
 
 NAMES_MAX = 64
-"""Most SNI names of a listener. Each has a certificate that is read, watched and given its own context."""
+"""Most SNI names of a listener. Each has a certificate that is read, watched and given its own context.
+
+Limit (Configuration): host names with certificates of their own. Refusal: exit code 3; the error names file
+and key. Setting: server.tls.sni.
+"""
 
 CIPHERS_TLS_1_2 = (
     "ECDHE-ECDSA-AES256-GCM-SHA384",

@@ -118,6 +118,8 @@ TOPIC_SETTINGS: dict[str, Setting] = table(
         synonym="log.cleaner.max.compaction.lag.ms",
         doc="The longest time a record of a compacted topic may stay uncompacted.",
     ),
+    # Limit (Topics and records): a record batch, in bytes. Refusal: `MESSAGE_TOO_LARGE` (10).
+    # Setting: limits.max_message_size.
     Setting(
         name="max.message.bytes",
         type=SettingKind.INT,

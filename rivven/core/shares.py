@@ -2,7 +2,7 @@
 
 A principal may hold at most nine times what it leaves free. One principal alone therefore gets nine tenths of
 a pool, the next one nine tenths of the rest, and whoever holds little still finds room. Nobody has to know
-how many principals there are. Every module that uses the rule has a row in `tools.pages.limits.POOLS`.
+how many principals there are. Every module that uses the rule is named in the description of a pool.
 
 A tenant counts as one principal, however many users it has. They share its part by the same rule.
 """

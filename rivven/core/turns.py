@@ -20,7 +20,11 @@ from typing import Any, Final, TypeVar
 from rivven.core.shares import step_back
 
 TURN_SECONDS: Final = 0.002
-"""The length of one time slice. A small request takes a tenth of that."""
+"""The length of one time slice. A small request takes a tenth of that.
+
+Pool (Workers): one time slice of the event loop, for long requests, patterns and Cedar, in seconds.
+Refusal: the request goes on in its next slice. Share: round robin. Kept in: core.turns, api.dispatch.
+"""
 
 QUIET_SECONDS: Final = 1.0
 """Full garbage collections resume after this time without long work."""

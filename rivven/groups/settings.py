@@ -13,19 +13,38 @@ MS_PER_MINUTE = 60_000
 
 NAME_BYTES_MAX = 32_000
 """The limit for group ids, instance ids, client ids and assignors. Their length is an int16 in the records,
-and a member id is an instance or client id with a suffix."""
+and a member id is an instance or client id with a suffix.
+
+Limit (Consumer groups): name of a group, in bytes. Refusal: `INVALID_GROUP_ID` (24).
+"""
 
 MEMBER_BYTES_MAX = 1 << 20
-"""The limit for a member's metadata over all its assignors, which stays in memory while it is a member."""
+"""The limit for a member's metadata over all its assignors, which stays in memory while it is a member.
+
+Limit (Consumer groups): metadata of a member, over all assignors, in bytes.
+Refusal: `MESSAGE_TOO_LARGE` (10).
+"""
 
 TOPICS_MAX = 20_000
-"""Topics that one member of a group of type `consumer` may subscribe to by name."""
+"""Topics that one member of a group of type `consumer` may subscribe to by name.
+
+Limit (Consumer groups): topics named in a heartbeat. Refusal: `INVALID_REQUEST` (42).
+"""
 
 GROUP_BYTES_MAX = 16 << 20
-"""The limit for a group's metadata and assignments together, because they are written as one record."""
+"""The limit for a group's metadata and assignments together, because they are written as one record.
+
+Limit (Consumer groups): metadata and assignments of a classic group, in bytes.
+Refusal: `MESSAGE_TOO_LARGE` (10).
+"""
 
 PENDING_BYTES_MAX = 128 << 20
-"""The memory limit for the offsets in all open transactions of a node: about 100,000 offsets."""
+"""The memory limit for the offsets in all open transactions of a node: about 100,000 offsets.
+
+Pool (Coordinators): offsets in a broker's open transactions, in bytes.
+Refusal: `INVALID_COMMIT_OFFSET_SIZE` (28). Share: nine tenths. Kept in: shards.pools, groups.groups,
+groups.charges.
+"""
 
 
 def name_fits(name: str | None) -> bool:

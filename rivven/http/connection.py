@@ -23,15 +23,23 @@ from rivven.http.peer import SCOPE_KEY, HttpPeer
 from rivven.server.transport import TlsTransport, Transport, WouldBlock, as_views
 
 HEAD_BYTES_MAX = 32_768
-"""Size limit of the request line and the headers. A bearer token alone may have 16 KiB."""
+"""Size limit of the request line and the headers. A bearer token alone may have 16 KiB.
+
+Limit (Admin API): headers and path of a request, in bytes. Refusal: 431.
+"""
 
 HEAD_SECONDS_MAX = 10.0
-"""Time limit from a request's first byte, or from the handshake, to the end of its headers."""
+"""Time limit from a request's first byte, or from the handshake, to the end of its headers.
+
+Limit (Admin API): time for the headers of a request, in seconds. Refusal: the connection is closed.
+"""
 
 REQUEST_SECONDS_MAX = 120.0
 """Time limit from the headers to the last byte of the answer.
 
 It covers a slow body, the back-off of a failed login and a long answer to a slow reader.
+
+Limit (Admin API): time until the end of an answer, in seconds. Refusal: the connection is closed.
 """
 
 LINGER_SECONDS_MAX = 0.5

@@ -20,7 +20,11 @@ from rivven.cluster.metadata.revocations import normal_fingerprint, normal_seria
 from rivven.identity.authenticator import Credential
 
 ENTRIES_MAX = 100_000
-"""The deny-list's entry limit, about 20 MB. If it is too small, issue shorter-lived certificates."""
+"""The deny-list's entry limit, about 20 MB. If it is too small, issue shorter-lived certificates.
+
+Limit (Files read while running): certificates refused by a file. Refusal: at start: exit code 3; later: the
+last valid content stays in force, the log says why. Setting: auth.mtls.denied_file.
+"""
 
 _ENTRY = re.compile(
     r"sha256:(?P<fingerprint>[0-9A-Fa-f:]+)|serial:(?P<serial>[0-9A-Fa-f:]+)(?:\s+issuer:(?P<issuer>.+))?"

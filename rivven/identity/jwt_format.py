@@ -16,7 +16,10 @@ from typing import Any
 from rivven.text import cut_short
 
 TOKEN_CHARACTERS_MAX = 16_384
-"""The length limit of a JWT, which is enough for hundreds of groups. Longer ones are not parsed."""
+"""The length limit of a JWT, which is enough for hundreds of groups. Longer ones are not parsed.
+
+Limit (Logins): JWT, in characters. Refusal: `SASL_AUTHENTICATION_FAILED` (58); 401.
+"""
 
 SHOWN_MAX = 64
 """The most characters of untrusted text that an error reason, and so a log line, may quote."""

@@ -32,7 +32,10 @@ ARGON2_TAG_BYTES = 32
 
 PASSWORD_LENGTH_MIN = 8
 PASSWORD_LENGTH_MAX = 1_024
-"""The most characters of a password. PBKDF2 has no limit, but the wire protocol does."""
+"""The most characters of a password. PBKDF2 has no limit, but the wire protocol does.
+
+Limit (Users, ACLs and quotas): a password, in characters. Refusal: 422; exit code 2.
+"""
 
 _GROUPS = 4
 _GROUP_LENGTH = 11

@@ -20,7 +20,10 @@ from rivven.identity.authenticator import (
 from rivven.identity.services import AuthenticationServices, Passwords
 
 MESSAGE_BYTES_MAX = 16_384
-"""The size limit of a PLAIN message. It fits any API token, and the longest name and password."""
+"""The size limit of a PLAIN message. It fits any API token, and the longest name and password.
+
+Limit (Logins): message of PLAIN, in bytes. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
+"""
 
 
 class PlainAuthenticator:

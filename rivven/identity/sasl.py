@@ -38,7 +38,10 @@ REAUTHENTICATION_JITTER = 0.1
 must not come back at the same time for ever."""
 
 TOKENS_MAX = 16
-"""The most tokens in one SASL exchange, to stop a peer that never finishes. SCRAM and OAUTHBEARER need 2."""
+"""The most tokens in one SASL exchange, to stop a peer that never finishes. SCRAM and OAUTHBEARER need 2.
+
+Limit (Logins): messages of one login. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
+"""
 
 TOKEN_BYTES_MAX = 65_536
 """The size limit of a SASL token, enough for providers' JWTs. The frame limit alone is 512 KiB."""

@@ -43,7 +43,11 @@ TOKENS_A_TURN = 500
 """Tokens filtered per time slice when listing. Each may cost two authorization decisions, 5 µs."""
 
 DERIVATIONS_MAX = 1
-"""The most token secrets hashed at once. Each costs 5 ms of CPU, and any user may request a token."""
+"""The most token secrets hashed at once. Each costs 5 ms of CPU, and any user may request a token.
+
+Pool (Workers): threads that hash new tokens. Refusal: the request waits. Share: round robin.
+Kept in: identity.token_service.
+"""
 
 
 EXTERNAL_KINDS = ("jwt", "certificate", TRANSFORM)

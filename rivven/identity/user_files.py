@@ -26,10 +26,18 @@ from rivven.identity.users import FileUser, check_user_name
 from rivven.protocol.scram import ScramVerifier, parse_verifier
 
 HASHES_PER_USER_MAX = 4
-"""The most password hashes per user. Both SCRAM mechanisms and Argon2id may have one each."""
+"""The most password hashes per user. Both SCRAM mechanisms and Argon2id may have one each.
+
+Limit (Files read while running): password hashes of one user in the users file. Refusal: at start: exit code
+3; later: the last valid content stays in force, the log says why.
+"""
 
 NAMES_PER_USER_MAX = 100
-"""The most roles or groups per user. Every authorization decision looks up each of them."""
+"""The most roles or groups per user. Every authorization decision looks up each of them.
+
+Limit (Files read while running): roles or groups of one user in the users file. Refusal: at start: exit code
+3; later: the last valid content stays in force, the log says why.
+"""
 
 PROBLEMS_MAX = 20
 """The most problems that one error lists, to keep it readable."""

@@ -22,7 +22,10 @@ from rivven.protocol.scram import ScramMechanism, ScramVerifier
 from rivven.types import WILDCARD, Principal
 
 USER_NAME_LENGTH_MAX = 255
-"""The most characters of a user name, which appears in principals, ACLs and log lines."""
+"""The most characters of a user name, which appears in principals, ACLs and log lines.
+
+Limit (Users, ACLs and quotas): name of a user made over the Admin API, in characters. Refusal: 422.
+"""
 
 
 def check_user_name(name: str) -> None:

@@ -39,7 +39,11 @@ WAITING_PER_ADDRESS_MAX = 32
 """The queue limit per address, about four seconds of work. Clients would time out behind more."""
 
 WAITING_MAX = 256
-"""The total queue limit, a minute of work at 600,000 rounds. Longer waits exceed the login deadline."""
+"""The total queue limit, a minute of work at 600,000 rounds. Longer waits exceed the login deadline.
+
+Pool (Workers): password checks that wait for one of two threads. Refusal: `REQUEST_TIMED_OUT` (7); 503.
+Share: nobody has logged in yet; addresses and names take turns. Kept in: identity.verification.
+"""
 
 REMEMBERED_S = 60.0
 """Seconds for which a correct password is cached: enough for an application's clients to reconnect."""

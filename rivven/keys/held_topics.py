@@ -42,6 +42,9 @@ CALLS_MAX: Final = 8
 """Most concurrent calls to the provider.
 
 Ten thousand topics at 10 ms each open in 13 seconds, and a service with rate limits is not flooded.
+
+Pool (Workers): threads that call a key provider. Refusal: the job waits. Share: all, round robin; an extra
+thread serves other principals. Kept in: log.threads, keys.held_topics.
 """
 
 RETRY_SECONDS_MIN: Final = 0.5

@@ -38,7 +38,10 @@ TOPIC_MAGIC: Final = b"RVKT"
 SECRET_MAGIC: Final = b"RVKS"
 STATE_MAGIC: Final = b"RVKO"
 KEYS_MAX: Final = 64
-"""The most keys of one topic. Together with their ids they must fit into one wrap call of a KMS."""
+"""The most keys of one topic. Together with their ids they must fit into one wrap call of a KMS.
+
+Limit (Keys of encrypted storage): keys of a topic that segments still use. Refusal: 422.
+"""
 
 FORMER_NAMES_MAX: Final = 64
 """Most former key names of a topic. A name has at most 2,048 characters, and the file at most 4 MiB."""

@@ -89,7 +89,11 @@ class LogLimits:
     """The resource limits of one log directory."""
 
     producers_per_partition: int = 10_000
-    """max.producer.ids.per.partition: about 4 MB of entries; the least recently active is evicted."""
+    """max.producer.ids.per.partition: about 4 MB of entries; the least recently active is evicted.
+
+    Pool (Partitions): idempotent producers of a partition. Refusal: the producer that wrote longest ago is
+    forgotten. Share: none: only writers of that partition add to it, and the log stores no principal.
+    """
     producer_expiration_ms: int = 86_400_000
     """producer.id.expiration.ms"""
     reserve_bytes: int = 0
@@ -102,7 +106,11 @@ class LogLimits:
     longest write on the loop was 8 ms with this limit, 29 ms with 256 KiB, 109 ms without; throughput was
     the same."""
     reader_threads: int = 4
-    """Threads for reads that would block: enough to keep a disk's queue busy."""
+    """Threads for reads that would block: enough to keep a disk's queue busy.
+
+    Pool (Workers): threads that read from disk. Refusal: the job waits. Share: all, round robin; an extra
+    thread serves other principals. Kept in: log.threads, log.context.
+    """
     hot_tail_bytes: int = 64 << 20
     """Size of the cache for the newest batches, which up-to-date consumers read."""
 

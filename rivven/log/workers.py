@@ -38,10 +38,18 @@ from rivven.log.worker_jobs import (
 _log = logging.getLogger("rivven.log")
 
 JOBS_WAITING_MAX = 4096
-"""Most waiting jobs. The broker already limits the memory of their requests; this limits the list itself."""
+"""Most waiting jobs. The broker already limits the memory of their requests; this limits the list itself.
+
+Pool (Workers): jobs that wait for a worker process. Refusal: `KAFKA_STORAGE_ERROR` (56). Share: nine tenths.
+Kept in: core.fair_queue, log.workers.
+"""
 
 CLIENT_PROCESSES_MAX = 4
-"""Processes for work that clients wait for. A second one starts only while another principal has a job."""
+"""Processes for work that clients wait for. A second one starts only while another principal has a job.
+
+Pool (Workers): worker processes that validate batches and look up timestamps. Refusal: the job waits.
+Share: one process, round robin. Kept in: log.workers, app.broker.
+"""
 
 IDLE_SECONDS = 30.0
 """A process ends after this idle time.
@@ -53,10 +61,17 @@ JOB_SECONDS_MAX = 60.0
 """Time limit of a job. A batch opens in milliseconds, so a slower process is stuck.
 
 Compaction has its own limit.
+
+Pool (Workers): time of one batch validation or timestamp lookup in a worker, in seconds.
+Refusal: `KAFKA_STORAGE_ERROR` (56). Share: round robin. Kept in: log.workers.
 """
 
 OPENER_THREADS = 2
-"""With two threads, a large batch need not wait for another, and the loop keeps its share of two cores."""
+"""With two threads, a large batch need not wait for another, and the loop keeps its share of two cores.
+
+Pool (Workers): threads that decompress batches and metrics. Refusal: the job waits. Share: all, round robin;
+an extra thread serves other principals. Kept in: log.threads.
+"""
 
 _KEPT_ENVIRONMENT = (
     "PATH",

@@ -30,7 +30,10 @@ _log = logging.getLogger("rivven.machine")
 M = TypeVar("M", bound=StateMachine)
 
 ENTRY_BYTES_MAX = 15 * 1024 * 1024
-"""The size limit for the events of one command, which keeps a Raft message below 16 MiB."""
+"""The size limit for the events of one command, which keeps a Raft message below 16 MiB.
+
+Limit (Topics and records): one change of a cluster's metadata, in bytes. Refusal: `KAFKA_STORAGE_ERROR` (56).
+"""
 
 
 class NotLeading(RivvenError):

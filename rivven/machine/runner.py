@@ -33,7 +33,11 @@ M = TypeVar("M", bound=StateMachine)
 
 WAITING_MAX = 100_000
 """The most commands awaiting a reply in one state machine. Connection limits keep the number far lower, so
-reaching it means that something is stuck, and refusing is better than growing."""
+reaching it means that something is stuck, and refusing is better than growing.
+
+Pool (Coordinators): waiting joins and other requests, for each partition of a coordinator's topic.
+Refusal: `COORDINATOR_NOT_AVAILABLE` (15). Share: nine tenths. Kept in: machine.runner.
+"""
 
 RETRY_WAKE_MS = 1_000
 """Pause before a machine is woken after its journal failed, so that a deadline which wants to journal an

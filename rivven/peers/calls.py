@@ -13,10 +13,16 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.peers.wire import ANSWER, FAILED, REQUEST, RETIRE, TICK_S, UNSERVED, BadFrame, Wire
 
 CALLS_MAX: Final = 10_000
-"""The most calls that one connection may have in progress."""
+"""The most calls that one connection may have in progress.
+
+Limit (Between nodes): calls in progress on a connection. Refusal: `BROKER_NOT_AVAILABLE` (8).
+"""
 
 UNSENT_BYTES_MAX: Final = 64 << 20
-"""A connection with more than this to send takes no new calls."""
+"""A connection with more than this to send takes no new calls.
+
+Limit (Between nodes): unsent data on a peer connection, in bytes. Refusal: `BROKER_NOT_AVAILABLE` (8).
+"""
 
 RETIRE_SECONDS: Final = 10.0
 """The time for the last calls of a connection whose secret is no longer accepted."""

@@ -14,8 +14,17 @@ from rivven.peers.wire import Wire
 from rivven.server.listener import ACCEPT_PAUSE_S
 
 STRANGERS_MAX: Final = 128
+"""Pool (Peers): peer connections of nodes that are not cluster members. Refusal: the connection is closed.
+Share: nobody has logged in yet; each address has a fixed limit. Kept in: peers.listening."""
+
 STRANGERS_PER_ADDRESS_MAX: Final = 32
+"""Limit (Between nodes): peer connections of non-members from one address. Refusal: the connection is
+closed."""
+
 LOGIN_SECONDS_MAX: Final = 5
+"""Limit (Between nodes): time for a peer's TLS handshake and login, in seconds. Refusal: the connection is
+closed."""
+
 GREET_SECONDS: Final = 60
 
 ACCEPTS_PER_TURN: Final = 8

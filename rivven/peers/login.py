@@ -28,7 +28,10 @@ VERSIONS = (1, 1)
 """The oldest and the newest version of the protocol that this node speaks."""
 
 CLOCK_OFFSET_SECONDS_MAX = 300
-"""A node judges credentials by its own clock until it hears a majority, so it must be roughly right."""
+"""A node judges credentials by its own clock until it hears a majority, so it must be roughly right.
+
+Limit (Between nodes): clock skew between two nodes, in seconds. Refusal: the login fails.
+"""
 
 NONCE_BYTES = MAC_BYTES = 32
 

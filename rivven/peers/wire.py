@@ -26,8 +26,13 @@ LOGIN, ALIVE, REQUEST, ANSWER, FAILED, UNSERVED, RETIRE = range(7)
 """The kinds of frames. docs/internals/formats.md describes them."""
 
 LOGIN_FRAME_BYTES_MAX: Final = 64 << 10
+"""Limit (Between nodes): frame of a peer login, in bytes. Refusal: the connection is closed."""
+
 GREET_FRAME_BYTES_MAX: Final = 1 << 20
+"""Limit (Between nodes): frame of a non-member, in bytes. Refusal: the connection is closed."""
+
 FRAME_BYTES_MAX: Final = 1 << 30
+"""Limit (Between nodes): frame of a member, in bytes. Refusal: the connection is closed."""
 
 TICK_S: Final = 0.25
 """Silence is counted in ticks, so that a stall of this node's own loop is not blamed on the others."""

@@ -41,7 +41,10 @@ from rivven.protocol.write_compiler import (
 
 MAX_STRUCTURED_BYTES: Final = 16 * 1024 * 1024
 """Largest request parsed into structs. Produce is exempt (record batches stay bytes); any other request is
-names and numbers, and one byte of those can become 100 bytes of objects. 100,000 topic names are 5 MB."""
+names and numbers, and one byte of those can become 100 bytes of objects. 100,000 topic names are 5 MB.
+
+Limit (Requests and connections): a request other than Produce, in bytes. Refusal: the connection is closed.
+"""
 
 _PREFIX: Final = Struct(">hhi")
 _HEADER: Final = Struct(">hhih")

@@ -25,7 +25,10 @@ from rivven.protocol.source import Source
 
 MAX_ELEMENTS: Final = 200_000
 """Most array elements in one request, over all its arrays. Six bytes of a Produce request can become 250
-bytes of objects before the sender is authorized. Real requests have a few thousand elements."""
+bytes of objects before the sender is authorized. Real requests have a few thousand elements.
+
+Limit (Requests and connections): array elements in one request. Refusal: the connection is closed.
+"""
 
 Parse = Callable[[Any, int, int, Translation | None], tuple[Message, int]]
 ParseInPieces = Callable[[Any, int, int, Translation | None], Generator[None, None, tuple[Message, int]]]

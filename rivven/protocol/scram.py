@@ -30,10 +30,16 @@ ITERATIONS_MIN: Final = 4096
 """RFC 7677's floor; every client refuses less."""
 
 ITERATIONS_MAX: Final = 1_000_000
-"""A server that asks for more freezes its clients (GHSA-2jcm-hq8r-84wx); some clients refuse more too."""
+"""A server that asks for more freezes its clients (GHSA-2jcm-hq8r-84wx); some clients refuse more too.
+
+Limit (Users, ACLs and quotas): hash rounds of a credential. Refusal: `UNACCEPTABLE_CREDENTIAL` (93).
+"""
 
 MESSAGE_BYTES_MAX: Final = 8192
-"""Longest message parsed: a delegation token id and two nonces are far below it."""
+"""Longest message parsed: a delegation token id and two nonces are far below it.
+
+Limit (Logins): message of SCRAM, in bytes. Refusal: `SASL_AUTHENTICATION_FAILED` (58).
+"""
 
 _EXTENSION: Final = re.compile(r"[A-Za-z]+")
 """RFC 5802 names an extension with one letter, but Kafka uses a word."""

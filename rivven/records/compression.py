@@ -25,7 +25,10 @@ CODECS = {"uncompressed": NONE, "gzip": GZIP, "snappy": SNAPPY, "lz4": LZ4, "zst
 
 INFLATE_BYTES_MAX = 64 * 1024 * 1024
 """Most that one batch may inflate to: 64 times the default max.message.bytes, above the 100:1 that text
-logs of 16 KiB client batches reach, and small enough to have two in memory at any time."""
+logs of 16 KiB client batches reach, and small enough to have two in memory at any time.
+
+Limit (Topics and records): a batch when decompressed, in bytes. Refusal: `MESSAGE_TOO_LARGE` (10).
+"""
 
 GZIP_MEMBERS_MAX = 16
 """Clients write one member; each further one copies the rest of the input, so their number must be

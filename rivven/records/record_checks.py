@@ -34,10 +34,18 @@ INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 
 RENUMBERED_RECORDS_MAX = 100_000
 """Most records in a batch whose offsets must be renumbered: half a second of work. Wrong offsets compress to
-nothing, so a few kilobytes could cost minutes. Clients put 10,000 into a batch."""
+nothing, so a few kilobytes could cost minutes. Clients put 10,000 into a batch.
+
+Limit (Topics and records): records of a batch whose offsets need correcting.
+Refusal: `MESSAGE_TOO_LARGE` (10).
+"""
 
 HEADERS_MAX = 2_000_000
-"""Most headers checked in Python per batch: a second of work. Headers also compress to almost nothing."""
+"""Most headers checked in Python per batch: a second of work. Headers also compress to almost nothing.
+
+Limit (Topics and records): record headers of a batch that needs the slower validation in Python.
+Refusal: `MESSAGE_TOO_LARGE` (10).
+"""
 
 
 class TooMuchWork(RivvenError):

@@ -19,8 +19,16 @@ from rivven.core.turns import whose_turn
 from rivven.records.memory import uncleared
 
 CACHE_BYTES_MAX: Final = 256 << 20
-"""The default of `storage.remote.cache_bytes`."""
+"""The default of `storage.remote.cache_bytes`.
+
+Pool (Remote storage): memory for what is read from the bucket, in bytes. Refusal: the download waits, and the
+fetch gets no records of that partition meanwhile. Setting: storage.remote.cache_bytes. Share: all; when full,
+the principal with the most is evicted first. Kept in: remote.cache.
+"""
 LOADS_WAITING_MAX: Final = 4096
+"""Pool (Remote storage): downloads that wait or run. Refusal: `KAFKA_STORAGE_ERROR` (56). Share: nine tenths.
+Kept in: remote.cache."""
+
 OVERHEAD_BYTES: Final = 16 << 10
 """The memory charged for each extent on top of its data. This also bounds the number of extents."""
 IN_USE_SECONDS: Final = 2.0

@@ -33,10 +33,21 @@ from rivven.remote.bucket import Body, Denied, Got, Listed
 from rivven.remote.s3_frames import receive, send
 
 UPLOADS_MAX: Final = 3
-"""The most concurrent uploads above `LARGE_BYTES`. Each body is held in the worker's memory meanwhile."""
+"""The most concurrent uploads above `LARGE_BYTES`. Each body is held in the worker's memory meanwhile.
+
+Pool (Remote storage): concurrent uploads of segment data. Refusal: further requests wait. Share: none: only
+administrators add to it.
+"""
 DOWNLOADS_MAX: Final = 8
-"""The most concurrent downloads for one principal."""
+"""The most concurrent downloads for one principal.
+
+Pool (Remote storage): concurrent reads from the bucket. Refusal: further requests wait. Share: all, round
+robin; an extra thread serves other principals. Kept in: remote.s3.
+"""
 SMALL_CALLS_MAX: Final = 8
+"""Pool (Remote storage): other concurrent requests to the bucket. Refusal: further requests wait.
+Share: none: only administrators add to it."""
+
 LARGE_BYTES: Final = 1 << 20
 KEYS_IN_A_CALL: Final = 1_000
 ATTEMPTS: Final = 3

@@ -20,7 +20,11 @@ _log = logging.getLogger("rivven.regions")
 
 QUIET_SECONDS: Final = 60.0
 REFUSALS_MAX: Final = 50
-"""The most distinct refusals reported per tenant, or for the root, within `QUIET_SECONDS`."""
+"""The most distinct refusals reported per tenant, or for the root, within `QUIET_SECONDS`.
+
+Limit (Settings of bridges): distinct region refusals audited for a tenant in a minute. Refusal: further
+refusals are only counted.
+"""
 
 
 class RegionGuard:

@@ -34,15 +34,30 @@ from rivven.core.actions import (
 from rivven.rights.roles import FileRoles, Role, RoleBinding
 
 FILE_BYTES_MAX = 4 << 20
-"""The roles file's size limit, about 40,000 permissions. Parsing it blocks the event loop."""
+"""The roles file's size limit, about 40,000 permissions. Parsing it blocks the event loop.
+
+Limit (Files read while running): roles file, in bytes. Refusal: at start: exit code 3; later: the last valid
+content stays in force, the log says why. Setting: authorization.rbac.file.
+"""
 
 ROLES_MAX = 10_000
+"""Limit (Files read while running): roles in the roles file. Refusal: at start: exit code 3; later: the last
+valid content stays in force, the log says why."""
+
 PERMISSIONS_MAX = 1_000
-"""The most permissions of one role. Explaining a member's access scans them all."""
+"""The most permissions of one role. Explaining a member's access scans them all.
+
+Limit (Files read while running): permissions of one role in the roles file. Refusal: at start: exit code 3;
+later: the last valid content stays in force, the log says why.
+"""
 
 MEMBERS_MAX = 100_000
+"""Limit (Files read while running): members of all roles in the roles file. Refusal: at start: exit code 3;
+later: the last valid content stays in force, the log says why."""
 
 DESCRIPTION_LENGTH_MAX = 1_024
+"""Limit (Files read while running): description of one role in the roles file, in characters. Refusal: at
+start: exit code 3; later: the last valid content stays in force, the log says why."""
 
 _KINDS = {"user", "group"}
 

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 STRANGE_IDS_MAX: Final = 64
 """The most unknown schema ids that are looked up for one batch. Any payload that begins with a zero byte
 looks like an id.
+
+Limit (Data rules): unknown schema ids looked up for one batch. Refusal: `INVALID_RECORD` (87); on read the
+record is withheld.
 """
 
 _REMEMBERED_UNKNOWN_MAX: Final = 4096

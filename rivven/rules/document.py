@@ -26,6 +26,7 @@ from rivven.rules.rule import (
 from rivven.schemas.schema import NESTING_MAX
 
 REGEX_BYTES_MAX = 1_024
+"""Limit (Data rules): the `regex` of a pattern, in bytes. Refusal: 422."""
 
 TYPES: Mapping[str, type[Validate | MaskField | DetectPii]] = {
     kind.__name__: kind for kind in (Validate, MaskField, DetectPii)

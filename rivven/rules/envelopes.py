@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 SCHEMA_BYTES_MAX: Final = 1 << 20
 """The largest embedded schema that is parsed; a larger schema is masked like any other JSON. Decoded, a
 schema takes twenty times its size.
+
+Limit (Data rules): the schema in a Connect envelope, in bytes. Refusal: the envelope is masked as plain JSON.
 """
 
 _KEPT_BYTES_MAX: Final = 32 << 10

@@ -20,12 +20,18 @@ TOKEN_MASK: Final = "{token}"  # noqa: S105
 RECORD_GROWTH_BYTES_MAX: Final = 4 * 1024 * 1024
 """The most bytes that masks may add to one record. A mask can be far longer than the empty string that it
 replaces.
+
+Limit (Data rules): growth of one record through masking, in bytes. Refusal: `INVALID_RECORD` (87); on read
+the record is withheld.
 """
 
 TOKEN_WORK: Final = 32
 """The cost of computing a token, relative to any other piece of a mask pattern."""
 
 SHUFFLED_BYTES_MAX: Final = 64
+"""Limit (Data rules): a masked `fixed` field in an Avro key, in bytes. Refusal: `INVALID_RECORD` (87); on
+read the record is withheld."""
+
 _ROUNDS: Final = 10
 _WIDTHS: Final = (31, 32, 53, 63, 64)
 """The bit widths of integer tokens. A token has the same smallest width as its number, so that it fits every
@@ -41,6 +47,8 @@ _TOKEN: Final = 4
 _PLACEHOLDERS: Final = {"{first}": _FIRST, "{last4}": _LAST4, "{domain}": _DOMAIN, TOKEN_MASK: _TOKEN}
 _PIECES: Final = re.compile(r"(\{[^{}]*\})")
 _HOST_BYTES_MAX: Final = 253
+"""Limit (Data rules): a host name that the mask placeholder `{domain}` shows, in bytes. Refusal: the
+placeholder stays empty."""
 
 
 def mask_pattern_problem(pattern: str) -> str | None:

@@ -12,8 +12,14 @@ from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
 from rivven.rules.pii_forms import Check
 
 MATCHES_MAX: Final = 1_000
-"""The most matches of one pattern in one string. The last match is extended to the end of the string."""
+"""The most matches of one pattern in one string. The last match is extended to the end of the string.
+
+Limit (JSON Schema and patterns): matches of a pattern in one text. Refusal: the last match extends to the end
+of the text.
+"""
 _CHECKED_BYTES_MAX: Final = 128
+"""Limit (JSON Schema and patterns): a PII match that is validated further, in bytes. Refusal: a longer match
+counts as a finding."""
 
 # Group 1 matches the parts of a regex that are kept: literals and character classes. The other alternatives
 # match anchors and word boundaries.

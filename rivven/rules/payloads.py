@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 CHECKED_JSON_BYTES_MAX: Final = 16 << 20
 """The largest value that is validated against a JSON Schema. Validation decodes the value, which can take
 twenty times as much memory.
+
+Limit (Data rules): a value that is validated against a JSON Schema, in bytes. Refusal: the value counts as
+invalid.
 """
 
 _NO_INDEXES: Final[tuple[int, ...]] = ()

@@ -17,6 +17,8 @@ from rivven_keys.extras import importing
 SAMPLE_HEADERS_MAX = 1_000
 """A dry run skips records with more headers than this, because the headers would be processed on the event
 loop.
+
+Limit (Data rules): headers of a stored record in a dry run. Refusal: the record is left out.
 """
 
 

@@ -7,13 +7,20 @@ from typing import Literal, NamedTuple
 from msgspec import Struct, field
 
 RULE_PATTERNS_MAX = 64
-"""The most patterns that all data rules of one topic may have together."""
+"""The most patterns that all data rules of one topic may have together.
+
+Limit (Data rules): patterns that cover one topic. Refusal: 422.
+"""
 
 MASK_PATTERN_BYTES_MAX = 256
+"""Limit (Data rules): a mask's pattern, in bytes. Refusal: 422."""
 
 RELATIVES_MAX = 1_000
 """The most schema versions outside a rule's subjects that a mask reads to follow the renamed fields of one
 schema.
+
+Limit (Data rules): schema versions in other subjects that a mask reads to follow renamed fields.
+Refusal: `INVALID_RECORD` (87); on read the record is withheld.
 """
 
 

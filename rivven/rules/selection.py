@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
 STEPS_KEPT_MAX: Final = 50_000
 """The most states and transitions that a selection caches. Pointers with `*` can combine in very many ways.
+
+Limit (Data rules): states of the field matcher for a topic's data rules. Refusal: `INVALID_RECORD` (87); on
+read the record is withheld.
 """
 
 _SELECTS: Final = 0

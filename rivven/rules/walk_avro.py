@@ -16,10 +16,17 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 EMPTY_ITEMS_MAX: Final = 100_000
-"""The most zero-length items in all arrays of one value. A few bytes could declare billions of them."""
+"""The most zero-length items in all arrays of one value. A few bytes could declare billions of them.
+
+Limit (Avro): zero-length array items in an Avro value. Refusal: the record is refused or withheld.
+"""
 
 PLACES_MAX: Final = 200_000
-"""The most pairs of schema node and `Spot` (position in the tree of selected fields) that a walker caches."""
+"""The most pairs of schema node and `Spot` (position in the tree of selected fields) that a walker caches.
+
+Limit (Avro): field positions that data rules track in an Avro schema. Refusal: the record is refused or
+withheld.
+"""
 
 _WHOLE_POINTERS_MAX: Final = 2_000
 _POINTER_LENGTH_MAX: Final = 200

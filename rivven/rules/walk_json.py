@@ -16,7 +16,11 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 TEXT_LEVELS_MAX: Final = 8
-"""How many levels of JSON nested inside JSON strings are parsed and masked."""
+"""How many levels of JSON nested inside JSON strings are parsed and masked.
+
+Limit (Data rules): levels of JSON nested inside a JSON string. Refusal: deeper JSON with a masked field's
+name is withheld or refused.
+"""
 
 _QUOTE: Final = 34
 _PLUS: Final = 43
@@ -52,6 +56,8 @@ _NAME: Final = re.compile(rb""""([^"]*+)"(?=\s*+:)|'([^'"]*+)'(?=\s*+:)""")
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,19}")
 _TEXT_WORK: Final = 16
 _REACHED_MAX: Final = 64
+"""Limit (Data rules): possible field paths examined in a string with malformed JSON.
+Refusal: `INVALID_RECORD` (87); on read the record is withheld."""
 
 
 def _replaced(pattern: re.Pattern[bytes], new: Callable[[re.Match[bytes]], bytes], text: bytes) -> bytes:

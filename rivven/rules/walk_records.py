@@ -28,7 +28,11 @@ WRITING: Final = 1
 SCANNING: Final = 2
 
 RECORD_HEADERS_MAX: Final = 100_000
-"""The most headers in one record. A header of two bytes takes a hundred bytes in memory."""
+"""The most headers in one record. A header of two bytes takes a hundred bytes in memory.
+
+Limit (Data rules): headers of a record that data rules cover. Refusal: `INVALID_RECORD` (87); on read the
+record is withheld.
+"""
 
 _KEY_ID: Final = b"__key_schema_id"
 _VALUE_ID: Final = b"__value_schema_id"

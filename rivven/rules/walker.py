@@ -15,7 +15,11 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 NESTING_MAX: Final = 64
-"""The deepest nesting of objects, arrays, records or messages in one key or value."""
+"""The deepest nesting of objects, arrays, records or messages in one key or value.
+
+Limit (Data rules): levels of nesting in a key or value. Refusal: `INVALID_RECORD` (87); on read the record is
+withheld.
+"""
 
 LOOSE_PARTS: Final = 4_096
 """How many output fragments a walker collects before it calls `fold`."""

@@ -21,10 +21,16 @@ from rivven.schemas.schema import (
 from rivven.schemas.written import sample_text
 
 SCHEMA_MEMORY_MAX = 512 << 20
-"""The data segment limit (RLIMIT_DATA) of a worker process, in bytes."""
+"""The data segment limit (RLIMIT_DATA) of a worker process, in bytes.
+
+Limit (Schema registry): memory of a worker that parses schemas, in bytes. Refusal: 42209.
+"""
 
 SHAPE_BYTES_MAX = 16 << 20
-"""The size limit of a schema's `Shape`. Long names over many fields make it far larger than the text."""
+"""The size limit of a schema's `Shape`. Long names over many fields make it far larger than the text.
+
+Limit (Schema registry): paths and tags of a schema's fields, in bytes. Refusal: 42201.
+"""
 
 Plain = tuple[str, str, tuple[tuple[str, str], ...]]
 Answer = tuple[int, Any]

@@ -10,6 +10,8 @@ SAMPLE_TIME: Final = "2026-01-31T12:00:00Z"
 SAMPLE_UUID: Final = "3f2b8c1e-7a4d-4e9b-b6c5-0d1e2f3a4b5c"
 
 _STEPS_MAX: Final = 20_000
+"""Limit (Schema registry): parts of a sample value. Refusal: the console offers no sample."""
+
 _OPTIONAL_STEPS: Final = 500
 _OPTIONAL_DEPTH: Final = 6
 

@@ -20,8 +20,13 @@ _MODULES: Final = {
 }
 
 SCHEMA_BYTES_MAX: Final = 512 * 1024
+"""Limit (Schema registry): a schema with its metadata and rules, in bytes. Refusal: 42209."""
+
 REFERENCES_MAX: Final = 100
+"""Limit (Schema registry): references of a schema. Refusal: 42209."""
+
 NESTING_MAX: Final = 64
+"""Limit (Schema registry): levels of nesting in a schema. Refusal: 42201."""
 
 
 class SchemaSource(NamedTuple):

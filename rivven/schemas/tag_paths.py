@@ -9,6 +9,9 @@ from __future__ import annotations
 import re
 
 _CHARACTERS_MAX = 1_000
+"""Limit (Data rules): a path in `metadata.tags`, in characters. Refusal: only the end of a longer path must
+match."""
+
 _TOKEN = re.compile(r"\*\*+|.", re.DOTALL)
 
 

@@ -32,7 +32,11 @@ and take 25 µs each, so 64 KiB of them would block the loop for 60 ms."""
 
 DATALESS_BYTES_MAX = 64 * 1024
 """The connection is closed after this much ciphertext that carries no data. A record has at most 16 KiB, and
-clients change their keys once in millions of records, if at all."""
+clients change their keys once in millions of records, if at all.
+
+Limit (Requests and connections): TLS traffic without application data on a connection, in bytes. Refusal: the
+connection is closed.
+"""
 
 CIPHERTEXT_PER_DATA = 32
 """The ciphertext bytes allowed per byte of data. The shortest requests in the costliest records need ten, and

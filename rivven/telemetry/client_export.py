@@ -13,7 +13,11 @@ from urllib.parse import urlsplit
 from rivven_keys.tls import client_context
 
 RESOURCES_MAX = 8
-"""The most distinct OTLP resources in a push. Each gets the sender's attributes; clients send only one."""
+"""The most distinct OTLP resources in a push. Each gets the sender's attributes; clients send only one.
+
+Limit (Metrics of clients): distinct OTLP resources in a metrics push. Refusal: the metrics push is dropped
+and counted.
+"""
 
 SILENT_SECONDS_MAX = 10.0
 

@@ -27,6 +27,9 @@ from rivven.telemetry.topic_metrics import TopicMetrics
 from rivven.telemetry.transaction_metrics import TransactionMetrics
 
 RULE_SERIES_MAX: Final = LABEL_VALUES_MAX - 1
+"""Limit (Data rules): pairs of topic and rule in one metric. Refusal: the series that was idle longest is
+dropped."""
+
 OTHER_RULES: Final = ("*", "*")
 
 

@@ -17,7 +17,12 @@ SILENT_S: Final = 15
 """A runner reports every two seconds. After so long without a report, its source counts as silent."""
 
 SOURCES_MAX: Final = 1_000
-"""The most sources tracked for the root. All tenants together get as many again."""
+"""The most sources tracked for the root. All tenants together get as many again.
+
+Pool (Admin API and console): source connectors that report their status: for the root, and as many for all
+tenants. Refusal: the oldest report of the user or tenant with the most is forgotten. Share: all; when full,
+the principal with the most is evicted first. Kept in: telemetry.source_board.
+"""
 
 _WORKING: Final = ("snapshot", "streaming")
 _RANKS: Final = {"ended": 0, "silent": 0, "standby": 1, "waiting": 3, "snapshot": 3, "streaming": 3}

@@ -16,10 +16,18 @@ from cryptography import x509
 from rivven.tls.x509_signatures import Name, comparable, list_issued_by
 
 LISTS_MAX = 64
-"""The most CRLs in a file. Each CA has one, and a bundle has only a few CAs."""
+"""The most CRLs in a file. Each CA has one, and a bundle has only a few CAs.
+
+Limit (Files read while running): revocation lists in a CRL file. Refusal: at start: exit code 3; later: the
+last valid content stays in force, the log says why.
+"""
 
 ENTRIES_MAX = 500_000
-"""The most revoked certificates in a CRL file. Each takes about 100 bytes of memory."""
+"""The most revoked certificates in a CRL file. Each takes about 100 bytes of memory.
+
+Limit (Files read while running): revoked certificates in a CRL file. Refusal: at start: exit code 3; later:
+the last valid content stays in force, the log says why.
+"""
 
 CLOCK_SKEW_MS = 300_000
 """How far ahead of ours an authority's clock may be."""

@@ -22,10 +22,18 @@ from rivven.tls.certificate import (
 )
 
 PEM_BYTES_MAX = 1 << 20
-"""The size limit of a certificate or key file. Anything larger must be the wrong file."""
+"""The size limit of a certificate or key file. Anything larger must be the wrong file.
+
+Limit (Files read while running): file of certificates or a key, in bytes. Refusal: at start: exit code 3;
+later: the last valid content stays in force, the log says why.
+"""
 
 CRL_BYTES_MAX = 16 << 20
-"""The size limit of a CRL file, about 400,000 entries. A CA with more needs shorter lifetimes."""
+"""The size limit of a CRL file, about 400,000 entries. A CA with more needs shorter lifetimes.
+
+Limit (Files read while running): file of revocation lists, in bytes. Refusal: at start: exit code 3; later:
+the last valid content stays in force, the log says why. Setting: server.tls.crl_path.
+"""
 
 
 class TlsConfigError(Exception):

@@ -60,14 +60,23 @@ IDS_TO_REPLACE = 16
 """How many of a principal's oldest ids are considered for replacement."""
 
 ID_BYTES_MAX = 1_024
-"""The longest transactional id. Every id stays in memory until it expires."""
+"""The longest transactional id. Every id stays in memory until it expires.
+
+Limit (Transactions): a transactional id, in bytes. Refusal: `INVALID_REQUEST` (42).
+"""
 
 PARTITIONS_MAX = 20_000
-"""The most partitions in one transaction. All are written as one record whenever some are added."""
+"""The most partitions in one transaction. All are written as one record whenever some are added.
+
+Limit (Transactions): partitions of a transaction. Refusal: `POLICY_VIOLATION` (44).
+"""
 
 OPEN_BYTES_MAX = 192 << 20
 """The memory for the partitions of all open transactions that a node coordinates: enough for more than a
 million.
+
+Pool (Coordinators): partitions of a broker's open transactions, in bytes. Refusal: `POLICY_VIOLATION` (44).
+Share: nine tenths. Kept in: shards.pools, transactions.machine.
 """
 
 IDS_PER_WAKE = 100

@@ -24,8 +24,17 @@ CODECS = ZSTD, LZ4, GZIP
 """The accepted codecs, preferred first. Snappy is left out: parsing it in Python would slow the loop."""
 
 PUSH_BYTES_MAX = 1 << 20
+"""Limit (Metrics of clients): a metrics push, also when decompressed, in bytes.
+Refusal: `TELEMETRY_TOO_LARGE` (118)."""
+
 QUEUE_BYTES_MAX = 16 << 20
+"""Pool (Metrics of clients): metrics pushes that wait for the collector, in bytes. Refusal: the metrics push
+is dropped and counted. Share: a fixed limit, listed under Other limits. Kept in: api.client_metrics.sink."""
+
 PRINCIPAL_BYTES_MAX = QUEUE_BYTES_MAX // 4
+"""Limit (Metrics of clients): queued metrics pushes of one principal, in bytes. Refusal: the metrics push is
+dropped and counted."""
+
 CLOSE_SECONDS_MAX = 2.0
 
 _SENDER_BYTES = 2048

@@ -16,9 +16,14 @@ from rivven.protocol import messages as m
 from rivven.types import Operation
 
 MEMBER_ID_BYTES_MAX = 64
-"""The size limit of a member id, which is stored with every lock. Clients send a UUID."""
+"""The size limit of a member id, which is stored with every lock. Clients send a UUID.
+
+Limit (Share groups): id of a member, in bytes. Refusal: `INVALID_REQUEST` (42).
+"""
 
 TOPICS_MAX = 1_000
+"""Limit (Share groups): topics of a member. Refusal: `INVALID_REQUEST` (42)."""
+
 TOPIC_CHARACTERS_MAX = 249
 
 _Beat = m.ShareGroupHeartbeatResponse

@@ -17,9 +17,15 @@ OPEN, CLOSE = 0, -1
 EPOCH_MAX = (1 << 31) - 1
 
 PARTITIONS_MAX = 20_000
-"""Partitions in one session or one request."""
+"""Partitions in one session or one request.
+
+Limit (Share groups): partitions of a share session. Refusal: `SHARE_SESSION_LIMIT_REACHED` (133).
+"""
 
 ALL_PARTITIONS_MAX = 500_000
+"""Pool (Connections and requests): partitions of all share sessions.
+Refusal: `SHARE_SESSION_LIMIT_REACHED` (133). Share: all; when full, the principal with the most is evicted
+first. Kept in: api.share.sessions."""
 
 LOOK_SECONDS = 1.0
 """A group asks about unchanged partitions this often, because its coordinator does not announce an expired

@@ -19,14 +19,22 @@ from rivven.groups.streams.topology import (
 from rivven.protocol import messages as m
 
 SUBTOPOLOGIES_MAX = 500
+"""Limit (Streams groups): subtopologies of a topology. Refusal: `STREAMS_INVALID_TOPOLOGY` (130)."""
 
 ENTRIES_MAX = 10_000
-"""The most topics, topic settings and copartition groups that one topology may list in total."""
+"""The most topics, topic settings and copartition groups that one topology may list in total.
+
+Limit (Streams groups): topics and their settings in a topology. Refusal: `STREAMS_INVALID_TOPOLOGY` (130).
+"""
 
 TEXT_BYTES_MAX = 255
-"""The size limit of ids, hosts, tags and settings. A group's id is repeated in each of its stored records."""
+"""The size limit of ids, hosts, tags and settings. A group's id is repeated in each of its stored records.
+
+Limit (Streams groups): an id, host, tag or setting in a heartbeat, in bytes. Refusal: `INVALID_REQUEST` (42).
+"""
 
 TAGS_MAX = 32
+"""Limit (Streams groups): tags of a member. Refusal: `INVALID_REQUEST` (42)."""
 
 _Beat = m.StreamsGroupHeartbeatRequest
 

@@ -54,7 +54,11 @@ BUSY_SECONDS = 30.0
 SNAPSHOT_SECONDS = 120.0
 COMMANDS_PER_CALL = 200
 WAITING_MAX = 250_000
-"""The limit on queued commands. It exceeds the items of the largest request, so one request always fits."""
+"""The limit on queued commands. It exceeds the items of the largest request, so one request always fits.
+
+Pool (Metadata): changes that wait at a node for the controller. Refusal: `NOT_CONTROLLER` (41); 503.
+Share: nine tenths. Kept in: cluster.membership.metadata_log.
+"""
 REPEATS_MAX = 10
 """The limit on retries with an unknown outcome, since an unexpected error would recur at every retry."""
 RETIRING_SECONDS = 2.0

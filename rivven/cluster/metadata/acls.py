@@ -31,13 +31,21 @@ from rivven.types import (
 from rivven_keys.rule_names import doubt_about_acl
 
 ACLS_MAX = 100_000
-"""The limit on ACLs in the cluster. Each takes about 300 bytes of memory, and a change reindexes all."""
+"""The limit on ACLs in the cluster. Each takes about 300 bytes of memory, and a change reindexes all.
+
+Pool (Metadata): ACLs, in the root or in one tenant. Refusal: `POLICY_VIOLATION` (44). Share: none: only
+administrators add to it.
+"""
 
 PRINCIPAL_TYPES = frozenset({"User", "Group", "Role"})
 """Kafka has only `User` principals. ACLs for groups and roles are an extension with the same syntax."""
 
 NAME_CHARACTERS_MAX = 1_024
-"""The maximum length of an ACL's resource name or principal. A longer one could match nothing."""
+"""The maximum length of an ACL's resource name or principal. A longer one could match nothing.
+
+Limit (Users, ACLs and quotas): resource or principal of an ACL, in characters.
+Refusal: `INVALID_REQUEST` (42).
+"""
 
 
 ACLS_PER_RECORD = 500

@@ -15,7 +15,12 @@ from rivven.config.settings import Setting, SettingKind, table
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 
 SUBSCRIPTIONS_MAX = 100
+"""Pool (Metadata): subscriptions to metrics of clients. Refusal: `POLICY_VIOLATION` (44). Share: none: only
+administrators add to it."""
+
 TEXT_CHARACTERS_MAX = 4_096
+"""Limit (Metrics of clients): name or value of a subscription, in characters.
+Refusal: `INVALID_REQUEST` (42)."""
 
 METRICS, INTERVAL, MATCH = "metrics", "interval.ms", "match"
 DEFAULT_INTERVAL_MS = 300_000

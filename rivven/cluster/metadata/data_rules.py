@@ -18,13 +18,23 @@ from rivven.rules.rule import DataRule
 from rivven.types import WILDCARD
 
 DATA_RULES_MAX = 1_000
-"""The limit on data rules of the root, or of all namespaces of one tenant together."""
+"""The limit on data rules of the root, or of all namespaces of one tenant together.
+
+Pool (Metadata): data rules, in the root or in one tenant. Refusal: 422. Share: none: only administrators add
+to it.
+"""
 
 REVISION_KIB_MAX = 512
-"""The size limit of one revision's data rules as JSON, because one journal record holds them."""
+"""The size limit of one revision's data rules as JSON, because one journal record holds them.
+
+Limit (Data rules): one revision of the data rules, as JSON, in KiB. Refusal: 422.
+"""
 
 REVISIONS_MAX = 20
-"""How many revisions of the data rules are kept, including the current one."""
+"""How many revisions of the data rules are kept, including the current one.
+
+Limit (Data rules): revisions of a namespace's or the root's rules. Refusal: the oldest is forgotten.
+"""
 
 
 class RulesRevision(Struct, frozen=True, omit_defaults=True):

@@ -24,7 +24,12 @@ from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol.namespaces import local
 
 GROUPS_MAX = 10_000
+"""Pool (Metadata): groups with settings. Refusal: `POLICY_VIOLATION` (44). Share: nine tenths, over the
+groups that it may alter; all with AlterConfigs on the root cluster. Kept in: api.configs,
+cluster.metadata.tenants.topics."""
+
 NAME_CHARACTERS_MAX = 1_000
+"""Limit (Consumer groups): name of a group with settings, in characters. Refusal: `INVALID_REQUEST` (42)."""
 
 STANDBYS = "streams.num.standby.replicas"
 OFFSET_RESET, ISOLATION = "share.auto.offset.reset", "share.isolation.level"

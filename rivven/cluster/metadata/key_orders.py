@@ -25,7 +25,11 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode, RivvenError
 
 OPEN_ORDERS_MAX = 1_000
-"""The limit on unfinished key operations, which wait for a node, or for a provider to destroy a key."""
+"""The limit on unfinished key operations, which wait for a node, or for a provider to destroy a key.
+
+Pool (Metadata): unfinished operations on the keys of a cluster. Refusal: 422. Share: none: only
+administrators add to it.
+"""
 
 FINISHED_BYTES_MAX = 4 << 20
 """The size limit of finished erasures in the metadata: about a thousand. Key stores keep older ones."""

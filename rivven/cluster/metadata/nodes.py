@@ -15,7 +15,11 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 
 NODES_MAX = 100
-"""The limit on nodes: each connects to every other node, and sends heartbeats to all voters."""
+"""The limit on nodes: each connects to every other node, and sends heartbeats to all voters.
+
+Pool (Metadata): nodes of a cluster. Refusal: a further node does not start. Share: none: only administrators
+add to it.
+"""
 
 TRANSACTIONS_LEVEL = 2
 """From this level on, every node understands transactional batches and markers."""

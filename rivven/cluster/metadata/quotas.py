@@ -18,10 +18,18 @@ from rivven.text import is_address
 from rivven.types import QuotaEntity
 
 ENTITIES_MAX = 10_000
-"""The limit on entities with quotas. Each adds a line to every listing of the quotas."""
+"""The limit on entities with quotas. Each adds a line to every listing of the quotas.
+
+Pool (Metadata): entities with quotas, in the root or in one tenant. Refusal: `INVALID_REQUEST` (42); 422.
+Share: none: only administrators add to it.
+"""
 
 NAME_CHARACTERS_MAX = 256
-"""The same limit as for user names and topic names."""
+"""The same limit as for user names and topic names.
+
+Limit (Users, ACLs and quotas): name of an entity with quotas, in characters. Refusal: `INVALID_REQUEST` (42);
+422.
+"""
 
 _CLIENT_KEYS = frozenset(
     {"producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"}

@@ -22,10 +22,17 @@ from rivven.machine.timers import Timers
 from rivven.types import Revocable
 
 REVOCATIONS_MAX = 100_000
-"""An entry takes about 0.5 KB. A need for more entries means that credentials live too long."""
+"""An entry takes about 0.5 KB. A need for more entries means that credentials live too long.
+
+Pool (Metadata): revocations of certificates and JWTs. Refusal: 422. Share: none: only administrators add to
+it.
+"""
 
 TEXT_MAX = 2_048
-"""Characters of a name, an id or a reason: subjects of certificates are the longest."""
+"""Characters of a name, an id or a reason: subjects of certificates are the longest.
+
+Limit (Users, ACLs and quotas): the value or reason of a revocation, in characters. Refusal: 422.
+"""
 
 FORGOTTEN_PER_COMMAND_MAX = 1_000
 """Expired entries that one command may drop, so that no commit grows without bound."""

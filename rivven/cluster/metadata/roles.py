@@ -25,17 +25,29 @@ from rivven.core.actions import (
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 
 ROLES_MAX = 10_000
-"""The limit on dynamic roles. They live in memory, and a change reindexes all."""
+"""The limit on dynamic roles. They live in memory, and a change reindexes all.
+
+Pool (Metadata): roles created at run time. Refusal: 422. Share: none: only administrators add to it.
+"""
 
 PERMISSIONS_MAX = 1_000
-"""The limit on one role's permissions, because one journal record holds them."""
+"""The limit on one role's permissions, because one journal record holds them.
+
+Limit (Users, ACLs and quotas): permissions of a role. Refusal: 422.
+"""
 
 BINDINGS_MAX = 100_000
-"""The limit on the members of all roles together, at about 200 bytes each."""
+"""The limit on the members of all roles together, at about 200 bytes each.
+
+Pool (Metadata): members of all roles together, in the root or in one tenant. Refusal: 422. Share: none: only
+administrators add to it.
+"""
 
 MEMBERS_PER_COMMAND_MAX = 1_000
+"""Limit (Users, ACLs and quotas): members in one grant or revocation of a role. Refusal: 422."""
 
 DESCRIPTION_LENGTH_MAX = 1_024
+"""Limit (Users, ACLs and quotas): description of a role, in characters. Refusal: 422."""
 
 
 class DynamicRole(Struct, frozen=True):

@@ -28,26 +28,54 @@ from rivven.machine.timers import Timers
 from rivven.types import Consent, Principal
 
 TOKENS_MAX = 20_000
-"""The limit on tokens, at about 2 KB of memory each. Invalid ones count until they are removed."""
+"""The limit on tokens, at about 2 KB of memory each. Invalid ones count until they are removed.
+
+Pool (Metadata): tokens. Refusal: `POLICY_VIOLATION` (44); 422. Share: a fixed limit, listed under Other
+limits. Kept in: cluster.metadata.tokens.
+"""
 
 TOKENS_PER_OWNER_MAX = 500
-"""Valid tokens per owner. A program that issues tokens in a loop must not use up the cluster's limit."""
+"""Valid tokens per owner. A program that issues tokens in a loop must not use up the cluster's limit.
+
+Limit (Tokens): valid tokens of one owner. Refusal: `POLICY_VIOLATION` (44); 422.
+"""
 
 LABEL_CHARACTERS_MAX = 128
+"""Limit (Tokens): label of a token, in characters. Refusal: `INVALID_REQUEST` (42); 422."""
+
 RENEWERS_MAX = 32
+"""Limit (Tokens): renewers of a token. Refusal: `INVALID_REQUEST` (42); 422."""
+
 SCOPE_ENTRIES_MAX = 64
+"""Limit (Tokens): entries of a token's scope. Refusal: 422."""
+
 SCOPE_CHARACTERS_MAX = 512
+"""Limit (Tokens): one entry of a token's scope, in characters. Refusal: 422."""
+
 ORIGIN_CHARACTERS_MAX = 2_048
-"""The limit for each name in an origin. It equals the longest name that a revocation can hold."""
+"""The limit for each name in an origin. It equals the longest name that a revocation can hold.
+
+Limit (Tokens): each name of the JWT or certificate that creates a token, in characters.
+Refusal: `INVALID_REQUEST` (42); 422.
+"""
 
 CIDRS_MAX = 32
-"""The limit on a token's address ranges. Each is checked at every login with the token."""
+"""The limit on a token's address ranges. Each is checked at every login with the token.
+
+Limit (Tokens): address ranges of a token. Refusal: 422.
+"""
 
 LIFETIME_MAX_MS = 3_660 * 86_400_000
-"""The maximum token lifetime is ten years: a token that never expires is like an unchanged password."""
+"""The maximum token lifetime is ten years: a token that never expires is like an unchanged password.
+
+Limit (Tokens): life of a token, in ms. Refusal: `INVALID_REQUEST` (42); 422.
+"""
 
 OVERLAP_MAX_MS = 30 * 86_400_000
-"""How long the old secret may stay valid after a rotation, at most."""
+"""How long the old secret may stay valid after a rotation, at most.
+
+Limit (Tokens): life of the old secret after a rotation, in ms. Refusal: 422.
+"""
 
 LISTED_AFTER_END_MS = 7 * 86_400_000
 """An expired or revoked token stays listed for a week, so that its owner sees why a client is refused."""

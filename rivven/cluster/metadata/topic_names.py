@@ -29,10 +29,18 @@ RESERVED_TOPICS = frozenset(
 """The topic names that are reserved for the broker, and that clients may not create."""
 
 NAME_CHARACTERS_MAX = 249
-"""Kafka's limit: with a partition suffix the name must fit into a 255 byte file name."""
+"""Kafka's limit: with a partition suffix the name must fit into a 255 byte file name.
+
+Limit (Topics and records): name of a topic, in characters. Refusal: `INVALID_TOPIC_EXCEPTION` (17).
+Setting: validation.topic_name.max_length.
+"""
 
 STORED_CHARACTERS_MAX = 350
-"""The longest topic name with its namespace prefix. Files are named by topic id, so they set no limit."""
+"""The longest topic name with its namespace prefix. Files are named by topic id, so they set no limit.
+
+Limit (Topics and records): a topic name with its namespace prefix, in a placement route, in characters.
+Refusal: 422.
+"""
 
 _LEGAL = re.compile(r"[a-zA-Z0-9._-]+", re.ASCII)
 

@@ -83,7 +83,10 @@ THROTTLE_RATES: Final[dict[str, Setting]] = table(
 """The throttle rates. As in Kafka they are dynamic only, so every leader knows its followers' rates."""
 
 THROTTLED_CHARACTERS_MAX: Final = 32_767
-"""The longest list of throttled replicas. Older versions of DescribeConfigs cannot carry more."""
+"""The longest list of throttled replicas. Older versions of DescribeConfigs cannot carry more.
+
+Limit (Between nodes): a list of throttled replicas, in characters. Refusal: `INVALID_CONFIG` (40).
+"""
 
 PROTECTION: Final = "deletion.protection"
 UNPROTECTED, WHILE_READ, ALWAYS = "none", "while_read", "always"

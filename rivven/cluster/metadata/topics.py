@@ -69,13 +69,26 @@ from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError
 from rivven.protocol.namespaces import local, prefix_of
 
 PARTITIONS_PER_TOPIC_MAX = 10_000
-"""The limit on one topic's partitions: as many as a node was measured to start with in five seconds."""
+"""The limit on one topic's partitions: as many as a node was measured to start with in five seconds.
+
+Limit (Topics and records): partitions of a topic. Refusal: `INVALID_PARTITIONS` (37).
+"""
 
 PARTITIONS_TOTAL_MAX = 20_000
-"""The limit on one node's partitions. Each costs files and about 25 KB of memory."""
+"""The limit on one node's partitions. Each costs files and about 25 KB of memory.
+
+Pool (Partitions): partitions of the broker. Refusal: `POLICY_VIOLATION` (44). Share: nine tenths, over the
+topics that it may create or alter; with Create on the root's cluster, all; a tenant nine tenths.
+Kept in: api.partition_shares, cluster.metadata.tenants.topics.
+"""
 
 CLUSTER_PARTITIONS_MAX = 100_000
-"""The limit on a cluster's partitions. Every node keeps all partition states in memory."""
+"""The limit on a cluster's partitions. Every node keeps all partition states in memory.
+
+Pool (Partitions): partitions of a cluster. Refusal: `POLICY_VIOLATION` (44). Share: nine tenths, over the
+topics that it may create or alter; with Create on the root's cluster, all; a tenant nine tenths.
+Kept in: api.partition_shares, cluster.metadata.tenants.topics.
+"""
 
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 """Shared by every topic without settings of its own."""

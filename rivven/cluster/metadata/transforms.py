@@ -17,7 +17,11 @@ from rivven.cluster.metadata.wasm import WASM_LEVEL, WasmModules
 from rivven.errors import ErrorCode, RivvenError
 
 TRANSFORMS_MAX = 200
-"""The limit on transforms of the root, or of all namespaces of one tenant together."""
+"""The limit on transforms of the root, or of all namespaces of one tenant together.
+
+Pool (Metadata): transforms, in the root or in one tenant. Refusal: 422. Share: none: only administrators add
+to it.
+"""
 
 PLACEMENT_LEVEL = 7
 """The cluster level that a deployment's `partitioner`, `input_id` and `start_offsets` need."""

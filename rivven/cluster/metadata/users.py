@@ -28,22 +28,38 @@ from rivven.protocol.scram import (
 from rivven.types import Principal
 
 SALT_BYTES_MAX = 1_024
-"""The longest SCRAM salt. It is far above the usual 16 to 32 bytes, and is sent at every login."""
+"""The longest SCRAM salt. It is far above the usual 16 to 32 bytes, and is sent at every login.
+
+Limit (Users, ACLs and quotas): salt of a credential, in bytes. Refusal: `UNACCEPTABLE_CREDENTIAL` (93).
+"""
 
 USER_CHARACTERS_MAX = 256
-"""The longest user name. It appears in every authorisation cache key and in logs."""
+"""The longest user name. It appears in every authorisation cache key and in logs.
+
+Limit (Users, ACLs and quotas): name of a user, in characters. Refusal: `UNACCEPTABLE_CREDENTIAL` (93).
+"""
 
 USERS_MAX = 100_000
-"""The limit on users. All credentials live in memory, about 1 KB per user."""
+"""The limit on users. All credentials live in memory, about 1 KB per user.
+
+Pool (Metadata): users with a credential, in the root or in one tenant. Refusal: `POLICY_VIOLATION` (44); 422.
+Share: none: only administrators add to it.
+"""
 
 Result = dict[str, RivvenError | None]
 
 
 GROUPS_PER_USER_MAX = 100
-"""The limit on a user's groups. Each is looked up in every authorisation of the user."""
+"""The limit on a user's groups. Each is looked up in every authorisation of the user.
+
+Limit (Users, ACLs and quotas): groups of a user. Refusal: 422.
+"""
 
 GROUP_CHARACTERS_MAX = 256
-"""The longest group name. Like a user name, it appears in ACLs, cache keys and logs."""
+"""The longest group name. Like a user name, it appears in ACLs, cache keys and logs.
+
+Limit (Users, ACLs and quotas): name of a user's group, in characters. Refusal: 422.
+"""
 
 
 class UserSettings(Struct, frozen=True):

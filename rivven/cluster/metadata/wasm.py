@@ -20,13 +20,25 @@ from rivven.errors import ErrorCode, RivvenError
 WASM_LEVEL = 5
 
 CODE_BYTES_MAX = 64 << 20
-"""The size limit of all modules' code, of the root and all tenants. Every node keeps it in memory."""
+"""The size limit of all modules' code, of the root and all tenants. Every node keeps it in memory.
+
+Pool (Metadata): code of all Wasm modules, in bytes. Refusal: 422. Share: the root gets nine tenths, and a
+tenant an equal share once half is used. Kept in: cluster.metadata.tenants.realms.
+"""
 
 WASM_ENTRIES_MAX = 1_000
-"""The limit on vendors, modules and revocations of the root or a tenant. Revoking frees a module's entry."""
+"""The limit on vendors, modules and revocations of the root or a tenant. Revoking frees a module's entry.
+
+Pool (Metadata): Wasm vendors, modules and their revocations, in the root or in one tenant. Refusal: 422.
+Share: none: only administrators add to it.
+"""
 
 SUCCESSIONS_MAX = 100
-"""How many rotations of the signing key are kept, so that a runner can follow them from its pinned key."""
+"""How many rotations of the signing key are kept, so that a runner can follow them from its pinned key.
+
+Limit (Admin API): signing key rotations that a transform runner follows from its pinned key. Refusal: the
+runner must pin a newer key.
+"""
 
 PIECE_BYTES = 512 << 10
 

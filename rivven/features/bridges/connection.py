@@ -27,9 +27,17 @@ ANSWER_SECONDS = 30.0
 """The response timeout. A large response gets a second more for each `SLOWEST_BYTES_PER_SECOND`."""
 SLOWEST_BYTES_PER_SECOND = 64 << 10
 SOURCE_ANSWER_BYTES_MAX = 16 << 20
-"""The size limit of any response but a Fetch response. The metadata of 100,000 partitions takes 5 MB."""
+"""The size limit of any response but a Fetch response. The metadata of 100,000 partitions takes 5 MB.
+
+Limit (Settings of bridges): a source cluster's response other than Fetch, in bytes. Refusal: the bridge
+pauses; its status says why.
+"""
 SOURCE_ELEMENTS_MAX = 1_000_000
-"""The limit on array elements in one response. One byte on the wire can decode to a hundred in memory."""
+"""The limit on array elements in one response. One byte on the wire can decode to a hundred in memory.
+
+Limit (Settings of bridges): array elements in a source cluster's response. Refusal: the bridge pauses; its
+status says why.
+"""
 _AHEAD_BYTES = 16 << 10
 
 FailureCause = Literal["address", "trust", "login", "protocol"]

@@ -27,7 +27,11 @@ FETCH_BYTES = 8 << 20
 PARTITION_BYTES = 1 << 20
 """The least `partition_max_bytes` of a fetch. A few partitions get more, by sharing `FETCH_BYTES`."""
 BRIDGE_ANSWERS_BYTES_MAX = 128 << 20
-"""A node's memory limit for one bridge's Fetch responses. By default Kafka accepts no batch above 100 MiB."""
+"""A node's memory limit for one bridge's Fetch responses. By default Kafka accepts no batch above 100 MiB.
+
+Limit (Settings of bridges): Fetch responses that a node buffers for one bridge, in bytes. Refusal: further
+responses wait, and a larger one is refused.
+"""
 WAIT_MS = 500
 THROTTLE_SECONDS_MAX = 30.0
 IDLE_SECONDS = 0.05

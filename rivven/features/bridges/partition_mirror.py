@@ -50,7 +50,10 @@ from rivven.records.record_checks import compiled
 from rivven.records.validation import INLINE_INFLATED_MAX
 
 LEAP_MAX = 2**42
-"""The largest offset gap that a mirror skips. Each 2**31 offsets cost an empty segment for a while."""
+"""The largest offset gap that a mirror skips. Each 2**31 offsets cost an empty segment for a while.
+
+Limit (Settings of bridges): an offset gap that a mirror skips. Refusal: copying of the partition stops.
+"""
 LEAPS_PER_ANSWER = 16
 SKEW_MS = 60_000
 """How far the clocks of two leaders of a mirror may differ."""

@@ -42,7 +42,11 @@ _UNKNOWN_RULES: Final = "the source has rules that this version does not know: u
 _KEPT: Final = "under protect_masks it stays here as an ordinary rule, until `rivven rules delete` lifts it"
 
 STAMPS_MAX: Final = 32_767 // STAMP_LENGTH
-"""The most stamps (digests that identify a topic's policy version) that fit into a Fetch's `rack_id`."""
+"""The most stamps (digests that identify a topic's policy version) that fit into a Fetch's `rack_id`.
+
+Limit (Settings of bridges): topics with rules, schemas or regions that a node copies from one node.
+Refusal: further topics wait; divide them among bridges.
+"""
 
 _IDS_AT_ONCE: Final = 1_000
 

@@ -13,7 +13,10 @@ from rivven.config.values import Address, parse_address
 
 KAFKA_PORT = 9092
 BOOTSTRAP_SERVERS_MAX = 100
-"""The most addresses that `bootstrap.servers` may list."""
+"""The most addresses that `bootstrap.servers` may list.
+
+Limit (Settings of bridges): `bootstrap.servers` of a source. Refusal: 422.
+"""
 
 _PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")

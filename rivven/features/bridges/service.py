@@ -31,7 +31,10 @@ _TRY_SECONDS: Final = 12.0
 _LOOK_SECONDS: Final = 5.0
 
 PROPERTY_CHARACTERS_MAX: Final = 512 << 10
-"""The size limit of one source's properties. A bundle of all public CA certificates takes 200 KB."""
+"""The size limit of one source's properties. A bundle of all public CA certificates takes 200 KB.
+
+Limit (Settings of bridges): client properties for a source cluster, in characters. Refusal: 422.
+"""
 
 
 class MirrorStatus(Struct, frozen=True):

@@ -23,7 +23,10 @@ from rivven.tls.contexts import client_context, show_certificate
 
 LATEST, EARLIEST = -1, -2
 SOURCE_NODES_MAX = 1_000
-"""The most brokers that a source may list. Each may cost a connection on every node here."""
+"""The most brokers that a source may list. Each may cost a connection on every node here.
+
+Limit (Settings of bridges): brokers of a source cluster. Refusal: the bridge pauses; its status says why.
+"""
 ADDRESSES_PER_TRY = 3
 """The addresses that one request for any broker tries. The next request continues with the others."""
 

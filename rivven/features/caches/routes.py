@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from rivven.features.caches.service import CacheEntry
 
 KEY_BYTES_MAX = 1_024
+"""Limit (Admin API): key of a cache, in bytes. Refusal: 422."""
 
 _BYTES = Media("application/octet-stream")
 

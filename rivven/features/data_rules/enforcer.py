@@ -37,9 +37,15 @@ if TYPE_CHECKING:
 _log = logging.getLogger("rivven.rules")
 
 PLANS_MAX: Final = 1_024
-"""The most cached plans. One plan serves a topic's producers, or its consumers that have the same masks."""
+"""The most cached plans. One plan serves a topic's producers, or its consumers that have the same masks.
+
+Pool (Workers): cached plans of data rules, one for each topic and set of masks. Refusal: the least recently
+used plan is evicted, and rebuilt when needed. Share: round robin. Kept in: features.data_rules.enforcer.
+"""
 
 SHAPES_BYTES_MAX: Final = 32 << 20
+"""Pool (Workers): parsed schemas cached for data rules, in bytes. Refusal: the least recently used schema is
+evicted, and parsed again when needed. Share: round robin. Kept in: features.data_rules.enforcer."""
 
 SUPPLY_BYTES_MAX: Final = 2 << 20
 """The most bytes of schema shapes that are sent to a worker with one job."""

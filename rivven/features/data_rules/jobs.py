@@ -30,7 +30,11 @@ STEP_SECONDS: Final = 1.0
 """The CPU time after which a masked read ends. Some data masks a thousand times slower than usual."""
 
 BATCH_SECONDS_MAX: Final = 15.0
-"""A job's CPU time limit. A batch that takes longer than consumers' timeouts would block them for ever."""
+"""A job's CPU time limit. A batch that takes longer than consumers' timeouts would block them for ever.
+
+Limit (Data rules): processor time of the data rules for one batch, in seconds. Refusal: the batch is refused
+on write, and withheld from masked readers.
+"""
 
 KEPT_BYTES_MAX: Final = 16 << 20
 """The size limit of one worker's cache of engines, counted by their plans and schema shapes."""

@@ -34,7 +34,11 @@ from rivven.types import WILDCARD, Operation, ResourceType
 RulesFor = Callable[[str, Sequence[DataRule]], TopicRules]
 
 TOPICS_MAX: Final = 100
-"""The most topics that one review compares with their masks. Explicitly named topics come first."""
+"""The most topics that one review compares with their masks. Explicitly named topics come first.
+
+Limit (Data rules): topics checked against the masks at one change of data rules. Refusal: a warning says that
+further topics are unchecked.
+"""
 
 SECONDS_MAX: Final = 10.0
 """The time limit of a review, so that an unreachable node cannot delay a new mask."""

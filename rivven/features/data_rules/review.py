@@ -32,7 +32,10 @@ SCHEMAS_MAX = 100
 """The most JSON Schemas that one change of data rules compares with its masks."""
 
 PATTERN_SETS_MAX = 2_000
-"""The most distinct patterns and per-topic pattern sets. Each is test-compiled before data rules change."""
+"""The most distinct patterns and per-topic pattern sets. Each is test-compiled before data rules change.
+
+Limit (Data rules): distinct patterns and per-topic pattern sets in a revision. Refusal: 422.
+"""
 
 
 class RuleReview:

@@ -16,7 +16,10 @@ from rivven.protocol.api import ApiKey
 from rivven.records.record import Record
 
 SAMPLE_BYTES_MAX = 1 << 20
-"""The size limit of one sample, counting the keys, values and headers of all its records."""
+"""The size limit of one sample, counting the keys, values and headers of all its records.
+
+Limit (Data rules): stored records sampled for a dry run, in bytes. Refusal: further records are left out.
+"""
 
 FETCHES_MAX = 32
 """The most partitions that one sample fetches from."""

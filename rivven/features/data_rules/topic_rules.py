@@ -21,7 +21,11 @@ from rivven.rules.rule import DataRule, MaskField
 from rivven.types import Operation, ResourceType
 
 READ_BYTES_MAX: Final = 1 << 20
-"""The stored bytes that one masked read takes from a partition, unless its first batch is larger."""
+"""The stored bytes that one masked read takes from a partition, unless its first batch is larger.
+
+Limit (Topics and records): data that one masked fetch reads from a partition, unless its first batch is
+larger, in bytes. Refusal: the next fetch gets the rest.
+"""
 
 READ_SECONDS_MAX: Final = 0.5
 """After this much masking time, a non-empty response takes no more masked records, lest the client time out.

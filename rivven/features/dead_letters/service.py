@@ -26,6 +26,9 @@ LOOK_SECONDS = 0.25
 """Locks expire without an event, so the service looks at the groups periodically."""
 
 SENDING_MAX = 32
+"""Pool (Connections and requests): share groups that write dead letters at once on a broker. Refusal: the
+others take turns. Share: four for each writer or tenant. Kept in: features.dead_letters.service."""
+
 SENDING_PER_OWNER = 4
 """The groups that send at once on a node, and those among them of one writer or tenant."""
 

@@ -16,10 +16,17 @@ if TYPE_CHECKING:
     from rivven.cluster.links import Membership
 
 SCHEMA_PROCESSES_MAX = 2
-"""The worker processes that parse and compare schemas. One principal can occupy only one of them."""
+"""The worker processes that parse and compare schemas. One principal can occupy only one of them.
+
+Pool (Schema registry): processes that parse and compare schemas. Refusal: the request waits. Share: round
+robin. Kept in: features.registry.backend.
+"""
 
 SCHEMA_SECONDS_MAX = 15.0
-"""The time limit for parsing one schema, or for comparing two."""
+"""The time limit for parsing one schema, or for comparing two.
+
+Limit (Schema registry): time to parse or compare a schema, in seconds. Refusal: 42209.
+"""
 
 PATIENCE_SECONDS = 2.0
 """How long a read waits for a metadata catch-up before it uses this node's possibly stale state."""

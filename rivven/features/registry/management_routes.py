@@ -22,7 +22,10 @@ from rivven.http.admin.routes import Raw
 from rivven.types import Operation, ResourceType
 
 SETTINGS_BYTES_MAX = 64 << 10
-"""The size limit of the request body of a settings change."""
+"""The size limit of the request body of a settings change.
+
+Limit (Schema registry): body of one change of registry settings, in bytes. Refusal: 42209.
+"""
 
 LEVELS = ("NONE", *(way + far for far in ("", "_TRANSITIVE") for way in ("BACKWARD", "FORWARD", "FULL")))
 

@@ -24,7 +24,10 @@ from rivven.schemas.schema import AVRO, SCHEMA_TYPES
 from rivven.types import Operation
 
 LISTING_BYTES_MAX = 16 << 20
-"""The size limit of the schemas in one `GET /schemas` response. A larger list must be read in pages."""
+"""The size limit of the schemas in one `GET /schemas` response. A larger list must be read in pages.
+
+Limit (Schema registry): schemas in one listing, in bytes. Refusal: 42209.
+"""
 
 _EVERY_CONTEXT = ":*:"
 

@@ -40,13 +40,22 @@ from rivven.text import cut_short, hide_secrets
 from rivven.types import Operation, ResourceType
 
 NEEDED_SCHEMAS_MAX = 1_000
-"""The most schemas that one schema may reference, directly or transitively."""
+"""The most schemas that one schema may reference, directly or transitively.
+
+Limit (Schema registry): direct and indirect references of a schema, in schemas. Refusal: 42209.
+"""
 
 NEEDED_BYTES_MAX = 8 << 20
-"""The size limit of all schemas that one schema references."""
+"""The size limit of all schemas that one schema references.
+
+Limit (Schema registry): total size of the schemas that a schema references, in bytes. Refusal: 42209.
+"""
 
 TRIES_MAX = 100
-"""The most attempts of a registration while concurrent registrations keep changing the subject."""
+"""The most attempts of a registration while concurrent registrations keep changing the subject.
+
+Limit (Schema registry): attempts of a registration that races with others. Refusal: 50002.
+"""
 
 _REASONS_SHOWN = 50
 _OLD_SCHEMA_SHOWN = 2_000

@@ -25,7 +25,10 @@ from rivven.http.admin.routes import AdminRequest, lacks
 from rivven.types import Operation, ResourceType
 
 SUBJECT_BYTES_MAX = 512
-"""The size limit of a subject's name, including its context."""
+"""The size limit of a subject's name, including its context.
+
+Limit (Schema registry): name of a subject, in bytes. Refusal: 42208.
+"""
 
 _CONTEXT = re.compile(r"(\.[A-Za-z0-9._~-]+)?")
 _NUMBER = re.compile(r"-?[0-9]{1,10}")

@@ -19,9 +19,14 @@ from rivven.identity.oidc_fetch import FETCH_SECONDS_MAX, FetchFailed, KeySource
 from rivven.rights.networks import parse_network
 
 TENANT_FETCHES_MAX = 32
-"""The most concurrent key fetches of all tenants. Each takes a connection, and a thread for DNS."""
+"""The most concurrent key fetches of all tenants. Each takes a connection, and a thread for DNS.
+
+Pool (Metadata): concurrent JWKS fetches for all tenants. Refusal: the JWKS fetch waits. Share: a fixed limit,
+listed under Other limits. Kept in: features.tenants.issuer_guard.
+"""
 
 FETCHES_OF_A_TENANT_MAX = 2
+"""Limit (Tenants): concurrent JWKS fetches for a tenant. Refusal: the JWKS fetch waits."""
 
 FETCHES_BEGUN_MAX = 32
 """The most running or queued key fetches of one tenant. Each change of an issuer's settings starts one."""

@@ -34,10 +34,16 @@ NAMESPACES_COMPARED_MAX = 32
 """The most namespaces whose permissions are evaluated to narrow the scope of a tenant-wide token."""
 
 WISHES_MAX = 200
-"""The most (action, object) pairs that one token exchange may request."""
+"""The most (action, object) pairs that one token exchange may request.
+
+Limit (Tenants): (action, object) pairs in a token exchange. Refusal: 422; 400.
+"""
 
 SCOPE_CHARACTERS_MAX = 8_192
-"""The longest scope, as JSON. It leaves room for groups in a token of 16 KiB."""
+"""The longest scope, as JSON. It leaves room for groups in a token of 16 KiB.
+
+Limit (Tenants): `perms` of an exchanged token, in characters. Refusal: 422; 400.
+"""
 
 Wish = tuple[str | None, str | None]
 """A requested (action, object) pair in the tenants' RBAC grammar. None stands for any."""

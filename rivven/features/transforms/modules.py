@@ -31,7 +31,11 @@ from rivven.protocol.namespaces import tenant_of
 from rivven_keys import wasm_signatures as signatures
 
 IMPORTS_MAX = 4
-"""The most concurrent module imports on a node, each held in memory. A tenant or the root gets only one."""
+"""The most concurrent module imports on a node, each held in memory. A tenant or the root gets only one.
+
+Pool (Metadata): concurrent imports of Wasm modules at a node. Refusal: the request waits. Share: one for the
+root, and one for each tenant. Kept in: features.transforms.modules.
+"""
 
 CATCH_UP_SECONDS = 2.0
 

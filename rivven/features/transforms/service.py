@@ -64,7 +64,11 @@ CREDENTIAL_MS = 600_000
 """The longest time that a transform's token stays valid after its runner's last poll."""
 
 LOGS_MAX = 200
-"""The most transforms whose log lines a node keeps. The one that has been silent longest is evicted."""
+"""The most transforms whose log lines a node keeps. The one that has been silent longest is evicted.
+
+Pool (Admin API and console): transforms whose logs a node keeps. Refusal: the logs that were written to least
+recently are forgotten. Share: none: only administrators add to it.
+"""
 
 LEADER_TRIES, LEADER_PAUSE_S = 20, 0.25
 """How long `--start latest` waits for the leaders of the input, which may have just been created."""

@@ -15,6 +15,8 @@ from rivven.groups.consumer.assignors import Steps
 from rivven.protocol.namespaces import local
 
 TASKS_MAX = 10_000
+"""Limit (Streams groups): tasks of a topology. Refusal: the status `INCORRECTLY_PARTITIONED_TOPICS`."""
+
 NAMES_SHOWN = 5
 
 

@@ -21,6 +21,8 @@ from rivven.identity.credentials import without_namespace
 from rivven.types import Operation, ResourceType
 
 LIMIT_MAX = 1_000
+"""Limit (Admin API): events of one audit search. Refusal: 422."""
+
 PATTERN_LENGTH_MAX = 300
 
 

@@ -36,7 +36,11 @@ from rivven.types import ANONYMOUS, ResourceType
 LISTENER = "admin"
 
 REQUESTS_MAX = 512
-"""The most running requests, including watches. A handler can outlive its connection."""
+"""The most running requests, including watches. A handler can outlive its connection.
+
+Pool (Admin API and console): running requests and watches. Refusal: 429. Share: nine tenths.
+Kept in: http.admin.dispatch.
+"""
 
 CLIENT_ID_LENGTH_MAX = 128
 """Characters of a User-Agent that policies and the audit log see."""

@@ -16,20 +16,32 @@ from rivven.http.admin.problems import MEDIA_TYPE, Problem
 from rivven.http.connection import HEAD_BYTES_MAX
 
 BODY_BYTES_MAX = 1 << 20
-"""The largest body: a hundred times a large policy."""
+"""The largest body: a hundred times a large policy.
+
+Limit (Admin API): body of a request, in bytes. Refusal: 413.
+"""
 
 UPLOAD_BYTES_MAX = (16 << 20) + 2_048
-"""The body of the one route that takes more: a Wasm module with its signatures."""
+"""The body of the one route that takes more: a Wasm module with its signatures.
+
+Limit (Admin API): body of a request that imports a module, in bytes. Refusal: 413.
+"""
 _UPLOAD = re.compile("/v1(?:/tenants/[^/]+(?:/namespaces/[^/]+)?)?/wasm/modules")
 
 DROP_BYTES_MAX, DROP_SECONDS_MAX = 4 << 20, 2.0
 """How much of an oversized body is read and discarded, and for how long."""
 
 BODY_SECONDS_MAX = 20.0
-"""The time in which a whole body must arrive."""
+"""The time in which a whole body must arrive.
+
+Limit (Admin API): time for the body of a request, in seconds. Refusal: 408.
+"""
 
 HEADERS_MAX = 64
-"""The most headers in a request. Browsers send about twenty."""
+"""The most headers in a request. Browsers send about twenty.
+
+Limit (Admin API): headers of a request. Refusal: 431.
+"""
 
 RESPONSE_HEADERS = (
     (b"cache-control", b"no-store"),

@@ -23,6 +23,7 @@ from rivven.keys.operations import KeyService, RewriteProgress, Signing
 from rivven.types import Operation
 
 KEY_NAME_MAX = 2_048
+"""Limit (Keys of encrypted storage): name of a key, in characters. Refusal: 422."""
 
 
 class KekInfo(BaseModel):

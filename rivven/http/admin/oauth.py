@@ -17,7 +17,10 @@ from rivven.identity.bearer import OWN_PREFIX
 FORM = "application/x-www-form-urlencoded"
 
 FORM_BYTES_MAX = 65_536
-"""The size limit of a form, which is read before its sender is authenticated. A token has at most 16 KiB."""
+"""The size limit of a form, which is read before its sender is authenticated. A token has at most 16 KiB.
+
+Limit (Tenants): form body of an OAuth token request, in bytes. Refusal: 413.
+"""
 
 CLIENT_CREDENTIALS = "client_credentials"
 JWT_BEARER = "urn:ietf:params:oauth:grant-type:jwt-bearer"

@@ -15,7 +15,10 @@ from pydantic import BaseModel, ConfigDict, Field
 
 LIMIT_DEFAULT = 100
 LIMIT_MAX = 1_000
-"""The most items on one page: about 100 KB, which the event loop encodes in a millisecond."""
+"""The most items on one page: about 100 KB, which the event loop encodes in a millisecond.
+
+Limit (Admin API): items of one page. Refusal: 422.
+"""
 
 KEY_LENGTH_MAX = 1_024
 

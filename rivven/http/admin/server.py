@@ -31,13 +31,20 @@ if TYPE_CHECKING:
     from rivven.http.connection import HttpConnection
 
 CONNECTIONS_MAX = 512
-"""The most connections of administrators, scrapers and probes. Each TLS connection costs about 60 KB."""
+"""The most connections of administrators, scrapers and probes. Each TLS connection costs about 60 KB.
+
+Pool (Admin API and console): connections of the Admin API. Refusal: 429; the connection is closed.
+Share: nine tenths. Kept in: http.admin.server.
+"""
 
 CONNECTIONS_PER_PEER_MAX = 128
 """Most connections per address.
 
 Beyond it, the oldest that has not logged in is closed, because an attack from an address must not lock its
 administrator out.
+
+Pool (Admin API and console): connections of the Admin API from one address. Refusal: 429; the connection is
+closed. Share: nine tenths. Kept in: http.admin.server.
 """
 
 KEEP_ALIVE_SECONDS = 65

@@ -29,6 +29,9 @@ SOURCES_LEVEL: Final = 7
 """From this level on, every node takes the reports that other nodes pass on."""
 
 REPORT_CHARACTERS_MAX: Final = 1_000
+"""Limit (Source connectors): a text in a source connector's status report, in characters. Refusal: the runner
+truncates it."""
+
 _PASS_ON_S: Final = 1.5
 
 _Text = Annotated[str, Field(max_length=REPORT_CHARACTERS_MAX)]

@@ -30,7 +30,10 @@ from rivven.http.peer import peer_in
 
 API = f"{CONSOLE_ROOT}/api"
 RETURNED_BYTES_MAX = 16_384
-"""The size limit of the body that finishes a single sign-on, which is read before any login."""
+"""The size limit of the body that finishes a single sign-on, which is read before any login.
+
+Limit (Console): an identity provider's response that finishes a single sign-on, in bytes. Refusal: 413.
+"""
 
 PAGE_HEADERS = {
     # Without a policy for trusted types, the browser refuses every way of turning text into markup or code.

@@ -30,7 +30,11 @@ CLIENT_ID = "rivven-console"
 IDLE_SECONDS = 30 * 60
 LIFETIME_SECONDS = 8 * 3600
 LOGINS_MAX = 1_000
+"""Pool (Admin API and console): sessions of the console on a node. Refusal: 503. Share: a fixed limit, listed
+under Other limits. Kept in: http.console.logins."""
+
 LOGINS_PER_PRINCIPAL_MAX = 20
+"""Limit (Console): sessions of a person. Refusal: the oldest session ends."""
 
 
 @dataclass(slots=True)

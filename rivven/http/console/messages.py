@@ -41,6 +41,8 @@ SEARCH_BYTES_MAX = 32 << 20
 """A request pauses after it has fetched and decompressed this much in steps that found nothing."""
 SEARCH_SECONDS_MAX = 10
 SEARCHES_PER_PRINCIPAL_MAX = 4
+"""Limit (Console): concurrent message searches of a person. Refusal: 429."""
+
 FETCH_BYTES = 512 << 10
 SCHEMA_ROUNDS_MAX = 4
 

@@ -29,7 +29,10 @@ TIMEOUT_MS = 8_000
 """The request timeout. It is shorter than that of a call between nodes, so the leader's answer arrives."""
 
 KEY_BYTES_MAX = 64 << 10
-"""The size limit of a message's key, which is hashed on the event loop."""
+"""The size limit of a message's key, which is hashed on the event loop.
+
+Limit (Console): key of a message that is produced, in bytes. Refusal: 422.
+"""
 
 _IN_DOUBT = (
     ErrorCode.REQUEST_TIMED_OUT,

@@ -70,6 +70,9 @@ CALL_SECONDS = 10
 PROCESSES_MAX = 4
 """The size of the console's worker pool. One user may run two jobs, so that a search need not wait for a
 verification of the audit trail.
+
+Pool (Admin API and console): processes that search messages and the audit trail. Refusal: the job waits.
+Share: two processes, round robin. Kept in: http.relay.nodes.
 """
 
 AUDIT_SECONDS = 100

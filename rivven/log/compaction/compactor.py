@@ -45,11 +45,21 @@ FAILURE_PAUSE_MS = 300_000
 """Pause for a partition after a failed pass. Most causes, such as a full disk, last more than seconds."""
 
 JOB_SECONDS_MAX = 3600.0
-"""Time limit of one job. Mapping or rewriting reads a few GiB at most, at tens of MB/s in the worst case."""
+"""Time limit of one job. Mapping or rewriting reads a few GiB at most, at tens of MB/s in the worst case.
+
+Pool (Workers): time of a job in the slow compaction worker, which also checks and re-encrypts segments, in
+seconds. Refusal: the job is logged and tried again later. Share: stored data has no principal; topics take
+turns. Kept in: log.compaction.compactor.
+"""
 
 QUICK_SECONDS_MAX = 3.0
 """Processor time of a pass in the quick lane. The size on disk cannot tell how long a pass takes, because a
-few kilobytes may inflate to millions of records or headers."""
+few kilobytes may inflate to millions of records or headers.
+
+Pool (Workers): processor time of a compaction pass in the worker for quick passes, in seconds. Refusal: the
+topic moves to the worker for slow passes. Share: stored data has no principal; topics take turns.
+Kept in: log.compaction.compactor.
+"""
 
 SEALED_GROUP_BYTES_MAX = 1 << 30
 """Limit for merging into one encrypted segment. Small batches nearly double in size when they are sealed, and

@@ -14,7 +14,11 @@ from typing import Any
 
 NESTING_MAX = 50
 """The most brackets, ``if`` and operators nested around one value. Cedar's parser takes about 10 KB of stack
-per bracket, and its JSON reader accepts 128 levels, two per operator."""
+per bracket, and its JSON reader accepts 128 levels, two per operator.
+
+Limit (Files read while running): nesting depth of a Cedar policy. Refusal: at start: exit code 3; later: the
+last valid content stays in force, the log says why.
+"""
 
 JSON_LEVELS_MAX = 110
 """The depth limit of a policy's JSON form. The rest of Cedar's 128 levels is for joining its clauses."""

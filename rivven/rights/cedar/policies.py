@@ -24,10 +24,18 @@ from rivven.rights.cedar.vocabulary import schema_text
 SUFFIX = ".cedar"
 
 FILES_MAX = 1_000
-"""The most policy files in a directory. Each may be polled four times a second."""
+"""The most policy files in a directory. Each may be polled four times a second.
+
+Limit (Files read while running): files of Cedar policies. Refusal: at start: exit code 3; later: the last
+valid content stays in force, the log says why. Setting: authorization.cedar.policy_dir.
+"""
 
 FILE_BYTES_MAX = 1 << 20
-"""The size limit of a policy file. A policy takes about 200 bytes."""
+"""The size limit of a policy file. A policy takes about 200 bytes.
+
+Limit (Files read while running): file of Cedar policies, in bytes. Refusal: at start: exit code 3; later: the
+last valid content stays in force, the log says why.
+"""
 
 
 def policy_files(directory: Path) -> list[Path]:

@@ -27,7 +27,11 @@ from rivven.rights.cedar.statements import line_of, split_statements
 from rivven.rights.cedar.vocabulary import CONTEXT
 
 POLICIES_MAX = 10_000
-"""The most policies in one directory. Parsing this many takes seconds and tens of megabytes."""
+"""The most policies in one directory. Parsing this many takes seconds and tens of megabytes.
+
+Limit (Files read while running): Cedar policies. Refusal: at start: exit code 3; later: the last valid
+content stays in force, the log says why.
+"""
 
 PROBLEMS_MAX = 20
 """The most problems that are reported at once; more would bury the first."""

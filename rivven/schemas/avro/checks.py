@@ -18,6 +18,7 @@ from rivven.schemas.avro.text import text_of
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema
 
 DEFAULT_STEPS_MAX: Final = 500_000
+"""Limit (Avro): steps to check the defaults of a schema. Refusal: 42201."""
 
 
 def check(model: AvroModel) -> None:

@@ -13,6 +13,8 @@ from rivven.schemas.avro.model import NAMED, AvroType
 from rivven.schemas.schema import InvalidSchema
 
 COMPARISON_STEPS_MAX: Final = 300_000
+"""Limit (Avro): steps of one comparison of Avro schemas. Refusal: 42201."""
+
 MESSAGES_MAX: Final = 50
 _PATH_LENGTH_MAX: Final = 1000
 

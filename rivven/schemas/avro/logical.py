@@ -10,6 +10,8 @@ from uuid import UUID
 from rivven.schemas.avro.model import AvroType
 
 _DIGITS_MAX: Final = 1000
+"""Limit (Avro): digits of a decimal that is shown as a text. Refusal: it is shown in base64."""
+
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _DIGITS: Final = {"millis": 3, "micros": 6, "nanos": 9}
 _TIMES: Final = {

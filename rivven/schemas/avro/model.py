@@ -12,8 +12,14 @@ from rivven.schemas.schema import NESTING_MAX, SCHEMA_BYTES_MAX, InvalidSchema, 
 PRIMITIVES: Final = frozenset(("null", "boolean", "int", "long", "float", "double", "bytes", "string"))
 NAMED: Final = frozenset(("record", "enum", "fixed"))
 FIELDS_MAX: Final = 10_000
+"""Limit (Avro): fields of a record in Avro. Refusal: 42201."""
+
 RESOLVED_BYTES_MAX: Final = 8 * SCHEMA_BYTES_MAX
+"""Limit (Avro): an Avro schema with its references, in characters. Refusal: 42201."""
+
 NAME_LENGTH_MAX: Final = 1000
+"""Limit (Avro): a name or a namespace in Avro, in characters. Refusal: 42201."""
+
 TOO_DEEP: Final = f"the schema has more than {NESTING_MAX} levels of nesting"
 
 _OF_TYPES: Final = frozenset(

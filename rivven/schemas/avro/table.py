@@ -9,7 +9,10 @@ from rivven.schemas.schema import AVRO, InvalidSchema
 from rivven.schemas.shape import Shape, TaggedField
 
 IDENTITIES_MAX: Final = 200_000
+"""Limit (Avro): fields of an Avro schema, times their aliases and tags. Refusal: 42201."""
+
 _IDENTITY_CHARACTERS_MAX: Final = 64 * IDENTITIES_MAX
+"""Limit (Avro): the names of a schema's fields and aliases, in characters. Refusal: 42201."""
 
 _SIZES: Final = {"float": 4, "double": 8}
 

@@ -16,6 +16,8 @@ from rivven.schemas.avro.model import AvroType
 from rivven.schemas.schema import NESTING_MAX, InvalidValue
 
 VALUES_MAX: Final = 1_000_000
+"""Limit (Avro): elements of an Avro value that is decoded for display. Refusal: the value is shown
+undecoded."""
 
 _REALS: Final = {"float": struct.Struct("<f"), "double": struct.Struct("<d")}
 _BITS: Final = {"int": 32, "long": 64}

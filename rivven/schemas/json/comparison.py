@@ -18,6 +18,8 @@ from rivven.schemas.json.validation import pattern_engine
 from rivven.schemas.schema import InvalidSchema
 
 STEPS_MAX: Final = 300_000
+"""Limit (JSON Schema and patterns): steps of one comparison of JSON Schemas. Refusal: 42201."""
+
 _BREACHES_MAX: Final = 20
 _BOUNDS: Final = {
     "string": {"maxLength": "MAX_LENGTH", "minLength": "MIN_LENGTH"},

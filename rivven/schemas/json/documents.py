@@ -16,7 +16,10 @@ from rivven.schemas.schema import NESTING_MAX, InvalidSchema, SchemaSource
 Subschema = dict[str, Any] | bool
 
 APPLIED_MAX: Final = 20_000
-"""How many subschemas may apply to one value through references and combinations."""
+"""How many subschemas may apply to one value through references and combinations.
+
+Limit (JSON Schema and patterns): subschemas that apply to one value. Refusal: 42201.
+"""
 BASE: Final = "https://schema.invalid/root/"
 DRAFTS: Final = {
     4: "http://json-schema.org/draft-04/schema#",

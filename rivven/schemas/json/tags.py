@@ -12,7 +12,13 @@ from rivven.schemas.tag_paths import TagPath
 
 ANY_NAME: Final = "*"
 _POINTERS_MAX: Final = 10_000
+"""Limit (JSON Schema and patterns): exact field paths that tags resolve to in a JSON Schema. Refusal: a tag
+covers its field's name at any depth."""
+
 _MATCHING_STEPS_MAX: Final = 10_000_000
+"""Limit (Data rules): steps to match the `metadata.tags` of a JSON Schema. Refusal: further paths with
+wildcards inside tag the whole value."""
+
 _FOR_CONTENTS: Final = frozenset(
     ("items", "prefixItems", "additionalItems", "unevaluatedItems", "contains")
 ) | {"patternProperties", "additionalProperties", "unevaluatedProperties"}

@@ -15,11 +15,25 @@ from rivven.schemas.json.tags import ANY_NAME, below, pointer
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema, InvalidValue, SchemaSource
 
 PATTERNS_MAX: Final = 1_000
+"""Limit (JSON Schema and patterns): patterns of a JSON Schema. Refusal: 42201."""
+
 BACKTRACKS_MAX: Final = 1_000_000
-"""How often one pattern may backtrack on one text."""
+"""How often one pattern may backtrack on one text.
+
+Limit (JSON Schema and patterns): backtracking steps of a regex on a string. Refusal: the value counts as
+invalid.
+"""
 _PATTERN_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Limit (JSON Schema and patterns): one regex of a JSON Schema, compiled, in bytes. Refusal: 42201."""
+
 _PATTERNS_BYTES_MAX: Final = 128 * 1024 * 1024
+"""Limit (JSON Schema and patterns): all compiled regexes of a schema; each gets an equal part, in bytes.
+Refusal: 42201."""
+
 _EXPLAINED_STEPS_MAX: Final = 20_000
+"""Limit (JSON Schema and patterns): schema alternatives tried to name an invalid field. Refusal: the refusal
+names no field."""
+
 _VALIDATORS: Final = dict(
     zip(
         DRAFTS,

@@ -28,12 +28,24 @@ from rivven.schemas.protobuf.built_in import (
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema
 
 COMPILER_SECONDS_MAX: Final = 5
+"""Limit (Protobuf): processor time of one run of the compiler, in s. Refusal: 42201."""
+
 COMPILER_BYTES_MAX: Final = 1024 * 1024 * 1024
+"""Limit (Protobuf): memory of one run of the compiler, in bytes. Refusal: 42201."""
+
 COMPILED_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The size limit of a schema together with all that it imports."""
+"""The size limit of a schema together with all that it imports.
+
+Limit (Protobuf): a schema with all that it imports, in bytes. Refusal: 42201.
+"""
 FULL_NAME_CHARACTERS_MAX: Final = 1024
-"""The length limit of a full name. Descriptors repeat it per use, so a short text could fill the memory."""
+"""The length limit of a full name. Descriptors repeat it per use, so a short text could fill the memory.
+
+Limit (Protobuf): a fully qualified name, in characters. Refusal: 42201.
+"""
 _DESCRIPTORS_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Limit (Protobuf): output of one run of the compiler, in bytes. Refusal: 42201."""
+
 _WAIT_SECONDS: Final = 60
 
 _PROGRAM: Final = """

@@ -30,16 +30,26 @@ GAPS_LEVEL = 7
 """From this level on, every node understands accepted gaps, checkpoints, and a source's later topic id."""
 
 BRIDGES_MAX = 100
-"""The limit on bridges. Each has connections on every node, and its own metric series."""
+"""The limit on bridges. Each has connections on every node, and its own metric series.
+
+Pool (Metadata): bridges. Refusal: 422. Share: none: only administrators add to it.
+"""
 
 BRIDGE_PATTERNS_MAX = 1_000
-"""The limit on one bridge's topic patterns and group patterns together."""
+"""The limit on one bridge's topic patterns and group patterns together.
+
+Limit (Settings of bridges): topic and group patterns of a bridge. Refusal: 422.
+"""
 
 WHOLE_TOPIC = -1
 """Stands for all partitions in `Mirror.stopped`."""
 
 GAPS_MAX = 16
-"""How many of a partition's newest gaps the metadata keeps. The audit trail has all."""
+"""How many of a partition's newest gaps the metadata keeps. The audit trail has all.
+
+Limit (Settings of bridges): accepted offset gaps of a mirror partition. Refusal: older gaps stay only in the
+audit trail.
+"""
 
 TRUNCATED = "the source was truncated"
 DELETED = "the source has deleted the offsets"

@@ -23,7 +23,11 @@ from rivven.protocol.namespaces import tenant_of
 from rivven.rules.rule import DataRule
 
 INHERITED_BYTES_MAX = 16 << 20
-"""The size limit of the inherited data rules of the root, or of one tenant. Each counts once per topic."""
+"""The size limit of the inherited data rules of the root, or of one tenant. Each counts once per topic.
+
+Pool (Metadata): data rules that mirrors inherit, in the root or in one tenant, in bytes. Refusal: copying of
+the topic pauses; the status says why. Share: none: only administrators add to it.
+"""
 
 
 class Inherited(Struct, frozen=True, omit_defaults=True):

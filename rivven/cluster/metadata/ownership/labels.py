@@ -22,9 +22,14 @@ from rivven.errors import ErrorCode, RivvenError
 MARKS_LEVEL = 5
 
 MARKS_MAX = 50_000
-"""The limit on ownership labels of the root, or of one tenant with its namespaces."""
+"""The limit on ownership labels of the root, or of one tenant with its namespaces.
+
+Pool (Metadata): ownership labels of `rivven apply`, in the root or in one tenant. Refusal: 422. Share: none:
+only administrators add to it.
+"""
 
 MARKS_PER_STEP_MAX = 1_000
+"""Limit (Tenants): ownership labels in one step of `rivven apply`. Refusal: 422."""
 
 MarkState = Literal["claimed", "made", "dropped"]
 """An ownership label's state. A resource is `claimed` before its creation. Only `made` ones are pruned."""

@@ -22,7 +22,11 @@ from rivven.protocol.namespaces import local, realm_of
 from rivven.rules.rule import DataRule, MaskField
 
 SEARCHED_CHARACTERS_MAX = 2 << 20
-"""The most schema text that is searched per subject. A larger one counts as having every field and tag."""
+"""The most schema text that is searched per subject. A larger one counts as having every field and tag.
+
+Limit (Data rules): schema text of a subject that is searched for masked fields, in bytes. Refusal: under a
+mask, no version of a larger subject is deleted permanently.
+"""
 
 _WORD = re.compile(r"\w+")
 _AVRO_NAMES = re.compile(r'"name"\s*:\s*("[\w.]*")|"aliases"\s*:\s*\[([\w.\s",]*)')

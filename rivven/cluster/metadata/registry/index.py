@@ -24,7 +24,11 @@ from rivven.cluster.metadata.registry.records import (
 from rivven.schemas.schema import SchemaSource
 
 RETIRED_IDS_MAX = 10_000
-"""Permanently deleted ids that a registry remembers, so that no import gives them to another schema."""
+"""Permanently deleted ids that a registry remembers, so that no import gives them to another schema.
+
+Limit (Schema registry): deleted schema ids that a namespace protects from reuse by imports. Refusal: the
+oldest is forgotten.
+"""
 
 _ENTRY_BYTES = 512
 """The estimated memory of a registry entry and its index entries, without its texts."""

@@ -41,13 +41,23 @@ SUBJECTS_LEVEL = 4
 """From this level on, every node understands the schema registry."""
 
 REGISTRY_BYTES_MAX = 64 << 20
-"""The size limit of all schemas, versions and settings, of the root and all tenants together."""
+"""The size limit of all schemas, versions and settings, of the root and all tenants together.
+
+Pool (Schema registry): schemas, versions and settings, in bytes. Refusal: 42209. Share: a tenant gets an
+equal share once half is used, and at most its quota `schema_bytes`. Kept in: cluster.metadata.tenants.realms.
+"""
 
 SUBJECT_VERSIONS_MAX = 5_000
-"""The limit on a subject's versions, with soft-deleted ones. Deleting all must fit into one log entry."""
+"""The limit on a subject's versions, with soft-deleted ones. Deleting all must fit into one log entry.
+
+Limit (Schema registry): versions of a subject. Refusal: 42202.
+"""
 
 NUMBER_MAX = 2**31 - 1
-"""The highest schema id and version number. The wire format has four bytes for the id."""
+"""The highest schema id and version number. The wire format has four bytes for the id.
+
+Limit (Schema registry): a schema id or a version number. Refusal: 42207 or 42202.
+"""
 
 REVISION_MOVED = 40901
 """The error code for a subject that changed after its compatibility check. The sender then retries."""

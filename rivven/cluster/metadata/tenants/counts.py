@@ -50,7 +50,10 @@ from rivven.cluster.metadata.wasm import (
 )
 
 SHARINGS_MAX = 10_000
-"""The limit on the exports and imports of all namespaces of a tenant together."""
+"""The limit on the exports and imports of all namespaces of a tenant together.
+
+Limit (Tenants): exports and imports of a tenant. Refusal: `POLICY_VIOLATION` (44); 422.
+"""
 
 SCHEMA_BYTES = "schema_bytes"
 CODE_BYTES, _WASM_ENTRIES = "bytes of modules", "vendors, modules and revocations of modules"

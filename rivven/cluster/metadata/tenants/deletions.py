@@ -33,7 +33,10 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.namespaces import local, realm_of
 
 TOPICS_LISTED_MAX = 5_000
-"""The most topics that a tenant's erasure certificate lists, about 2 MB. Further ones are only counted."""
+"""The most topics that a tenant's erasure certificate lists, about 2 MB. Further ones are only counted.
+
+Limit (Admin API): topics listed in a tenant's erasure certificate. Refusal: further topics are only counted.
+"""
 
 DELETIONS_AT_ONCE = 200
 

@@ -15,10 +15,16 @@ from rivven.config.name_prefixes import prefixes_problem
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 
 TENANT_ISSUERS_MAX = 16
-"""The limit on a tenant's identity providers. Each needs a key-fetching task on every node that uses it."""
+"""The limit on a tenant's identity providers. Each needs a key-fetching task on every node that uses it.
+
+Limit (Tenants): identity providers of a tenant. Refusal: 422.
+"""
 
 ISSUER_BYTES_MAX = 32_768
-"""The size limit of one provider's settings as JSON, including its CA certificates and group roles."""
+"""The size limit of one provider's settings as JSON, including its CA certificates and group roles.
+
+Limit (Tenants): settings of a tenant's identity provider, in bytes. Refusal: 422.
+"""
 
 
 class IdpIssuer(Struct, frozen=True, omit_defaults=True):

@@ -65,16 +65,31 @@ NESTED: tuple[type[Family], ...] = (
 FAMILY_OF_NESTED = {command: family for family in NESTED for command in family.commands}
 
 TENANTS_MAX = 1_000
+"""Pool (Metadata): tenants. Refusal: `POLICY_VIOLATION` (44); 422. Share: none: only administrators add to
+it."""
+
 NAMESPACES_MAX = 10_000
-"""The limit on the namespaces of all tenants together."""
+"""The limit on the namespaces of all tenants together.
+
+Pool (Metadata): namespaces of all tenants. Refusal: `POLICY_VIOLATION` (44); 422. Share: nine tenths.
+Kept in: cluster.metadata.tenants.realms.
+"""
 
 NAME_CHARACTERS_MAX = 30
-"""The longest tenant or namespace name: `prod--acme` must fit into a DNS label of 63 characters."""
+"""The longest tenant or namespace name: `prod--acme` must fit into a DNS label of 63 characters.
+
+Limit (Tenants): name of a tenant or a namespace, in characters. Refusal: 422.
+"""
 
 NETWORKS_MAX = 100
-"""The limit on a tenant's allowed networks. Every login is compared with each of them."""
+"""The limit on a tenant's allowed networks. Every login is compared with each of them.
+
+Limit (Tenants): allowed networks of a tenant. Refusal: 422.
+"""
 
 KEY_CHARACTERS_MAX = 256
+"""Limit (Tenants): name of a tenant's key, in characters. Refusal: 422."""
+
 DEFAULT_NAMESPACE = "default"
 
 QUOTAS: Mapping[str, Literal["count", "sum", "rate"]] = {

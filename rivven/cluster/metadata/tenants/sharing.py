@@ -19,13 +19,22 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOr
 from rivven.protocol.namespaces import Translation, local, realm_of
 
 EXPORTS_MAX = 1_000
-"""The limit on one namespace's exports. A topic counts once for each namespace that gets it."""
+"""The limit on one namespace's exports. A topic counts once for each namespace that gets it.
+
+Limit (Topics and records): topic exports of a namespace. Refusal: `POLICY_VIOLATION` (44); 422.
+"""
 
 UNMASK_MAX = 64
-"""The limit on the masks that one export lifts."""
+"""The limit on the masks that one export lifts.
+
+Limit (Topics and records): masks that a topic export lifts. Refusal: 422.
+"""
 
 IMPORTS_MAX = 1_000
-"""The limit on one namespace's imports."""
+"""The limit on one namespace's imports.
+
+Limit (Topics and records): topic imports of a namespace. Refusal: `POLICY_VIOLATION` (44); 422.
+"""
 
 
 class TopicExport(Struct, frozen=True, omit_defaults=True):

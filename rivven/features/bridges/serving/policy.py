@@ -30,7 +30,11 @@ REFUSAL_KEY: Final = "rivven.bridge.refusal"
 STAMP_LENGTH: Final = 8
 
 TERMS_BYTES_MAX: Final = 6 << 20
-"""The size limit of one topic's policy. Once a response is this large, further topics get `ASK_AGAIN`."""
+"""The size limit of one topic's policy. Once a response is this large, further topics get `ASK_AGAIN`.
+
+Limit (Settings of bridges): rules and schemas of a bridged topic, in bytes. Refusal: copying of the topic
+pauses; the status says why.
+"""
 ASK_AGAIN: Final = ErrorCode.THROTTLING_QUOTA_EXCEEDED
 
 

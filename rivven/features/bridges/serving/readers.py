@@ -42,7 +42,11 @@ PIECE_CHARACTERS: Final = 30_000
 """The chunk size of a policy's JSON. A string in Kafka's protocol holds at most 32 KiB."""
 
 READINGS_MAX: Final = 10_000
-"""Above this many (reader, topic) pairs, the audit events are flushed before the minute is over."""
+"""Above this many (reader, topic) pairs, the audit events are flushed before the minute is over.
+
+Limit (Settings of bridges): (bridge, topic) pairs that a source collects for one minute's audit events.
+Refusal: the events are written early.
+"""
 
 _CATCH_UP_SECONDS: Final = 5.0
 

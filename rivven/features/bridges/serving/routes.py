@@ -25,7 +25,11 @@ if TYPE_CHECKING:
 
 CONSENT_TTL_MS = 365 * 86_400_000
 CONSENT_PATTERNS_MAX = 21
-"""The most topic, group and unmask patterns, each, in a consent. Every pattern is an entry of its scope."""
+"""The most topic, group and unmask patterns, each, in a consent. Every pattern is an entry of its scope.
+
+Limit (Settings of bridges): topics, groups or masks in a consent (the source's permission to copy).
+Refusal: 422.
+"""
 
 
 class ConsentRequest(Input):

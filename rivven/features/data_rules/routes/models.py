@@ -13,6 +13,7 @@ from rivven.core.actions import NAME_LENGTH_MAX
 from rivven.http.admin.routes import Input
 
 TRIAL_RECORDS_MAX = 100
+"""Limit (Data rules): records in a dry run of data rules. Refusal: 422."""
 
 
 class RuleDocument(Input):

@@ -15,10 +15,16 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
 
 SEARCH_LINES_MAX = 20_000
-"""The most audit lines that one search scans. The returned cursor continues with older lines."""
+"""The most audit lines that one search scans. The returned cursor continues with older lines.
+
+Limit (Admin API): lines of a tenant's audit trail in one search. Refusal: older lines are left out.
+"""
 
 VERIFY_LINES_MAX = 100_000
-"""The most lines, newest first, that a node verifies for a tenant. `rivven audit verify` checks all."""
+"""The most lines, newest first, that a node verifies for a tenant. `rivven audit verify` checks all.
+
+Limit (Admin API): lines of a tenant's audit trail in one verification. Refusal: older lines are left out.
+"""
 
 
 class TenantTrailReader:

@@ -39,8 +39,14 @@ TOPIC_CONFIGS = {
 """An audit topic does not count against the tenant's quotas, so it has its own retention limits."""
 
 TENANT_EVENTS_MAX = 5_000
+"""Limit (Admin API): events queued for one tenant's audit trail. Refusal: further events are only counted."""
+
 ALL_EVENTS_MAX = 50_000
-"""The most audit events queued on a node for all tenants; `TENANT_EVENTS_MAX` is the limit for one."""
+"""The most audit events queued on a node for all tenants; `TENANT_EVENTS_MAX` is the limit for one.
+
+Pool (Connections and requests): events that wait for the audit trails of tenants. Refusal: the event is only
+counted. Share: nine tenths. Kept in: features.tenants.audit.writer.
+"""
 
 OPERATOR_EVENTS_MAX = 100
 """Extra queue room for operator events in each trail, so that no flood of events can hide them."""

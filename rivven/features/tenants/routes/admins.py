@@ -28,6 +28,8 @@ from rivven.identity.users import USER_NAME_LENGTH_MAX, check_user_name
 
 INVITATION_MS = 24 * 3_600_000
 ADMINS_MAX = 100
+"""Limit (Tenants): first administrators of a tenant. Refusal: 422."""
+
 DEFAULT_ADMIN = "admin"
 
 

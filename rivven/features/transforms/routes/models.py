@@ -9,8 +9,15 @@ from pydantic import BaseModel, Field
 from rivven.http.admin.routes import Input
 
 OUTPUTS_MAX = 8
+"""Limit (Deployments of transforms): outputs of a transform. Refusal: 422."""
+
 LOG_LINES_MAX = 200
+"""Limit (Deployments of transforms): lines in the logs of one transform. Refusal: the oldest line is
+dropped."""
+
 LOG_CHARACTERS_MAX = 1_000
+"""Limit (Deployments of transforms): one log line of a transform, in characters. Refusal: the runner
+truncates it."""
 
 TopicName = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{1,249}$")]
 
