@@ -55,6 +55,34 @@ DOWNLOAD_SECONDS_MAX = 480
 _LONGEST = ("tests/features/tenants/test_isolation.py",)
 """These files start first. In their alphabetical place, one worker would still run them after all others."""
 
+# pytest shows the values of a failed `assert` only in test modules, and in these helper modules. The others
+# stay as they are, because tests match the messages of their checks.
+_EXPLAINED = {
+    "cli": "operating typing_user",
+    "client": "other_project",
+    "cluster": "processes",
+    "conformance": "bearer delegation deleting fetch_promises settings",
+    "features.bridges": "consents following",
+    "features.data_rules": "masks",
+    "golden.storage": "by_the_page",
+    "interop": "with_confluent",
+    "unit.api": "masking",
+    "unit.cli": "command_tree",
+    "unit.cluster.metadata": "deciding",
+    "unit.identity": "token_store",
+    "unit.log": "wrong_times",
+    "unit.log.compaction": "cleaned",
+    "unit.log.offline": "repairing",
+    "unit.machine": "register",
+    "unit.peers": "dialing",
+    "unit.rules": "avro_values",
+    "unit.server": "prepared",
+    "unit.tls": "material",
+}
+pytest.register_assert_rewrite(
+    *(f"tests.{folder}.{name}" for folder, names in _EXPLAINED.items() for name in names.split())
+)
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", metavar="K/N", help="run every Nth of the selected tests, from the Kth on")

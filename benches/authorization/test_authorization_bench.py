@@ -11,47 +11,18 @@ from typing import Any
 
 import pytest
 
-from rivven.cluster.metadata.roles import DynamicRole, Roles
-from rivven.core.actions import Permit
+from benches.authorization.grants import TOPIC, WRITE, roles, rules
 from rivven.rights.access import Access
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
-from rivven.rights.roles import RoleDirectory
-from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from rivven.types import Principal
 
 SIZES = (10, 10_000)
 KNOWN_SECONDS_MAX = 2e-6
 
-TOPIC, WRITE = ResourceType.TOPIC, Operation.WRITE
 SUBJECT = Subject(Principal("User", "u1"), "10.0.0.1", groups=("staff",))
-
-
-def rules(size: int) -> tuple[AclBinding, ...]:
-    """`size` rules of a hundred users, half of them prefixes."""
-    return tuple(
-        AclBinding(
-            TOPIC,
-            f"t{number}-",
-            PatternType.PREFIXED if number % 2 else PatternType.LITERAL,
-            f"User:u{number % 100}",
-            "*",
-            WRITE,
-            Permission.ALLOW,
-        )
-        for number in range(size)
-    )
-
-
-def roles(size: int) -> RoleDirectory:
-    """`size` roles, one of which is ours."""
-    made = Roles()
-    for number in range(size):
-        made.roles[f"r{number}"] = DynamicRole(f"r{number}", (Permit(f"topic:t{number}-*", ("produce",)),))
-    made._members = {"r1": {"User:u1": None}}
-    made.version = 1
-    return RoleDirectory(lambda: made)
 
 
 def chain(size: int, engines: tuple[str, ...]) -> AuthorizerChain:

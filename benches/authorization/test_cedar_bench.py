@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from benches.authorization.test_authorization_bench import roles
-from benches.authorization.test_authorization_bench import rules as acls
+from benches.authorization.grants import roles
+from benches.authorization.grants import rules as acls
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.rights.acl import AclAuthorizer

@@ -7,7 +7,7 @@ import tomllib
 
 from rivven_keys.extras import PACKAGES
 from tests.architecture.source import ROOT
-from tests.architecture.test_repository import text_of, tracked
+from tests.architecture.tracked import text_of, tracked
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 EXTRAS = {

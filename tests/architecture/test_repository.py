@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.architecture.tracked import text_of, tracked
 
 # Written so that this file does not find itself.
 MACHINE_PATHS = re.compile(r"(?<![\w./-])/(?:work|root|home/\w+|Users/\w+)/(?!\.\.\.)\w")
@@ -24,18 +25,6 @@ GENERATED = re.compile(
     r"(^|/)(__pycache__|node_modules|\.venv|dist|build|target|data|data-keys)/|\.pyc$|\.log$"
 )
 FILE_BYTES_MAX = 1 << 20  # a source repository; measured data and jars belong elsewhere
-
-
-def tracked() -> list[str]:
-    """Paths git knows, without those deleted in the working tree."""
-    done = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        pytest.skip("not a git checkout: nothing to compare with")
-    return [name for name in done.stdout.split("\0") if name and (ROOT / name).is_file()]
-
-
-def text_of(name: str) -> str:
-    return (ROOT / name).read_bytes().decode("utf-8", errors="replace")
 
 
 def test_no_machine_paths_hosts_or_keys() -> None:

@@ -9,16 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.architecture.wording import SENTENCE_WORDS_MAX, avoided, long_sentences
 
-INSTEAD = {
-    r"synced\s+sets?": "in-sync replicas, or ISR",
-    r"synced\s+(cop(y|ies)|replicas?|followers?)": "in-sync replica; synced means fsync",
-    r"(three|two|\d+|live|its|own|more)\s+copies\s+of\s+(a|each|the)\s+(partition|topic)": "replicas",
-    r"(three|number\s+of|fewer)\s+copies": "replicas",
-    r"metadata\s+leader|leads\s+the\s+metadata": "controller",
-    r"access\s+rules?": "ACL",
-}
-AVOIDED = re.compile("|".join(rf"(\b(?:{words})\b)" for words in INSTEAD), re.IGNORECASE)
 SHOWN_WHOLE = ("README.md", "docs/**/*.md", "k8s/monitoring/*", "rivven/http/console/static/**/*.js")
 GUIDES = (
     "docs/secure/*.md",
@@ -27,21 +19,11 @@ GUIDES = (
     "docs/operate/*.md",
     "docs/reference/*.md",
 )
-SENTENCE_WORDS_MAX = 35
 
 
 def files(*patterns: str) -> list[Path]:
     assert all(any(ROOT.glob(pattern)) for pattern in patterns), f"one of {patterns} matches no file"
     return sorted(path for pattern in patterns for path in ROOT.glob(pattern))
-
-
-def avoided(text: str) -> list[str]:
-    return [
-        f"{found!r}: write {instead}"
-        for found in (match[0] for match in AVOIDED.finditer(text))
-        for words, instead in INSTEAD.items()
-        if re.fullmatch(words, found, re.IGNORECASE)
-    ]
 
 
 def messages(source: str) -> str:
@@ -56,14 +38,6 @@ def messages(source: str) -> str:
 
 def is_command(function: ast.FunctionDef) -> bool:
     return any(re.search(r"\.(command|group)\(", ast.unparse(each)) for each in function.decorator_list)
-
-
-def long_sentences(page: str) -> list[str]:
-    """A piece of code counts as one word. A cell of a table and an item of a list each end a sentence."""
-    prose = re.sub(r"^ *```.*?^ *```$|(?<=\n\n)(    [^\n]*\n)+", "", page, flags=re.MULTILINE | re.DOTALL)
-    prose = re.sub(r"\]\([^)]*\)", "", re.sub(r"`[^`]+`", "code", prose))
-    sentences = re.split(r"[.?!][*)\"']*\s|\||\n\n|\n *(?:-|\d+\.) ", prose)
-    return [" ".join(text.split()) for text in sentences if len(text.split()) > SENTENCE_WORDS_MAX]
 
 
 def test_pages_and_the_console_use_kafkas_words() -> None:

@@ -14,7 +14,7 @@ import yaml
 from rivven_client.failures import ClientFailed
 from rivven_client.security import Rule
 from tests.conformance.client import Client, fresh
-from tests.conformance.test_deletion_protection import protect
+from tests.conformance.deleting import protect
 from tests.shipped import trail
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster

@@ -5,12 +5,9 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import uuid
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import pytest
 from confluent_kafka.admin import (
@@ -24,6 +21,7 @@ from confluent_kafka.admin import (
 
 from rivven.types import Operation
 from rivven.types import ResourceType as ResourceKind
+from tests.cli.typing_user import COMMAND_SECONDS_MAX, Cli
 from tests.conformance.client import Client
 from tests.interop.logs import assert_logs
 from tests.shipped.broker import RIVVEN, ShippedBroker
@@ -32,40 +30,7 @@ from tests.shipped.connection import Connection
 
 pytestmark = pytest.mark.slow
 
-COMMAND_SECONDS_MAX = 60
 LONG = "two " * 100  # librdkafka leaves batches alone that compression would not make smaller
-
-
-@dataclass(frozen=True, slots=True)
-class Cli:
-    """The command with the client file of one user."""
-
-    properties: Path
-    home: Path
-
-    def __call__(self, *arguments: str, text: str | None = None) -> subprocess.CompletedProcess[str]:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")}
-        command = [RIVVEN, "--command-config", self.properties, *arguments]
-        return execute(command, input=text, timeout=COMMAND_SECONDS_MAX, cwd=self.home, env=environment)
-
-    def ok(self, *arguments: str, text: str | None = None) -> str:
-        done = self(*arguments, text=text)
-        assert done.returncode == 0, f"{arguments}: {done.returncode} {done.stdout} {done.stderr}"
-        return done.stdout
-
-    def json(self, *arguments: str, text: str | None = None) -> Any:
-        return json.loads(self.ok(*arguments, "-o", "json", text=text))
-
-    def records(self, *arguments: str) -> list[dict[str, Any]]:
-        return [json.loads(line) for line in self.ok("consume", *arguments, "-o", "json").splitlines()]
-
-    def refused(self, code: int, *arguments: str) -> str:
-        done = self(*arguments)
-        assert done.returncode == code, f"{arguments}: {done.returncode} {done.stdout} {done.stderr}"
-        lines = done.stderr.splitlines()
-        assert len(lines) <= 2
-        assert lines[0].startswith("rivven: ")
-        return done.stderr
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from confluent_kafka.admin import AdminClient
 
 from tests.conformance.client import Client
 from tests.conformance.transactional import Transactional
-from tests.dev.test_manual import DOCS, documented_commands
+from tests.dev.cli_reference import DOCS, documented_commands
 from tests.features.transforms import guests
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority

@@ -19,6 +19,7 @@ import pytest
 from rivven.testing import Broker, BrokerFailed, server
 from rivven.testing.plugin import MARK
 from tests.architecture.source import ROOT
+from tests.client.other_project import run_tests
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -179,28 +180,6 @@ def test_a_project_installs_it_into_an_empty_environment(tmp_path: Path, source:
     examples = examples.replace("from tests.architecture.source import ROOT", "ROOT = Path(__file__).parent")
     files = {"test_shop.py": PROJECT, "test_loops.py": ASYNCHRONOUS, "test_examples.py": examples}
     run_tests(project, files, "0", python)
-
-
-def run_tests(tmp_path: Path, files: dict[str, str], workers: str, python: str = sys.executable) -> None:
-    """These tests as a project's own, and nothing of the brokers is left."""
-    for name, text in files.items():
-        (tmp_path / name).write_text(text)
-    (tmp_path / "tmp").mkdir()
-    unused = [
-        f"-pno:{plugin}" for plugin in ("cacheprovider", "schemathesis", "hypothesispytest", "benchmark")
-    ]
-    done = subprocess.run(
-        [python, "-m", "pytest", "-q", "-n", workers, *unused, "."],
-        cwd=tmp_path,
-        env={"PATH": "/usr/bin:/bin", "TMPDIR": str(tmp_path / "tmp")},
-        capture_output=True,
-        text=True,
-        timeout=200,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert " passed" in done.stdout
-    assert not list((tmp_path / "tmp").glob("rivven-*"))
 
 
 def test_a_broker_ends_with_who_started_it_however_that_was(tmp_path: Path) -> None:

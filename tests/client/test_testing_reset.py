@@ -19,7 +19,7 @@ from rivven.testing import Broker, resetting
 from rivven.types import Operation, ResourceType
 from rivven_client.consuming import RecordReader, Start
 from rivven_client.sync import Admin
-from tests.client.test_testing import run_tests
+from tests.client.other_project import run_tests
 from tests.conformance import sharing, streaming
 from tests.conformance.client import Client
 from tests.conformance.transactional import worst

@@ -51,3 +51,13 @@ def write(cluster, topic, *values):
     with cluster.client(cluster.leader(topic)) as client:
         cluster.until(lambda: client.list_offset(topic, -1).error_code == 0, f"the leader of {topic}")
         return client.produced(topic, *values)
+
+
+def move(cluster, name, replicas):
+    asked = m.AlterPartitionReassignmentsRequest
+    topic = asked.ReassignableTopic(name=name, partitions=[asked.ReassignablePartition(replicas=replicas)])
+    with cluster.client() as client:
+        cluster.until(lambda: reassigned(client, topic), f"the move of {name}")
+    cluster.until(
+        lambda: all(cluster.partitions(name, key)[0].replica_nodes == replicas for key in cluster.running)
+    )

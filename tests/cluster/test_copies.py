@@ -6,6 +6,7 @@ import pytest
 
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from tests.cluster.copies import values_at, wait_for
 from tests.interop.logs import assert_logs
 from tests.shipped.cluster import ShippedCluster
 
@@ -26,15 +27,6 @@ def produce(cluster, topic, *values, **arguments):
     with cluster.client(node) as client:
         cluster.until(lambda: client.list_offset(topic, -1).error_code == 0, "a leader that serves")
         return client.produced(topic, *values, **arguments)
-
-
-def values_at(cluster, node, topic, offset=0):
-    with cluster.client(node) as client:
-        return None if client.fetch(topic, offset).error_code else client.values(topic, offset)
-
-
-def wait_for(cluster, topic, values, offset=0):
-    cluster.until(lambda: all(values_at(cluster, node, topic, offset) == values for node in cluster.running))
 
 
 def test_a_damaged_copy_is_made_anew(cluster):

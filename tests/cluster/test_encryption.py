@@ -8,8 +8,7 @@ import pytest
 
 from rivven.core.failures import ExitCode
 from rivven.errors import ErrorCode
-from rivven.protocol import messages as m
-from tests.cluster.served import reassigned, write
+from tests.cluster.served import move, write
 from tests.conformance.keys_commands import MARKER, KeysCommand, found_in
 from tests.shipped.broker import BrokerDidNotStart
 from tests.shipped.cluster import ShippedCluster
@@ -34,16 +33,6 @@ def written(cluster, name, replicas, **configs):
 def assert_readable(cluster, name):
     with cluster.client(cluster.leader(name)) as client:
         cluster.until(lambda: not client.fetch(name, 0).error_code and client.values(name) == [MARKER])
-
-
-def move(cluster, name, replicas):
-    asked = m.AlterPartitionReassignmentsRequest
-    topic = asked.ReassignableTopic(name=name, partitions=[asked.ReassignablePartition(replicas=replicas)])
-    with cluster.client() as client:
-        cluster.until(lambda: reassigned(client, topic), f"the move of {name}")
-    cluster.until(
-        lambda: all(cluster.partitions(name, key)[0].replica_nodes == replicas for key in cluster.running)
-    )
 
 
 def keks(keys, state="enabled"):

@@ -10,7 +10,7 @@ from rivven.peers.secret import new_secret
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import fresh
 from tests.conformance.keys_commands import KeysCommand
-from tests.conformance.test_users import challenge, scram_hash
+from tests.conformance.scram import challenge, scram_hash
 from tests.conformance.web import web_of
 from tests.shipped import trail
 from tests.shipped.cluster import ShippedCluster

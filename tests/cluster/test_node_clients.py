@@ -6,7 +6,7 @@ from tests.cluster.served import coordinator
 from tests.conformance.client import fresh
 from tests.conformance.transactional import committed_values
 from tests.interop.groups import SIZES, assert_history
-from tests.interop.test_node import PLATFORMATIC_NODE
+from tests.interop.programs import PLATFORMATIC_NODE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 

@@ -15,7 +15,8 @@ from confluent_kafka import Producer
 from rivven.config.values import parse_address
 from rivven.core.failures import ExitCode
 from rivven.peers.certificates import node_name
-from rivven.peers.secret import Secret, new_secret
+from rivven.peers.secret import Secret
+from tests.cluster.joining import secret_file
 from tests.cluster.served import write
 from tests.conformance.client import Client
 from tests.conformance.wire import Closed
@@ -28,11 +29,6 @@ from tests.shipped.command import RIVVEN, execute
 from tests.unit.peers.nodes import Authority, Cable
 
 pytestmark = pytest.mark.cluster
-
-
-def secret_file(path):
-    path.write_text(new_secret())
-    return f"file:{path}"
 
 
 def id_of(reference):

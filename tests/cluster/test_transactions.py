@@ -7,14 +7,14 @@ from confluent_kafka import Producer
 
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
-from tests.cli.test_dry_run import Cli
+from tests.cli.operating import Cli
 from tests.cluster.served import coordinator
 from tests.conformance import sharing
 from tests.conformance.client import fresh
 from tests.conformance.member import Member, configure
 from tests.conformance.streaming import Thread, part
 from tests.conformance.transactional import Transactional, committed_values, settled, stable_offset, worst
-from tests.interop.test_pushed_metrics import listed, subscribe
+from tests.interop.subscriptions import listed, subscribe
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN
 from tests.shipped.waiting import until

@@ -16,8 +16,8 @@ from rivven.core.failures import ExitCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven_client.deleted_topics import restore_topic
+from tests.cluster.copies import wait_for
 from tests.cluster.served import write
-from tests.cluster.test_copies import wait_for
 from tests.cluster.workload import Workload, roles, three_racks
 from tests.conformance.member import Member
 from tests.conformance.sharing import ACCEPT, REJECT, TAKES_LETTERS, Sharer, configure, send_dead_letters

@@ -4,6 +4,7 @@ from rivven.protocol import messages as m
 from tests.conformance.client import fresh
 from tests.conformance.transactional import settled, worst
 from tests.shipped.waiting import until
+from tests.simulation.groups.consumer_world import subscription
 
 Beat = m.ConsumerGroupHeartbeatRequest
 
@@ -82,3 +83,22 @@ def configure(client, group, **times):
     ]
     resource = kind.AlterConfigsResource(resource_type=32, resource_name=group, configs=configs)
     return worst(settled(client, 1, kind(resources=[resource])))
+
+
+def first_member(client, **fields):
+    """The only member of a group that is named like its topic, with all four partitions."""
+    name = client.create_topic(partitions=4)
+    member = Member(client, name, name, **fields)
+    assert member.join() == 0
+    member.wait_for(4)
+    return name, member
+
+
+def classic_join(client, group, *topics, protocol_type="consumer"):
+    protocol = m.JoinGroupRequest.JoinGroupRequestProtocol(name="range", metadata=subscription(topics))
+    times = {"session_timeout_ms": 600_000, "rebalance_timeout_ms": 600_000}
+    return settled(
+        client,
+        3,
+        m.JoinGroupRequest(group_id=group, protocol_type=protocol_type, protocols=[protocol], **times),
+    )

@@ -155,3 +155,11 @@ def prepared(client, names, key):
     if key is ApiKey.SHARE_ACKNOWLEDGE:
         ask(client, SHARE_CALLS[ApiKey.SHARE_FETCH].request(2, names))
     return names
+
+
+def queue(client, *values, name=None, **settings):
+    name = name or client.create_topic()
+    assert configure(client, name, **{"auto_offset_reset": "earliest"} | settings) == 0
+    if values:
+        client.produced(name, *values)
+    return name, Sharer(client, name), Sharer(client, name)

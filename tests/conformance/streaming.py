@@ -79,3 +79,16 @@ def converge(*threads):
             not any(each.acknowledge() for each in threads) and threads[0].described().group_state == "Stable"
         )
     )
+
+
+def stateful(client, name, **fields):
+    return Thread(client, name, part(name, logs=[internal(f"{name}-log")]), **fields)
+
+
+def first_thread(client, **fields):
+    """The only member of a group that is named like its topic, with both tasks."""
+    name = client.create_topic(partitions=2)
+    thread = stateful(client, name, **fields)
+    assert thread.join() == 0
+    thread.wait_for(2)
+    return name, thread

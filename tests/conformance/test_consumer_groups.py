@@ -9,36 +9,16 @@ from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
 from tests.conformance.in_a_namespace import NO_GROUP_ID
-from tests.conformance.member import Member, configure, described, listed
+from tests.conformance.member import Member, classic_join, configure, described, first_member, listed
 from tests.conformance.transactional import Transactional, settled, stable_offset, worst
 from tests.shipped.trail import events
 from tests.shipped.waiting import until
-from tests.simulation.groups.consumer_world import subscription
 
 SETTINGS = {
     "group.consumer.max.size": 3,
     "group.consumer.min.session.timeout.ms": 100,
     "group.consumer.min.heartbeat.interval.ms": 10,
 }
-
-
-def first_member(client, **fields):
-    """The only member of a group that is named like its topic, with all four partitions."""
-    name = client.create_topic(partitions=4)
-    member = Member(client, name, name, **fields)
-    assert member.join() == 0
-    member.wait_for(4)
-    return name, member
-
-
-def classic_join(client, group, *topics, protocol_type="consumer"):
-    protocol = m.JoinGroupRequest.JoinGroupRequestProtocol(name="range", metadata=subscription(topics))
-    times = {"session_timeout_ms": 600_000, "rebalance_timeout_ms": 600_000}
-    return settled(
-        client,
-        3,
-        m.JoinGroupRequest(group_id=group, protocol_type=protocol_type, protocols=[protocol], **times),
-    )
 
 
 def test_a_partition_moves_only_after_it_is_revoked(either):

@@ -9,8 +9,7 @@ from confluent_kafka.admin import AdminClient
 from rivven.telemetry.lag_metrics import LAG_SERIES_MAX
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
-from tests.conformance.sharing import ACCEPT, RELEASE
-from tests.conformance.test_share_groups import queue
+from tests.conformance.sharing import ACCEPT, RELEASE, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import api_of, make_tenant
 

@@ -11,8 +11,9 @@ from rivven.protocol.api import ApiKey
 from rivven.types import Operation, PatternType, Permission, ResourceType
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client, batch, fresh
+from tests.conformance.deleting import ENCRYPTED, GRACE, deleted, files_of
 from tests.conformance.transactional import Transactional, committed_values
-from tests.features.tiered_storage.backups import FEW_PARTITIONS, go_on
+from tests.features.tiered_storage.backups import go_on
 from tests.features.tiered_storage.tiered import produce
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
@@ -22,8 +23,6 @@ from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
-GRACE = FEW_PARTITIONS | {"delete.topic.grace.ms": 3_600_000}
-ENCRYPTED = {"storage": {"encryption": {"enabled": True}}}
 TOPIC = ResourceType.TOPIC
 
 
@@ -45,14 +44,6 @@ def admin(broker):
         yield made
 
 
-def deleted(client, *values, name=None):
-    name = client.create_topic(name)
-    client.produced(name, *values)
-    topic_id = client.topic_id(name)
-    assert client.delete_topic(name) == 0
-    return name, topic_id
-
-
 def forget_acls(client, name):
     any_rule = m.DeleteAclsRequest.DeleteAclsFilter(
         resource_type_filter=TOPIC,
@@ -70,10 +61,6 @@ def gains(admin, name, new=None):
     found = admin.api.dry_run().post(f"/v1/deleted-topics/{name}/restore", {"name": new})
     assert bool(found["refusal"]) == bool(found["gains"])
     return {each["principal"]: each["gain"] for each in found["gains"]}
-
-
-def files_of(broker, topic_id):
-    return list((broker.data / "partitions").glob(f"{topic_id}-*"))
 
 
 def test_a_topic_returns_with_its_records_settings_and_offsets(broker, client, admin):

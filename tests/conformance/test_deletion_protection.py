@@ -7,17 +7,9 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance import streaming
 from tests.conformance.client import fresh
+from tests.conformance.deleting import protect
 from tests.conformance.member import Member
 from tests.conformance.sharing import Sharer
-
-
-def protect(client, name, value):
-    kind = m.IncrementalAlterConfigsRequest
-    configs = [kind.AlterableConfig(name="deletion.protection", value=value)]
-    resource = kind.AlterConfigsResource(resource_type=2, resource_name=name, configs=configs)
-    return (
-        client.call(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, kind(resources=[resource])).responses[0].error_code
-    )
 
 
 @pytest.mark.slow

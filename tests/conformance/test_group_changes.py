@@ -5,10 +5,9 @@ import pytest
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
-from tests.conformance.member import Member, listed
+from tests.conformance.member import Member, first_member, listed
 from tests.conformance.sharing import Sharer, ask, configure, reset
-from tests.conformance.test_consumer_groups import first_member
-from tests.conformance.test_streams_groups import first_thread, stateful
+from tests.conformance.streaming import first_thread, stateful
 from tests.conformance.transactional import worst
 from tests.shipped.waiting import until
 

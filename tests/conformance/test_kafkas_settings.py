@@ -8,21 +8,13 @@ from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client
+from tests.conformance.settings import BROKER, TOPIC, described
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
 
 SHARES_BROKER = True
 
 SET, DELETE = 0, 1
-TOPIC, BROKER = 2, 4
-
-
-def described(client: Client, kind: int, name: str, *keys: str) -> dict[str, str | None]:
-    resource = m.DescribeConfigsRequest.DescribeConfigsResource(
-        resource_type=kind, resource_name=name, configuration_keys=list(keys) or None
-    )
-    answer = client.call(ApiKey.DESCRIBE_CONFIGS, 4, m.DescribeConfigsRequest(resources=[resource]))
-    return {entry.name: entry.value for entry in answer.results[0].configs}
 
 
 def altered(client: Client, topic: str, *changes: tuple[str, int, str | None], kind: int = TOPIC) -> int:

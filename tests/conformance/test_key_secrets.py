@@ -23,7 +23,7 @@ from rivven.testing.canary import leaks
 from rivven_keys.provider import KeyContext
 from tests.conformance.encrypted import MARKERS, EncryptedUse
 from tests.conformance.keys_commands import KeysCommand
-from tests.conformance.test_secrets import Gathered, command_lines
+from tests.conformance.leaks import Gathered, command_lines
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 
 pytestmark = pytest.mark.slow

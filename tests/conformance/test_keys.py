@@ -13,8 +13,8 @@ import pytest
 
 from rivven.errors import ErrorCode
 from tests.conformance.client import Client, fresh
+from tests.conformance.deleting import protect
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted, found_in
-from tests.conformance.test_deletion_protection import protect
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account

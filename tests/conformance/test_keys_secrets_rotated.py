@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.keys_commands import KeysCommand, encrypted
-from tests.conformance.test_users import challenge
+from tests.conformance.scram import challenge
 from tests.conformance.web import Web, web_of
 from tests.shipped.broker import ShippedBroker
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
@@ -15,85 +15,25 @@ import yaml
 
 from rivven.core.watched_files import SETTLE_S
 from rivven.protocol.api import ApiKey
-from rivven.protocol.messages import MetadataRequest, SaslHandshakeRequest
+from rivven.protocol.messages import SaslHandshakeRequest
 from rivven.testing.canary import leaks
-from tests.conformance.process import LogTail
+from tests.conformance.bearer import (
+    LISTENER,
+    MECHANISM,
+    REFUSAL,
+    broker_for,
+    eventually,
+    login,
+    message,
+    put,
+    refusal,
+    works,
+)
 from tests.conformance.wire import Refused, Wire
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer, SigningKey, answer, answer_json, assemble, claims, hmac_token
-from tests.shipped.running_time import running_time
 
 pytestmark = pytest.mark.slow
-
-MECHANISM = "OAUTHBEARER"
-REFUSAL = '{"status":"invalid_token"}'
-LISTENER = {
-    "name": "sasl_ssl",
-    "bind": "127.0.0.1:0",
-    "protocol": "sasl_ssl",
-    "sasl": [MECHANISM, "SCRAM-SHA-256"],
-}
-
-
-def broker_for(directory: Path, *issuers: dict[str, Any], **oidc: Any) -> ShippedBroker:
-    return ShippedBroker(
-        directory,
-        settings={
-            "connection.failed.authentication.delay.ms": 0
-        },  # dozens of failures, each longer than before
-        extra={"listeners": [dict(LISTENER)], "auth": {"oidc": {"issuers": list(issuers), **oidc}}},
-    )
-
-
-def message(token: str, authzid: str = "") -> bytes:
-    return f"n,{authzid},\x01auth=Bearer {token}\x01\x01".encode()
-
-
-def login(broker: ShippedBroker, token: str, authzid: str = "") -> Wire:
-    """An authenticated connection. Raises Refused with what the broker says at the very end."""
-    wire = Wire(broker.connection(), login=False)
-    try:
-        handshake = wire.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism=MECHANISM))
-        assert handshake.error_code == 0, handshake.mechanisms
-        answer = wire.token(message(token, authzid))
-        if answer:
-            assert answer.decode() == REFUSAL
-            wire.token(b"\x01")
-            raise AssertionError("refused, and then not")
-    except BaseException:
-        wire.close()
-        raise
-    return wire
-
-
-def works(wire: Wire) -> bool:
-    """Whether the connection answers an ordinary request."""
-    return wire.call(ApiKey.METADATA, 12, MetadataRequest(topics=[])).cluster_id is not None
-
-
-def refusal(broker: ShippedBroker, token: str, authzid: str = "") -> str:
-    """Try to log in; returns what the operator reads of it, the peer being told always the same."""
-    log = LogTail(broker)
-    with pytest.raises(Refused) as caught:
-        login(broker, token, authzid)
-    assert (caught.value.code, caught.value.text) == (58, REFUSAL)
-    log.wait_for("authentication from")
-    return "\n".join(log.lines())
-
-
-def put(path: Path, text: str) -> None:
-    """Replace a file by rename. A file of issuers that is empty for a while is valid, and trusts nobody."""
-    path.with_suffix(".new").write_text(text)
-    path.with_suffix(".new").replace(path)
-
-
-def eventually(condition: Callable[[], bool], seconds_max: float = 30.0) -> float:
-    """Seconds until the condition holds."""
-    started = running_time()
-    while not condition():
-        assert running_time() - started < seconds_max
-        time.sleep(0.02)
-    return running_time() - started
 
 
 @pytest.fixture(scope="module")

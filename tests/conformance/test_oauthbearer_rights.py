@@ -14,9 +14,7 @@ from rivven.errors import ErrorCode
 from rivven.identity.token_text import format_token
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import CreateDelegationTokenRequest, SaslHandshakeRequest
-from tests.conformance.client import Client, batch, fresh
-from tests.conformance.live import PROMISED_S
-from tests.conformance.test_oauthbearer import (
+from tests.conformance.bearer import (
     LISTENER,
     MECHANISM,
     broker_for,
@@ -27,6 +25,8 @@ from tests.conformance.test_oauthbearer import (
     refusal,
     works,
 )
+from tests.conformance.client import Client, batch, fresh
+from tests.conformance.live import PROMISED_S
 from tests.conformance.web import web_of
 from tests.conformance.wire import Closed, Refused, Wire
 from tests.shipped.broker import ShippedBroker

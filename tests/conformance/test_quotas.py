@@ -18,6 +18,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, QuotaEntity, ResourceType
 from tests.conformance.client import Client, batch, fetch_request, fresh, produce_request
+from tests.conformance.settings import set_quotas
 from tests.conformance.transactional import Transactional
 from tests.conformance.wire import Closed
 from tests.shipped.broker import RIVVEN, ShippedBroker
@@ -36,18 +37,6 @@ EXTRA = {
 }
 PLAIN_LISTENER = {"name": "sasl_plaintext", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
 RATE = 100_000  # bytes a second: a few requests are over it at once, and the test waits for little
-
-
-def set_quotas(client: Client, entity: QuotaEntity, **values: float | None) -> None:
-    request = m.AlterClientQuotasRequest
-    entry = request.EntryData(
-        entity=[request.EntityData(entity_type=kind, entity_name=name) for kind, name in entity],
-        ops=[
-            request.OpData(key=key, value=value or 0.0, remove=value is None) for key, value in values.items()
-        ],
-    )
-    [result] = client.call(ApiKey.ALTER_CLIENT_QUOTAS, 1, request(entries=[entry])).entries
-    assert result.error_code == 0, result.error_message
 
 
 def described(client: Client, *components: tuple[str, int, str | None], strict: bool = False) -> Any:

@@ -1,6 +1,6 @@
 """Every promise of Fetch and ListOffsets, kept by a broker whose segments are sealed.
 
-The tests are those of `test_fetching`. Nothing is kept decrypted here, so that every read opens frames.
+The tests are those of `fetch_promises`. Nothing is kept decrypted here, so that every read opens frames.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, batch, read_all
 from tests.conformance.encrypted import encryption
-from tests.conformance.test_fetching import *  # noqa: F403 - the same tests against another broker
+from tests.conformance.fetch_promises import *  # noqa: F403 - the same tests against another broker
 from tests.shipped.broker import ShippedBroker
 
 SHARES_BROKER = False

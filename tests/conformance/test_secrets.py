@@ -9,8 +9,6 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -19,9 +17,10 @@ from cryptography.hazmat.primitives import serialization
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import SaslHandshakeRequest
 from rivven.testing.canary import leaks
+from tests.conformance.bearer import message
 from tests.conformance.client import Client, batch
+from tests.conformance.leaks import Gathered, command_lines
 from tests.conformance.live import is_refused
-from tests.conformance.test_oauthbearer import message
 from tests.conformance.web import web_of
 from tests.conformance.wire import Refused, Wire
 from tests.shipped.broker import RIVVEN, ShippedBroker
@@ -40,18 +39,6 @@ WRONG_PASSWORD = "Canary-wrong 73!"
 CHEAP = ("--iterations", "4096")
 KEY_PASSWORD = "canary-key-password-74"
 MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER"]
-
-
-@dataclass
-class Gathered:
-    """What was secret, and what was said."""
-
-    secrets: list[str | bytes] = field(default_factory=list)
-    outputs: dict[str, bytes] = field(default_factory=dict)
-
-    def hear(self, name: str, said: str | bytes) -> None:
-        text = said.encode() if isinstance(said, str) else said
-        self.outputs[name] = self.outputs.get(name, b"") + text
 
 
 @pytest.fixture(scope="module")
@@ -257,15 +244,3 @@ def pem_lines(path: Path) -> list[str | bytes]:
     """The lines of a private key that are different in every key: all but the first of its body."""
     lines = [line for line in path.read_text().splitlines() if not line.startswith("-")]
     return list(lines[1:])
-
-
-def command_lines(pid: int) -> bytes:
-    """What `ps` shows of a process and everything it started."""
-    told, waiting = b"", [pid]
-    while waiting:
-        one = waiting.pop()
-        with suppress(FileNotFoundError, ProcessLookupError):
-            told += Path(f"/proc/{one}/cmdline").read_bytes().replace(b"\0", b" ") + b"\n"
-            for task in Path(f"/proc/{one}/task").iterdir():
-                waiting += map(int, (task / "children").read_text().split())
-    return told

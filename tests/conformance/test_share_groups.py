@@ -9,7 +9,7 @@ from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
 from tests.conformance.in_a_namespace import NO_GROUP_ID
-from tests.conformance.member import Member, listed
+from tests.conformance.member import Member, classic_join, listed
 from tests.conformance.sharing import (
     ACCEPT,
     GAP,
@@ -20,9 +20,9 @@ from tests.conformance.sharing import (
     ask,
     configure,
     delete_offsets,
+    queue,
     reset,
 )
-from tests.conformance.test_consumer_groups import classic_join
 from tests.conformance.transactional import Transactional, worst
 from tests.shipped.trail import wait_for
 from tests.shipped.waiting import until
@@ -37,14 +37,6 @@ SETTINGS = {
     "offsets.retention.check.interval.ms": 200,
     "log.cleaner.backoff.ms": 200,
 }
-
-
-def queue(client, *values, name=None, **settings):
-    name = name or client.create_topic()
-    assert configure(client, name, **{"auto_offset_reset": "earliest"} | settings) == 0
-    if values:
-        client.produced(name, *values)
-    return name, Sharer(client, name), Sharer(client, name)
 
 
 def test_acquired_ranges_follow_the_batch_size(admin):

@@ -4,13 +4,21 @@ from rivven.errors import ErrorCode as E
 from rivven.groups.streams.topology import StreamsStatus
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
-from tests.cli.test_dry_run import Cli
+from tests.cli.operating import Cli
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.in_a_namespace import for_the_admin_api
-from tests.conformance.member import Member, described, listed
+from tests.conformance.member import Member, classic_join, described, listed
 from tests.conformance.sharing import configure
-from tests.conformance.streaming import Beat, Thread, converge, internal, joining, part
-from tests.conformance.test_consumer_groups import classic_join
+from tests.conformance.streaming import (
+    Beat,
+    Thread,
+    converge,
+    first_thread,
+    internal,
+    joining,
+    part,
+    stateful,
+)
 from tests.conformance.transactional import Transactional, settled, worst
 from tests.shipped.trail import events
 from tests.shipped.waiting import until
@@ -22,19 +30,6 @@ SETTINGS = {
     "group.streams.heartbeat.interval.ms": 50,
     "group.streams.initial.rebalance.delay.ms": 0,
 }
-
-
-def stateful(client, name, **fields):
-    return Thread(client, name, part(name, logs=[internal(f"{name}-log")]), **fields)
-
-
-def first_thread(client, **fields):
-    """The only member of a group that is named like its topic, with both tasks."""
-    name = client.create_topic(partitions=2)
-    thread = stateful(client, name, **fields)
-    assert thread.join() == 0
-    thread.wait_for(2)
-    return name, thread
 
 
 def test_a_task_moves_only_after_it_is_revoked(either):

@@ -7,28 +7,19 @@ import os
 import pty
 import signal
 import subprocess
-import sys
 import termios
 import time
 from pathlib import Path
 
 import pytest
 
+from tests.conformance.prepared_command import program
 from tests.conformance.process import LogTail
-from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.broker import ShippedBroker
 
 pytestmark = pytest.mark.slow
 
 START_SECONDS_MAX = 60.0
-
-
-def program(directory: Path, *steps: str) -> Path:
-    """`rivven`, after these steps in its process."""
-    path = directory / "rivven-started"
-    lines = [f"#!{sys.executable}", "import fcntl, os, signal, sys, termios", *steps]
-    path.write_text("\n".join([*lines, f"os.execv({str(RIVVEN)!r}, ['rivven', *sys.argv[1:]])"]) + "\n")
-    path.chmod(0o700)
-    return path
 
 
 def test_without_a_terminal_the_watched_files_are_looked_at(tmp_path: Path, own_directory: Path) -> None:

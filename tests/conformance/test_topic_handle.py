@@ -7,8 +7,8 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from tests.architecture.source import ROOT
 from tests.conformance.client import fresh
+from tests.conformance.settings import set_quotas
 from tests.conformance.sharing import Sharer, configure
-from tests.conformance.test_quotas import set_quotas
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
 from tests.shipped.broker import ShippedBroker

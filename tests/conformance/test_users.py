@@ -15,13 +15,12 @@ from rivven.errors import ErrorCode
 from rivven.identity.credentials import DEFAULT_SHAPES
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.protocol.scram import ScramMechanism, client_first, derive_verifier, format_verifier
-from rivven.protocol.scram import parse_server_first as parse_challenge
 from rivven_client.admin import AdminApi, path
 from rivven_client.profile import Profile
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.live import PROMISED_S, Live
 from tests.conformance.process import LogTail
+from tests.conformance.scram import SCRAM, challenge, scram_hash
 from tests.conformance.wire import Closed, Refused
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
@@ -30,7 +29,6 @@ from tests.shipped.running_time import running_time
 
 pytestmark = pytest.mark.slow
 
-SCRAM = ["SCRAM-SHA-256", "SCRAM-SHA-512"]
 SETTINGS = {"connection.failed.authentication.delay.ms": 0}
 LISTENERS = [
     {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl", "sasl": [*SCRAM, "PLAIN"]},
@@ -38,11 +36,6 @@ LISTENERS = [
 ]
 FRED, ARGON = Account("fred", "Fred-Pa55word"), Account("argon", "Argon-Pa55word")
 DISABLED = Account("disabled", "Dis-abled 55")
-
-
-def scram_hash(password: str, iterations: int = 4096) -> str:
-    verifier = derive_verifier(ScramMechanism.SCRAM_SHA_256, password, b"salt" * 8, iterations)
-    return format_verifier(verifier)
 
 
 def user_lines(**users: str) -> str:
@@ -95,16 +88,6 @@ def logs_in(broker: ShippedBroker, account: Account, mechanism: str = "PLAIN") -
         assert refused.code == ErrorCode.SASL_AUTHENTICATION_FAILED
         assert refused.text == f"Authentication failed: invalid credentials with SASL mechanism {mechanism}"
         return False
-
-
-def challenge(broker: ShippedBroker, user: str) -> tuple[bytes, int]:
-    """Salt and iterations that somebody without a password is shown."""
-    with Client(broker.connection(), login=False) as client:
-        request = m.SaslHandshakeRequest(mechanism=SCRAM[0])
-        client.call(ApiKey.SASL_HANDSHAKE, 1, request)
-        first = client_first(user, "nonce")
-        answer = parse_challenge(client.token(first.message), first)
-        return answer.salt, answer.iterations
 
 
 def rivven(broker: ShippedBroker, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -3,9 +3,10 @@
 import pytest
 
 from tests.conformance.client import Client
-from tests.conformance.test_deleted_topics import GRACE, deleted
-from tests.console.test_browser import CHROMIUM, Console
+from tests.conformance.deleting import GRACE, deleted
+from tests.console.test_browser import Console
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.browser import CHROMIUM
 
 pytestmark = [
     pytest.mark.nightly,

@@ -11,9 +11,9 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.architecture.source import ROOT
-from tests.cluster.test_processes import Machine
+from tests.cluster.processes import Machine
 from tests.conformance.client import now_ms
-from tests.conformance.test_terminals import program
+from tests.conformance.prepared_command import program
 from tests.conformance.web import web_of
 from tests.deployment import confinement
 from tests.deployment.programs import required

@@ -14,7 +14,7 @@ from rivven_cli.data_directory import UNIT_CONFIG, UNIT_DATA, load_with_data
 from rivven_cli.exits import CommandFailed
 from tests.architecture.source import ROOT
 from tests.conformance.client import Client
-from tests.conformance.test_terminals import program
+from tests.conformance.prepared_command import program
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute

@@ -17,6 +17,7 @@ from rivven.config.models import Config
 from rivven.protocol.api import ApiKey
 from tests.conformance.client import Client, fetch_request, read_all
 from tests.deployment.sites import section
+from tests.deployment.spans import attributes
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
 
@@ -54,10 +55,6 @@ def produce(broker, value, **settings):
     producer.produce("orders", value, headers=headers, on_delivery=lambda error, _: errors.append(error))
     assert producer.flush(60) == 0
     return errors[0]
-
-
-def attributes(span):
-    return {pair.key: getattr(pair.value, pair.value.WhichOneof("value")) for pair in span.attributes}
 
 
 def test_a_produce_and_a_fetch_are_linked_to_the_trace_of_their_record(tmp_path, collector):

@@ -12,8 +12,7 @@ import pytest
 
 from tests.dev.runbook import Operator, blocks
 from tests.dev.stranger import Stranger
-from tests.interop.programs import java_programs
-from tests.interop.test_kafka_tools import TOOLS
+from tests.interop.programs import TOOLS, java_programs
 from tests.shipped.dev import DevBroker
 
 TLS_PAGE = Path(__file__).parents[2] / "docs" / "secure/tls.md"

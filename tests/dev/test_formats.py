@@ -29,7 +29,7 @@ from rivven.log.compaction import swap
 from rivven.log.encryption import sealing
 from rivven.machine import journal_frames
 from rivven.records.batch import crc_matches, parse_header, read_records
-from tests.golden.storage.test_sealed_segment import open_by_the_page
+from tests.golden.storage.by_the_page import open_by_the_page
 from tests.shipped.dev import DevBroker
 
 PAGE = (Path(__file__).parents[2] / "docs" / "internals/formats.md").read_text()

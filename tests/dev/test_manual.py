@@ -5,15 +5,13 @@ from __future__ import annotations
 import json
 import re
 import urllib.request
-from pathlib import Path
 
 import click
 import pytest
 
 from rivven_cli.main import cli
+from tests.dev.cli_reference import DOCS, documented_commands
 from tests.dev.stranger import Stranger
-
-DOCS = Path(__file__).parents[2] / "docs"
 
 
 def command_at(path: list[str]) -> click.Command:
@@ -24,13 +22,6 @@ def command_at(path: list[str]) -> click.Command:
         assert found is not None, f"no command {' '.join(path)}"
         command = found
     return command
-
-
-def documented_commands() -> list[tuple[str, list[str]]]:
-    rows = re.findall(
-        r"^\| `rivven ([a-z -]+)` \| (.+) \|$", (DOCS / "reference/cli.md").read_text(), re.MULTILINE
-    )
-    return [(name, re.findall(r"--[a-z0-9-]+", text)) for name, text in rows]
 
 
 @pytest.mark.parametrize(("name", "flags"), documented_commands(), ids=lambda value: str(value)[:30])

@@ -15,7 +15,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from rivven.tls.inspection import certificate_facts
 from tests.dev.runbook import Operator
-from tests.dev.test_readme_snippets import CERTIFICATES, OPENSSL, blocks
+from tests.dev.snippets import CERTIFICATES, OPENSSL, blocks
 
 pytestmark = pytest.mark.nightly
 

@@ -16,6 +16,7 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 from tests.dev.configured import ConfiguredServer
+from tests.dev.snippets import CERTIFICATES, OPENSSL, ROOT, TEXT, blocks
 from tests.dev.stranger import Stranger
 from tests.interop.programs import JavaPrograms, NodePrograms
 from tests.shipped.dev import DevBroker
@@ -23,15 +24,6 @@ from tests.shipped.on_disk import holding
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
-PAGES = (
-    "README.md",
-    "docs/start/first-clients.md",
-    "docs/start/install.md",
-    "docs/start/tour.md",
-    "docs/operate/backup.md",
-)
-TEXT = "\n".join((ROOT / page).read_text() for page in PAGES)
 
 TARGETS = "Rivven"
 TWO_READERS = "One topic, two readers"  # test_demo.py
@@ -50,28 +42,12 @@ IN_A_BUCKET = {
     "Watch the backup",
     "Restore from the bucket",
 }  # tests/features/tiered_storage
-CERTIFICATES, OPENSSL = "Certificates", "Certificates, 2"  # test_readme_certificates.py
 RIGHTS = "Users, rights and audit"
 USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS = (
     RIGHTS if number == 1 else f"{RIGHTS}, {number}" for number in range(1, 7)
 )
 ENCRYPTION = "Encryption at rest"
 SWITCHED_ON, KEYS, SHREDDED = ENCRYPTION, f"{ENCRYPTION}, 2", f"{ENCRYPTION}, 3"
-
-
-def blocks() -> dict[str, str]:
-    """Heading (and number below it, from the second on) -> what is between the fences."""
-    found: dict[str, str] = {}
-    heading = ""
-    pattern = r"^#+ (?P<heading>[^\n]+)$|^```\w+\n(?P<code>.*?)^```$"
-    for match in re.finditer(pattern, TEXT, re.MULTILINE | re.DOTALL):
-        # A comment in a shell block is no heading: a block is matched whole, from its first fence.
-        if match["heading"]:
-            heading, number = match["heading"], 1
-        else:
-            found[heading if number == 1 else f"{heading}, {number}"] = match["code"]
-            number += 1
-    return found
 
 
 def test_every_block_is_run_by_a_test_below() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.log.checkpoint import ENDS_NAME
 from tests.conformance.client import Client
-from tests.conformance.test_deleted_topics import ENCRYPTED, GRACE, deleted, files_of
+from tests.conformance.deleting import ENCRYPTED, GRACE, deleted, files_of
 from tests.features.tiered_storage import backups, tiered
 from tests.features.tiered_storage.conftest import seaweed as seaweed
 from tests.shipped.broker import ShippedBroker

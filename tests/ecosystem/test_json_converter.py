@@ -14,7 +14,7 @@ from tests.ecosystem.installing import java_command
 from tests.features.data_rules.canary import make_reader
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of
-from tests.unit.rules.test_envelopes import DECIMAL, SECRET, envelope, of, struct
+from tests.unit.rules.envelopes import DECIMAL, SECRET, envelope, of, struct
 
 pytestmark = pytest.mark.nightly
 

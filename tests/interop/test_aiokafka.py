@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
@@ -16,48 +15,12 @@ from aiokafka.structs import OffsetAndMetadata
 from tests.interop.disk import codecs_on_disk
 from tests.interop.groups import SETTLE_SECONDS_MAX, SIZES, is_settled
 from tests.interop.reference import Reference
-from tests.interop.samples import CODECS, Sample, samples
+from tests.interop.samples import CODECS, samples
+from tests.interop.with_aiokafka import consume, produce, subscriber
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
 PARTITIONS = 6
-
-
-async def produce(connection: Connection, topic: str, rows: list[Sample], **settings: Any) -> list[int]:
-    async with AIOKafkaProducer(**connection.aiokafka(), acks="all", linger_ms=20, **settings) as producer:
-        futures = [
-            await producer.send(
-                topic,
-                row.value,
-                row.key,
-                partition=0,
-                timestamp_ms=row.timestamp,
-                headers=list(row.headers),
-            )
-            for row in rows
-        ]
-        return [(await future).offset for future in futures]
-
-
-def subscriber(connection: Connection, group: str, topic: str, **settings: Any) -> AIOKafkaConsumer:
-    defaults = {
-        "group_id": group,
-        "auto_offset_reset": "earliest",
-        "session_timeout_ms": 6000,
-        "heartbeat_interval_ms": 200,
-        "fetch_max_wait_ms": 200,
-        "metadata_max_age_ms": 1000,
-    }
-    return AIOKafkaConsumer(topic, **(connection.aiokafka() | defaults | settings))
-
-
-async def consume(consumer: AIOKafkaConsumer, count: int) -> list[Sample]:
-    rows: list[Sample] = []
-    async with asyncio.timeout(30):
-        while len(rows) < count:
-            row = await consumer.getone()
-            rows.append(Sample(row.key, row.value, tuple(row.headers), row.timestamp))
-    return rows
 
 
 async def settled(members: list[AIOKafkaConsumer]) -> None:

@@ -31,7 +31,7 @@ from confluent_kafka.admin import (
 
 from tests.interop.reference import Reference
 from tests.interop.samples import samples
-from tests.interop.test_confluent import consume, produce, subscriber
+from tests.interop.with_confluent import consume, produce, subscriber
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 

@@ -12,7 +12,7 @@ from confluent_kafka import Consumer
 
 from rivven.protocol import messages as m
 from rivven_client import TLS, sync
-from tests.cli.test_cli import Cli
+from tests.cli.typing_user import Cli
 from tests.conformance.member import Member, described, listed
 from tests.conformance.transactional import settled
 from tests.interop.programs import CLIENTS

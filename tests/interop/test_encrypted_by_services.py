@@ -16,10 +16,11 @@ from confluent_kafka import KafkaException
 from rivven_keys.pkcs11 import Pkcs11Provider
 from tests.conformance.encrypted import MARKERS, EncryptedUse, encryption, key_directory, marked_files
 from tests.conformance.keys_commands import KeysCommand
+from tests.interop.key_services import PROVIDER_SECONDS, kms_section
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.gcp_kms import RING, FakeCloudKms
-from tests.shipped.kms import ACCESS_KEY, REGION, MotoServer, ScriptedKms
+from tests.shipped.kms import ACCESS_KEY, MotoServer, ScriptedKms
 from tests.shipped.openbao import KEY, OpenBao, openbao_program
 from tests.shipped.relay import Relay
 from tests.shipped.softhsm import PIN, SoftToken
@@ -29,7 +30,6 @@ pytestmark = pytest.mark.slow
 
 KEYS_EXIT_CODE = 8
 WAIT_SECONDS_MAX = 30.0
-PROVIDER_SECONDS = 25  # how long a start waits for its provider; well above a start on a busy machine
 UNWRAPS = 'rivven_key_provider_calls_total{operation="unwrap",outcome="ok"}'
 
 
@@ -47,20 +47,6 @@ class Service:
     missing_says: str
     key: str = KEY
     """How a topic names the broker's key."""
-
-
-def kms_section(url: str, directory: Path, **fields: object) -> dict[str, Any]:
-    """Credentials in files, as a secret of Kubernetes would be mounted."""
-    for name, text in zip(("id", "secret"), ACCESS_KEY, strict=True):
-        (directory / name).write_text(text)
-    known: dict[str, object] = {
-        "key_id": ScriptedKms.ALIAS,
-        "region": REGION,
-        "endpoint_url": url,
-        "access_key_id": f"file:{directory / 'id'}",
-        "secret_access_key": f"file:{directory / 'secret'}",
-    }
-    return encryption(key_source="kms", provider_timeout_secs=PROVIDER_SECONDS, kms=known | fields)
 
 
 def vault_section(url: str, token: str, directory: Path, **fields: object) -> dict[str, Any]:

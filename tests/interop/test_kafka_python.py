@@ -29,33 +29,13 @@ from tests.interop.disk import codecs_on_disk
 from tests.interop.groups import SIZES, settle
 from tests.interop.reference import Reference
 from tests.interop.samples import CODECS, Sample, samples
+from tests.interop.with_kafka_python import QUICK, produce
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
 pytestmark = pytest.mark.nightly
 
 PARTITIONS = 6
-QUICK = {"bootstrap_timeout_ms": 2000}  # a refused login must end the test, not the suite
-
-
-def produce(connection: Connection, topic: str, rows: list[Sample], **settings: Any) -> list[int]:
-    conf = connection.kafka_python() | {"acks": "all", "linger_ms": 20, "max_block_ms": 10_000} | settings
-    producer = KafkaProducer(**conf)
-    try:
-        futures = [
-            producer.send(
-                topic,
-                value=row.value,
-                key=row.key,
-                headers=list(row.headers),
-                partition=0,
-                timestamp_ms=row.timestamp,
-            )
-            for row in rows
-        ]
-        return [future.get(20).offset for future in futures]
-    finally:
-        producer.close(timeout=5)
 
 
 def subscriber(connection: Connection, group: str, topic: str, **settings: Any) -> KafkaConsumer:

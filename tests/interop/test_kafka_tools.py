@@ -8,30 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.programs import JavaPrograms
+from tests.interop.programs import TOOLS, JavaPrograms
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
 pytestmark = pytest.mark.nightly
 
-TOOLS = {
-    "kafka-topics": "org.apache.kafka.tools.TopicCommand",
-    "kafka-configs": "kafka.admin.ConfigCommand",
-    "kafka-client-metrics": "org.apache.kafka.tools.ClientMetricsCommand",
-    "kafka-acls": "org.apache.kafka.tools.AclCommand",
-    "kafka-consumer-groups": "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand",
-    "kafka-groups": "org.apache.kafka.tools.GroupsCommand",
-    "kafka-log-dirs": "org.apache.kafka.tools.LogDirsCommand",
-    "kafka-get-offsets": "org.apache.kafka.tools.GetOffsetShell",
-    "kafka-delete-records": "org.apache.kafka.tools.DeleteRecordsCommand",
-    "kafka-leader-election": "org.apache.kafka.tools.LeaderElectionCommand",
-    "kafka-reassign-partitions": "org.apache.kafka.tools.reassign.ReassignPartitionsCommand",
-    "kafka-cluster": "org.apache.kafka.tools.ClusterTool",
-    "kafka-broker-api-versions": "org.apache.kafka.tools.BrokerApiVersionsCommand",
-    "kafka-console-producer": "org.apache.kafka.tools.ConsoleProducer",
-    "kafka-console-consumer": "org.apache.kafka.tools.consumer.ConsoleConsumer",
-    "kafka-producer-perf-test": "org.apache.kafka.tools.ProducerPerformance",
-}
 # The tools that were renamed their configuration option later than others.
 _CONFIG_OPTION = {"kafka-cluster": "--config"}
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.interop.disk import codecs_on_disk
 from tests.interop.groups import SIZES, assert_history
-from tests.interop.programs import NodePrograms
+from tests.interop.programs import PLATFORMATIC_NODE, NodePrograms
 from tests.interop.reference import Reference
 from tests.interop.samples import CODECS, Sample, samples
 from tests.shipped.broker import ShippedBroker
@@ -17,7 +17,6 @@ from tests.shipped.connection import Connection
 
 pytestmark = pytest.mark.nightly
 
-PLATFORMATIC_NODE = (22, 22)  # its package asks for at least this
 PARTITIONS = 6
 
 each_client = pytest.mark.parametrize("client", ["kafkajs", "platformatic"])

@@ -17,9 +17,9 @@ from kafka import KafkaAdminClient
 from kafka.errors import KafkaError as KafkaPythonError
 
 from rivven.testing.canary import leaks
-from tests.interop import test_aiokafka as aio
-from tests.interop import test_confluent as confluent
-from tests.interop import test_kafka_python as pure
+from tests.interop import with_aiokafka as aio
+from tests.interop import with_confluent as confluent
+from tests.interop import with_kafka_python as pure
 from tests.interop.programs import JavaPrograms
 from tests.interop.reference import Reference
 from tests.interop.samples import samples

@@ -23,9 +23,9 @@ from rivven.records.compression import GZIP, LZ4, NONE, ZSTD, compress
 from rivven.telemetry.client_export import RESOURCES_MAX, export_metrics
 from tests.conformance.client import Client
 from tests.conformance.sharing import ask
-from tests.conformance.transactional import worst
 from tests.deployment.sites import section
-from tests.deployment.test_tracing import attributes
+from tests.deployment.spans import attributes
+from tests.interop.subscriptions import listed, subscribe
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.pki import make_pki
@@ -74,25 +74,6 @@ def wire(server):
         yield client
         for name in listed(client):
             assert subscribe(client, name, metrics=None, interval_ms=None, match=None) == 0
-
-
-def subscribe(client, name, **settings):
-    """None deletes a setting."""
-    kind = m.IncrementalAlterConfigsRequest
-    configs = [
-        kind.AlterableConfig(
-            name=key.replace("_", "."), config_operation=int(value is None), value=str(value)
-        )
-        for key, value in settings.items()
-    ]
-    resource = kind.AlterConfigsResource(resource_type=16, resource_name=name, configs=configs)
-    return worst(ask(client, kind(resources=[resource])))
-
-
-def listed(client):
-    return [
-        each.resource_name for each in client.call(74, 0, m.ListConfigResourcesRequest()).config_resources
-    ]
 
 
 def get(client, **fields):

@@ -10,7 +10,7 @@ import pytest
 
 from tests.conformance.encrypted import EncryptedUse
 from tests.conformance.keys_commands import KeysCommand
-from tests.interop.test_encrypted_by_services import kms_section
+from tests.interop.key_services import kms_section
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.kms import MotoServer, ScriptedKey, ScriptedKms
 from tests.shipped.waiting import until

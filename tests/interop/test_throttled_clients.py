@@ -14,7 +14,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
-from tests.conformance.test_quotas import set_quotas
+from tests.conformance.settings import set_quotas
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
 

@@ -16,7 +16,7 @@ import pytest
 from rivven.errors import ErrorCode
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from rivven_cli.exits import Exit
-from tests.cli.test_dry_run import Cli
+from tests.cli.operating import Cli
 from tests.conformance.client import Client
 from tests.conformance.encrypted import encryption
 from tests.conformance.transactional import Transactional, committed_values, stable_offset

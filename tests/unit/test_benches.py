@@ -30,7 +30,7 @@ from benches.harness.comparisons import (
 from benches.harness.loads import LOADS, NARROW, select
 from benches.harness.profiles import ALONE, LIBRARIES, LOOP, WITH_CALLEES, busiest
 from benches.harness.report import Report
-from tests.architecture.test_wording import avoided, long_sentences
+from tests.architecture.wording import avoided, long_sentences
 
 PAGES = (results.README, results.RESULTS)
 

@@ -11,12 +11,10 @@ from contextlib import contextmanager, suppress
 
 import pytest
 from confluent_kafka import (
-    Consumer,
     ConsumerGroupTopicPartitions,
     KafkaError,
     KafkaException,
     Producer,
-    TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, ConfigResource
 
@@ -30,6 +28,7 @@ from tests.conformance.web import web_of
 from tests.console.test_browser import Console
 from tests.console.visitor import Visitor
 from tests.dev.runbook import blocks
+from tests.features.bridges.consents import consume, login, properties
 from tests.features.data_rules import canary
 from tests.shipped import trail
 from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
@@ -80,37 +79,12 @@ def target(tmp_path_factory):
         yield broker
 
 
-def login(consent):
-    return Account(f"rivven-token:{consent['token_id']}", consent["kafka_password"])
-
-
-def properties(broker, account):
-    return {name: str(value) for name, value in broker.connection(account=account).librdkafka().items()}
-
-
 def produce(connection, topic, *values):
     errors, producer = [], Producer(connection.librdkafka())
     for value in values:
         producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error))
     assert producer.flush(60) == 0
     return [error.code() for error in errors if error]
-
-
-def consume(connection, topic, count):
-    """The first values, or the code of the first error."""
-    consumer, values = Consumer(connection.librdkafka(group_id="reader", enable_auto_commit=False)), []
-    try:
-        consumer.assign([TopicPartition(topic, 0, 0)])
-        while len(values) < count:
-            message = consumer.poll(60)
-            assert message is not None, values
-            if not message.error():
-                values.append(message.value())
-            elif message.error().code() != KafkaError.GROUP_AUTHORIZATION_FAILED:  # It needs no group.
-                return message.error().code()
-        return values
-    finally:
-        consumer.close()
 
 
 def new_topic(connection, *values):

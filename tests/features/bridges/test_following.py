@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
 import threading
 from contextlib import suppress
 
@@ -15,17 +14,15 @@ from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 
 from rivven_cli.exits import Exit
 from rivven_client.admin import path
-from tests.architecture.source import ROOT
 from tests.dev.runbook import blocks
+from tests.features.bridges.following import PAGE, fill, numbered, types
 from tests.features.bridges.sites import SECONDS, Site
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.ports import free_port
-from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
+from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = pytest.mark.slow
-
-PAGE = ROOT / "docs/operate/bridges.md"
 
 
 @pytest.fixture(scope="module")
@@ -42,24 +39,8 @@ def target(tmp_path_factory):
         yield Site(broker)
 
 
-def numbered(first, end):
-    return [(offset, str(offset)) for offset in range(first, end)]
-
-
-def fill(site, topic, first, end, partition=0):
-    assert not site.produce(topic, map(str, range(first, end)), partition)
-
-
 def setting(site, topic, name):
     return site.admin_call("describe_configs", [ConfigResource("topic", topic)])[0][name].value
-
-
-def types(site, heading, directory):
-    [script] = [text for language, text in blocks(PAGE, heading) if language == "sh"]
-    done = [rivven_as(site.node, None, *shlex.split(line)[1:], cwd=directory) for line in script.splitlines()]
-    said = "".join(each.stdout + each.stderr for each in done)
-    assert not any(each.returncode for each in done), said + site.served.tail()
-    return said
 
 
 def test_the_manual_moves_a_group_without_a_gap(source, target, tmp_path):

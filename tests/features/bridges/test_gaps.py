@@ -11,9 +11,8 @@ from confluent_kafka import Producer, TopicPartition
 
 from rivven_cli.exits import Exit
 from tests.dev.runbook import blocks
+from tests.features.bridges.following import PAGE, fill, numbered, types, until_told
 from tests.features.bridges.sites import SECONDS, Site
-from tests.features.bridges.test_following import PAGE, fill, numbered, types
-from tests.features.bridges.test_mirrors import until_told
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.ports import free_port

@@ -15,6 +15,7 @@ from rivven.protocol.api import ApiKey
 from rivven.records.batch import LOCAL_PRODUCER_IDS, parse_header
 from rivven_cli.exits import Exit
 from tests.conformance.client import Client, batch
+from tests.features.bridges.following import until_told
 from tests.features.bridges.sites import SECONDS, Site
 from tests.features.tiered_storage.conftest import seaweed as seaweed
 from tests.shipped.broker import ShippedBroker
@@ -41,13 +42,6 @@ def target(tmp_path_factory):
 
 def noise(count, size):
     return [random.Random(number).randbytes(size // 2).hex() for number in range(count)]
-
-
-def until_told(site, name, problem, *, stopped):
-    def is_told(status):
-        return any(problem in each["problem"] and each["stopped"] == stopped for each in status["partitions"])
-
-    site.until_status(name, is_told)
 
 
 def test_only_the_bridge_changes_a_mirror(source, target):

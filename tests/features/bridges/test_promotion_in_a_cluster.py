@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import OFFSET_STORED, Producer
 
 from rivven_client.admin import path
-from tests.cluster.test_processes import Machine
+from tests.cluster.processes import Machine
 from tests.features.bridges.sites import SECONDS, Site
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster

@@ -13,7 +13,7 @@ import yaml
 from rivven.core.failures import ExitCode
 from rivven_client.failures import ClientFailed
 from tests.architecture.source import ROOT
-from tests.cluster.test_processes import Machine
+from tests.cluster.processes import Machine
 from tests.conformance.client import Client
 from tests.dev.runbook import blocks
 from tests.shipped import trail

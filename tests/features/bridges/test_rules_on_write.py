@@ -10,6 +10,7 @@ from tests.conformance.web import web_of
 from tests.console.test_browser import Console
 from tests.console.visitor import Visitor
 from tests.features.bridges.sites import Site
+from tests.features.bridges.target_rules import CARD, ORDER, PLAIN, mask, put_rules
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.browser import CHROMIUM
@@ -18,8 +19,6 @@ from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
-CARD = "4111-1111-1111-1111"
-ORDER, PLAIN = json.dumps({"card": CARD}), '{"n":1}'
 DETECTION = {
     "enabled": True,
     "actions": [{"type": "warn", "severity": "medium"}, {"type": "reject", "severity": "high"}],
@@ -47,17 +46,8 @@ def topic(source):
     return name
 
 
-def mask(topic, **config):
-    config = {"fields": ["card"], "when": "write", **config}
-    return {"name": "cards", "topics": [topic], "type": "MaskField", "config": config}
-
-
 def valid(topic, action):
     return {"name": "valid", "topics": [topic], "type": "Validate", "config": {"action": action}}
-
-
-def put_rules(site, *rules):
-    return api_of(site.node, site.account).put("/v1/rules", {"rules": rules})["warnings"]
 
 
 def waits(site, bridge, rule, offset):

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.features.bridges.sites import Site
-from tests.features.bridges.test_rules_on_write import ORDER, mask, put_rules
+from tests.features.bridges.target_rules import ORDER, mask, put_rules
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 

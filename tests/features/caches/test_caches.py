@@ -1,11 +1,9 @@
 """Caches over HTTP, in the SDK and on the command line, beside producers and consumers that others wrote."""
 
 import asyncio
-import ssl
 from datetime import timedelta
 from urllib.parse import quote
 
-import httpx
 import pytest
 from confluent_kafka import Producer
 
@@ -13,6 +11,7 @@ import rivven_client
 from rivven_client import JSON, TLS, ClientFailed
 from rivven_client.sync import Cache
 from tests.conformance.client import Client, fresh, read_all
+from tests.features.caches.web import web
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
@@ -28,13 +27,6 @@ HOUR = timedelta(hours=1)
 def broker(tmp_path_factory):
     with ShippedBroker(tmp_path_factory.mktemp("caches")).unharmed() as made:
         yield made
-
-
-def web(broker, account=None):
-    account = account or broker.admin
-    trust = ssl.create_default_context(cafile=broker.pki.ca)
-    login = account.user, account.password
-    return httpx.Client(base_url=broker.admin_url(), auth=login, verify=trust, timeout=60, trust_env=False)
 
 
 def login_of(broker, account=None):

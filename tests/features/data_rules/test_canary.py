@@ -17,7 +17,7 @@ from tests.conformance import sharing
 from tests.conformance.client import Client, fetch_request, fresh, read_all
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
-from tests.features.caches.test_caches import web
+from tests.features.caches.web import web
 from tests.features.data_rules.canary import (
     CANARY,
     CARDS,

@@ -13,7 +13,7 @@ import yaml
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
-from tests.features.bridges.test_consents import consume, login, properties
+from tests.features.bridges.consents import consume, login, properties
 from tests.shipped import trail
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.registry import RegistryHttp, user_with

@@ -11,7 +11,7 @@ from tests.features.data_rules.canary import CANARY, assert_told_nowhere, make_r
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of
-from tests.unit.rules.test_envelopes import envelope, of, struct
+from tests.unit.rules.envelopes import envelope, of, struct
 
 pytestmark = pytest.mark.slow
 

@@ -13,6 +13,7 @@ from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
 from tests.conformance.web import web_of
+from tests.features.data_rules.masks import CARD, mask, ok
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.registry import record
@@ -20,20 +21,9 @@ from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
 
-CARD = "4111-1111-1111-1234"
 ORDER = json.dumps({"id": 7, "card": CARD}).encode()
 MASKED = ORDER.decode().replace(CARD, "****-1234")
 POLICY = 'permit (principal in Group::"audit", action == Action::"Unmask", resource == Rule::"cards");'
-
-
-def mask(topic, name="cards", **config):
-    config = {"when": "read", "fields": ["card"], "mask_patterns": {"card": "****-{last4}"}, **config}
-    return {"name": name, "topics": [topic], "type": "MaskField", "config": config}
-
-
-def ok(answer):
-    assert answer.status < 300, answer.text
-    return answer.json
 
 
 @pytest.fixture(scope="module")

@@ -28,7 +28,7 @@ from tests.conformance.client import Client, now_ms
 from tests.conformance.web import web_of
 from tests.connect.postgres import Postgres
 from tests.console.visitor import Visitor
-from tests.features.caches.test_caches import web
+from tests.features.caches.web import web
 from tests.features.data_rules.ways import GUARDS, ON_READ, SAMPLES, WAYS, WAYS_BACK
 from tests.features.tiered_storage import backups, tiered
 from tests.features.tiered_storage.conftest import seaweed as seaweed

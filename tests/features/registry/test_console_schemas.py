@@ -21,8 +21,8 @@ from tests.shipped.browser import CHROMIUM
 from tests.shipped.connection import Account
 from tests.shipped.registry import RegistryHttp
 from tests.shipped.tenants import make_tenant
-from tests.unit.rules.test_walk_avro import written
-from tests.unit.schemas.test_avro import field, record
+from tests.unit.rules.avro_values import written
+from tests.unit.schemas.avro_schemas import field, record
 
 pytestmark = pytest.mark.slow
 

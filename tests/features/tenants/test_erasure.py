@@ -13,8 +13,9 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client, batch
+from tests.conformance.deleting import protect
 from tests.conformance.keys_commands import MARKER, KeysCommand, encrypted, found_in
-from tests.conformance.test_deletion_protection import protect
+from tests.features.tenants.certificates import verified
 from tests.features.tenants.trails import own_event, own_events, own_lines
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import NodeClient, ShippedCluster
@@ -73,13 +74,6 @@ def keks(broker, name, state="enabled"):
     return {
         kek["key_id"] for kek in KeysCommand(broker).keks() if (kek["name"], kek["state"]) == (name, state)
     }
-
-
-def verified(broker, certificate):
-    keys = KeysCommand(broker)
-    (keys.place / "checked.json").write_text(json.dumps(certificate))
-    (keys.place / "all.pub").write_text(keys("export-public-key"))
-    return keys.json("verify-certificate", "checked.json", "--public-key", "all.pub")
 
 
 def destroyed(certificate):

@@ -18,7 +18,7 @@ from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from rivven_client.admin import path
 from tests.conformance.client import Client, batch, fresh, produce_request
-from tests.conformance.test_delegation_tokens import delete_user, expire, logged_in, made, seen
+from tests.conformance.delegation import delete_user, expire, logged_in, made, seen
 from tests.conformance.web import web_of
 from tests.conformance.wire import Closed, Refused
 from tests.console.visitor import Visitor

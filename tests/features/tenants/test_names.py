@@ -8,7 +8,7 @@ from dataclasses import replace
 import aiokafka
 import kafka
 import pytest
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Producer
 
 from rivven.api.tenant_settings import BROKER_SETTINGS_SHOWN
 from rivven.errors import ErrorCode as E
@@ -20,6 +20,7 @@ from tests.conformance.client import Client, batch, fetch_request, fresh
 from tests.conformance.member import Member, configure, described
 from tests.conformance.sharing import ask
 from tests.conformance.transactional import Transactional, settled, stable_offset, worst
+from tests.features.tenants.clients import alter, first, subscribed
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import make_tenant
 from tests.shipped.waiting import until
@@ -61,25 +62,6 @@ def name(clients):
     for realm, client in clients.items():
         client.produced(client.create_topic(name), f"of {realm}".encode())
     return name
-
-
-def subscribed(login, group, topic, protocol="classic"):
-    settings = {"group.id": group, "auto.offset.reset": "earliest", "group.protocol": protocol}
-    consumer = Consumer(login.librdkafka() | settings)
-    consumer.subscribe([topic])
-    return closing(consumer)
-
-
-def first(consumer):
-    message = until(lambda: consumer.poll(0.1))
-    return message.topic(), message.value()
-
-
-def alter(client, kind, resource, setting, value):
-    request = m.IncrementalAlterConfigsRequest
-    configs = [request.AlterableConfig(name=setting, value=value)]
-    changed = request.AlterConfigsResource(resource_type=kind, resource_name=resource, configs=configs)
-    return worst(ask(client, request(resources=[changed])))
 
 
 def settings_of(client, kind, resource):

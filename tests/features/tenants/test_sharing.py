@@ -12,11 +12,11 @@ from rivven.types import Operation, ResourceType
 from rivven_client.failures import ClientFailed
 from tests.conformance import sharing, streaming
 from tests.conformance.client import Client, batch, fetch_request, fresh
+from tests.conformance.deleting import protect
 from tests.conformance.member import Member, described
 from tests.conformance.sharing import ask
-from tests.conformance.test_deletion_protection import protect
 from tests.conformance.transactional import worst
-from tests.features.tenants.test_names import alter, first, subscribed
+from tests.features.tenants.clients import alter, first, subscribed
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account

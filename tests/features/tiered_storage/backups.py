@@ -7,7 +7,7 @@ import shutil
 import time
 from uuid import UUID
 
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 
 from rivven_client.admin import path
 from rivven_client.security import Rule
@@ -22,6 +22,7 @@ from tests.shipped.waiting import until
 FEW_PARTITIONS = {"offsets.topic.num.partitions": 2, "transaction.state.log.num.partitions": 1}
 SCHEMA = '{"type":"record","name":"Order","fields":[{"name":"id","type":"long"}]}'
 ORDERS = [f"order {number}".encode() * 20 for number in range(200)]
+AGE = "rivven_remote_backup_age_seconds"
 
 
 def backed_up(remote):
@@ -174,3 +175,15 @@ class Site:
             assert [each.committed for each in admin.group("ahead").offsets] == [200]
         produce(node.connection(), "orders", [b"afterwards"])
         assert go_on(node.connection(), "ahead", "orders", 1) == [200]
+
+
+def transactional(node, name):
+    producer = Producer(node.connection().librdkafka(transactional_id=name, transaction_timeout_ms=300_000))
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    return producer
+
+
+def send(producer, topic, value):
+    producer.produce(topic, value, value)
+    assert producer.flush(60) == 0

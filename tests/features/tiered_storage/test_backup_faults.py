@@ -4,13 +4,13 @@ import json
 import shutil
 
 import pytest
-from confluent_kafka import Producer
 
 from rivven_client.admin import path
 from rivven_client.failures import ClientFailed
-from tests.cluster.test_processes import Machine
+from tests.cluster.processes import Machine
 from tests.conformance.client import Client
 from tests.features.tiered_storage.backups import (
+    AGE,
     FEW_PARTITIONS,
     ORDERS,
     backed_up,
@@ -21,8 +21,10 @@ from tests.features.tiered_storage.backups import (
     pieces,
     refused,
     restore,
+    send,
     status,
     topic_id,
+    transactional,
     wait_for_backup,
 )
 from tests.features.tiered_storage.tiered import TIERED, consume, delete_records, produce
@@ -34,8 +36,6 @@ from tests.shipped.transit import ROOT_TOKEN, TransitServer
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(400)]
-
-AGE = "rivven_remote_backup_age_seconds"
 
 
 @pytest.fixture
@@ -52,18 +52,6 @@ def node(remote, tmp_path):
         produce(node.connection(), "orders", ORDERS)
         wait_for_backup(node)
         yield node
-
-
-def transactional(node, name):
-    producer = Producer(node.connection().librdkafka(transactional_id=name, transaction_timeout_ms=300_000))
-    producer.init_transactions(60)
-    producer.begin_transaction()
-    return producer
-
-
-def send(producer, topic, value):
-    producer.produce(topic, value, value)
-    assert producer.flush(60) == 0
 
 
 def test_a_prefix_that_is_being_written_is_refused_and_force_fences_its_cluster(

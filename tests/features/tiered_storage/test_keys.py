@@ -16,10 +16,10 @@ from rivven.remote.manifest import decode_head
 from rivven.remote.sealing import signer_of, unchecked
 from rivven_keys.keyring_file import keyring_at
 from rivven_keys.provider import KeyContext, KeyGone, KeyMismatch
-from tests.cluster.test_encryption import move
+from tests.cluster.served import move
 from tests.conformance.client import Client
 from tests.conformance.keys_commands import MARKER, PLAIN, KeysCommand, encrypted, found_in
-from tests.features.tenants.test_erasure import verified
+from tests.features.tenants.certificates import verified
 from tests.features.tiered_storage.backups import (
     backed_up,
     key_store,

@@ -12,7 +12,7 @@ from tests.features.tiered_storage.seaweed import BUCKET, Seaweed
 from tests.features.tiered_storage.tiered import QUICK, TIERED, consume, segments
 from tests.shipped.authority import Authority
 from tests.shipped.broker import ShippedBroker
-from tests.unit.keys.test_kms_session import ROLE, ScriptedAws
+from tests.unit.keys.scripted_aws import ROLE, ScriptedAws
 
 pytestmark = [pytest.mark.nightly, pytest.mark.interop]
 

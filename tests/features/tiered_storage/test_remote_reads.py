@@ -10,12 +10,12 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fetch_request, read_all
+from tests.conformance.settings import set_quotas
 from tests.conformance.sharing import ACCEPT, Sharer, configure
-from tests.conformance.test_quotas import set_quotas
 from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
-from tests.features.data_rules.test_rules import CARD, mask, ok
+from tests.features.data_rules.masks import CARD, mask, ok
 from tests.features.tiered_storage.tiered import EARLIEST, EARLIEST_LOCAL, QUICK, TIERED, consume, segments
 from tests.shipped.broker import ShippedBroker
 

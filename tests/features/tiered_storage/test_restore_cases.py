@@ -16,6 +16,7 @@ from tests.conformance.keys_commands import KeysCommand
 from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
 from tests.features.bridges.sites import Site
 from tests.features.tiered_storage.backups import (
+    AGE,
     FEW_PARTITIONS,
     ORDERS,
     backed_up,
@@ -25,13 +26,14 @@ from tests.features.tiered_storage.backups import (
     pieces,
     refused,
     restore,
+    send,
     status,
     topic_id,
+    transactional,
     wait_for_backup,
 )
-from tests.features.tiered_storage.test_backup_faults import AGE, send, transactional
 from tests.features.tiered_storage.tiered import QUICK, consume, produce
-from tests.interop.test_encrypted_by_services import kms_section
+from tests.interop.key_services import kms_section
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN

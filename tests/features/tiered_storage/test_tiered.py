@@ -4,7 +4,7 @@ import pytest
 
 from rivven.errors import ErrorCode
 from tests.conformance.client import Client
-from tests.conformance.test_kafkas_settings import BROKER, described
+from tests.conformance.settings import BROKER, described
 from tests.features.tiered_storage.tiered import (
     EARLIEST,
     EARLIEST_LOCAL,
@@ -15,6 +15,7 @@ from tests.features.tiered_storage.tiered import (
     delete_records,
     produce,
     segments,
+    wait_for_retention,
 )
 from tests.shipped.broker import ShippedBroker
 
@@ -92,13 +93,6 @@ def test_offset_0_is_served_without_its_segment_and_by_no_broker_that_lacks_the_
     broker.restart()
     broker.until(lambda: len(segments(broker, topic_id)) == 1)
     assert consume(connection(broker), topic) == {0: list(enumerate(VALUES * 2))}
-
-
-def wait_for_retention(broker, client):
-    """Topics are looked at in the order of their creation, so a pass has then seen all others."""
-    witness = client.create_topic(retention_ms="1")
-    client.produced(witness, b"old")
-    broker.until(lambda: client.list_offset(witness, EARLIEST).offset == 1)
 
 
 def test_producers_go_on_and_segments_stay_while_the_bucket_is_down(broker, client, seaweed):

@@ -6,10 +6,17 @@ import sys
 
 import pytest
 
-from tests.cluster.test_processes import PARTITIONS, Machine
+from tests.cluster.processes import PARTITIONS, Machine
 from tests.conformance.client import Client
-from tests.features.tiered_storage.test_tiered import wait_for_retention
-from tests.features.tiered_storage.tiered import QUICK, TIERED, alter, consume, produce, segments
+from tests.features.tiered_storage.tiered import (
+    QUICK,
+    TIERED,
+    alter,
+    consume,
+    produce,
+    segments,
+    wait_for_retention,
+)
 from tests.shipped.broker import ShippedBroker
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.timeout(600)]

@@ -76,3 +76,10 @@ def delete_records(client, topic, offset):
     return (
         client.call(ApiKey.DELETE_RECORDS, 2, kind(topics=[asked], timeout_ms=30_000)).topics[0].partitions[0]
     )
+
+
+def wait_for_retention(broker, client):
+    """Topics are looked at in the order of their creation, so a pass has then seen all others."""
+    witness = client.create_topic(retention_ms="1")
+    client.produced(witness, b"old")
+    broker.until(lambda: client.list_offset(witness, EARLIEST).offset == 1)

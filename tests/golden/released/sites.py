@@ -20,10 +20,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from rivven.protocol import messages as m
 from rivven.tls import pki
 from tests.conformance.client import batch
-from tests.conformance.member import Member
+from tests.conformance.member import Member, classic_join
 from tests.conformance.sharing import ACCEPT, REJECT, RELEASE, Sharer, configure, send_dead_letters
 from tests.conformance.streaming import Thread, converge, internal, part
-from tests.conformance.test_consumer_groups import classic_join
 from tests.conformance.transactional import Transactional, settled, worst
 from tests.durability.transacting import AnyNode
 from tests.shipped.broker import ADMIN, ShippedBroker, unpack

@@ -6,15 +6,12 @@
 from __future__ import annotations
 
 import json
-import struct
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 from uuid import UUID
 
 import pytest
-from crc32c import crc32c
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.encryption.sealing import (
@@ -31,6 +28,7 @@ from rivven.log.files import Buffer
 from rivven.log.partition_notes import begin
 from rivven.records.batch import crc_matches, parse_header
 from rivven.testing.files import CrashFiles
+from tests.golden.storage.by_the_page import open_by_the_page
 from tests.unit.log.harness import ROOT, broker
 
 VECTORS = sorted(Path(__file__).parent.glob("segment-1-*.json"))
@@ -39,31 +37,6 @@ VECTORS = sorted(Path(__file__).parent.glob("segment-1-*.json"))
 def vector(path: Path) -> dict[str, Any]:
     fields: dict[str, Any] = json.loads(path.read_text())
     return fields
-
-
-def open_by_the_page(segment: bytes, topic_key: bytes) -> list[bytes]:
-    """The batches of a sealed segment, with struct, a CRC-32C and two ciphers."""
-    magic, version, algorithm, zero, length = struct.unpack_from(">4sBBHI", segment)
-    assert (magic, version, zero, length) == (b"RVNS", 1, 0, 128)
-    assert struct.unpack_from(">I", segment, 124)[0] == crc32c(segment[:124])
-    topic_id, partition, incarnation = struct.unpack_from(">16sI16s", segment, 12)
-    binding = struct.pack(">B16sI16s", version, topic_id, partition, incarnation)
-    wrapped = segment[64:124]
-    data_key = AESGCM(topic_key).decrypt(wrapped[:12], wrapped[12:], binding)
-    cipher = {1: AESGCM, 2: ChaCha20Poly1305}[algorithm](data_key)
-    batches = []
-    position = 128
-    while position < len(segment):
-        frame_magic, frame_version, _, _, size, crc = struct.unpack_from(">4sBBHII", segment, position)
-        frame = segment[position : position + size]
-        assert (frame_magic, frame_version, len(frame)) == (b"RVNF", 1, size)
-        assert crc == crc32c(frame[:12] + frame[16:])
-        clear = frame[16:77]
-        associated = binding + struct.pack(">Q", position) + clear
-        plain = cipher.decrypt(frame[77:89], frame[89:], associated)
-        batches.append(clear[:17] + plain[:4] + clear[21:] + plain[4:])
-        position += size
-    return batches
 
 
 class VectorKeys:

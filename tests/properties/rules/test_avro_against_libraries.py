@@ -13,8 +13,8 @@ from rivven.rules.walker import NotUnderstood
 from rivven.schemas.avro import format as ours
 from rivven.schemas.schema import InvalidSchema, InvalidValue
 from tests.seeds import seeds
-from tests.unit.rules.test_walk_avro import read, walk, walker, written
-from tests.unit.schemas.test_avro import field, record, source
+from tests.unit.rules.avro_values import read, walk, walker, written
+from tests.unit.schemas.avro_schemas import field, record, source
 
 SEEDS = seeds(10)
 NAMES = ["a", "b", "c", "d", "e"]

@@ -41,8 +41,8 @@ from rivven.telemetry import Metrics
 from rivven.types import Operation
 from tests.seeds import seeds
 from tests.simulation.fetch.reference import Reference
+from tests.unit.api.masking import CARDS, Site
 from tests.unit.api.requests import context, handles_of
-from tests.unit.api.test_masked_reads import CARDS, Site
 from tests.unit.cluster.data_plane import NOW_MS, View
 
 SEEDS = seeds(2)

@@ -7,54 +7,20 @@ that any file needs after any crash would be loss. Random lives follow.
 from __future__ import annotations
 
 import random
-from collections.abc import Coroutine
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.checkpoint import PartitionKey
-from rivven.log.encryption.reencryption import Reencryptor
 from rivven.testing.files import CrashFiles, PowerCut
 from tests.seeds import seeds
+from tests.simulation.log.life import Life
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
-from tests.unit.log.harness import TOPIC, Broker, Copying, batch_of
+from tests.unit.log.harness import TOPIC
 
 SEEDS = seeds(30)
 PLAIN = TopicConfig(segment_bytes=700, index_interval_bytes=0)
 SEALED = replace(PLAIN, encryption_enabled=True)
-
-
-class Life:
-    """One process on the disk, between two crashes."""
-
-    def __init__(self, files: CrashFiles, keys: ReencryptionTestKeys, config: TopicConfig) -> None:
-        self.keys = keys
-        self.broker = Broker(files, config, keys=keys)
-        claims: set[PartitionKey] = set()
-        self.task = Reencryptor(
-            logs=lambda: [self.broker.log],
-            keys=keys,
-            claims=claims,
-            workers=Copying(files, 400),
-            clock=self.broker.clock,
-            bytes_per_second=1 << 40,
-        )
-
-    def append(self, number: int, promised: list[bytes]) -> None:
-        """One acknowledged batch."""
-        batch = batch_of(b"value %d " % number + bytes(100))
-        self.broker.append(batch)
-        self.broker.settle()
-        promised.append(bytes(batch))
-
-    def reencrypt(self) -> None:
-        self.run(self.task.request(TOPIC))
-        self.run(self.task.run_round())
-
-    def run(self, coroutine: Coroutine[Any, Any, object]) -> None:
-        self.broker.run(coroutine)
 
 
 def recovered(

@@ -9,7 +9,7 @@ from rivven.core.tasks import Tasks
 from rivven.testing.journal import MemoryJournal
 from tests.seeds import seeds
 from tests.simulation.membership.machines import Loop
-from tests.unit.machine.test_runner import started
+from tests.unit.machine.register import started
 from tests.unit.moments import RestlessClock
 
 SEEDS = seeds(5)

@@ -15,7 +15,7 @@ from rivven.rights.meters import SUMS, Meters
 from rivven.rights.quota_allocator import QuotaAllocator, UsageGrant, UsageReport
 from rivven.rights.quotas import FETCH_BYTES, Quotas, RequestRates
 from tests.seeds import seeds
-from tests.unit.api.test_throttling import Heard
+from tests.unit.api.throttling import Heard
 from tests.unit.moments import RestlessClock
 
 SEEDS = seeds(10)

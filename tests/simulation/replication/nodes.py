@@ -414,3 +414,12 @@ class World:
 def table(records):
     """What a reader of a compacted partition ends up with."""
     return {key: value for key, value in dict(records.values()).items() if value is not None}
+
+
+def simulated(scenario):
+    def test(caplog, monkeypatch):
+        world = World()
+        world.caplog, world.monkeypatch = caplog, monkeypatch
+        world.run(scenario)
+
+    return test

@@ -24,8 +24,8 @@ from rivven.types import ResourceType
 from tests.conformance.answers import Names
 from tests.conformance.sharing import ACCEPT, RELEASE, acquired, beat
 from tests.seeds import seeds
+from tests.simulation.replication.coordinators import Coordinators
 from tests.simulation.replication.nodes import SETTINGS, World
-from tests.simulation.replication.test_paused_coordinators import Coordinators
 from tests.unit.api.requests import context, handles_of
 
 Fetch = m.ShareFetchRequest

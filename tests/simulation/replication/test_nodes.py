@@ -24,19 +24,10 @@ from rivven.log.write_queue import WriteFailed
 from rivven.log.writer import LogWriter
 from rivven.records.batch import parse_header
 from rivven.testing.files import CrashFiles, Fault
-from tests.simulation.replication.nodes import SETTINGS, World, table
-from tests.unit.log.test_upgrade_check import Inline, claiming
+from tests.simulation.replication.nodes import SETTINGS, World, simulated, table
+from tests.unit.log.wrong_times import Inline, claiming
 
 A, B, C = (b"a", b"1"), (b"b", b"2"), (b"c", b"3")
-
-
-def simulated(scenario):
-    def test(caplog, monkeypatch):
-        world = World()
-        world.caplog, world.monkeypatch = caplog, monkeypatch
-        world.run(scenario)
-
-    return test
 
 
 def calls_of(world, owner, name):

@@ -9,8 +9,7 @@ from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfi
 from rivven.cluster.metadata.nodes import LEVELS, NodeChanged, UpgradeCluster
 from rivven.cluster.metadata.placement import Reassign
 from rivven.cluster.replication.throttle import FORGET_SECONDS, ByteAccounts, ByteRate
-from tests.simulation.replication.nodes import World
-from tests.simulation.replication.test_nodes import simulated
+from tests.simulation.replication.nodes import World, simulated
 
 BATCH = 10_000
 

@@ -9,8 +9,7 @@ import pytest
 from rivven.log.offline.dump import dump_segment
 from rivven.log.offline.repair import Repair
 from rivven.log.segment import segment_path
-from tests.simulation.replication.nodes import World
-from tests.simulation.replication.test_nodes import simulated
+from tests.simulation.replication.nodes import World, simulated
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
 
 

@@ -11,7 +11,7 @@ from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup.former_folders import FormerFolders
 from rivven.remote.bucket import NoVerdict
-from tests.simulation.tiering.test_sweeps import TIERED, objects_in, uploaded
+from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld
 
 

@@ -8,19 +8,8 @@ from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.remote_folders import RemoteFolders
 from rivven.features.tiered_storage.fence import POLL_SECONDS
 from rivven.remote.store import FENCE_KEY, OWNER_KEY
+from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld
-
-TIERED = {"remote_storage_enable": "true", "remote_log_delete_on_disable": "true"}
-
-
-async def uploaded(world):
-    await world.produce((b"key", bytes(7000)))
-    await world.until(lambda: world.head() and world.head().end == world.leader().log_end_offset)
-    return world.folder()
-
-
-def objects_in(world, folder):
-    return [key for key in world.objects if key.startswith(folder)]
 
 
 def test_a_folder_is_swept_at_once_and_again_later_and_a_new_era_stays(monkeypatch):

@@ -10,6 +10,8 @@ from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.nodes import EnrolNode
 from rivven.cluster.metadata.placement import FenceNode, RegisterNode
 from rivven.errors import RivvenError
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
 from tests.unit.api.administration import NODE, World
 
 
@@ -45,3 +47,11 @@ class Clustered(World):
 
         self.metadata.submit = submit
         return tried
+
+
+async def reassign(node, *targets, **options):
+    asked = m.AlterPartitionReassignmentsRequest
+    parts = [asked.ReassignablePartition(partition_index=at, replicas=to) for at, to in enumerate(targets)]
+    request = asked(topics=[asked.ReassignableTopic(name="t", partitions=parts)], **options)
+    answer = await node.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, request)
+    return [entry.error_code for entry in answer.responses[0].partitions]

@@ -23,7 +23,7 @@ from rivven.protocol.api import APIS, ApiKey
 from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, ResourceType
-from tests.unit.api.test_dispatch import Observer, frame, raw_token, session
+from tests.unit.api.dispatching import Observer, frame, raw_token, session
 from tests.unit.audit.world import MemorySink, World, memory_world
 
 _Topic = m.CreateTopicsRequest.CreatableTopic

@@ -15,6 +15,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import parse_response, write_response
 from tests.conformance.admin_calls import describe_quorum
+from tests.unit.api.clustered import reassign
 from tests.unit.api.requests import LISTENER, context
 
 
@@ -35,14 +36,6 @@ def metadata(node):
         return parse_response(3, 12, write_response(3, 12, await handler.metadata(asking, request)))
 
     return ask
-
-
-async def reassign(node, *targets, **options):
-    asked = m.AlterPartitionReassignmentsRequest
-    parts = [asked.ReassignablePartition(partition_index=at, replicas=to) for at, to in enumerate(targets)]
-    request = asked(topics=[asked.ReassignableTopic(name="t", partitions=parts)], **options)
-    answer = await node.call(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, request)
-    return [entry.error_code for entry in answer.responses[0].partitions]
 
 
 async def create(node):

@@ -13,6 +13,19 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
+from tests.unit.api.admin_requests import (
+    APPEND,
+    BROKER,
+    DELETE,
+    GROUP,
+    LOGGER,
+    METRICS,
+    SET,
+    SUBTRACT,
+    TOPIC,
+    changing,
+    replacing,
+)
 from tests.unit.api.administration import World
 
 DESCRIBE, ALTER, INCREMENT = (
@@ -20,8 +33,6 @@ DESCRIBE, ALTER, INCREMENT = (
     ApiKey.ALTER_CONFIGS,
     ApiKey.INCREMENTAL_ALTER_CONFIGS,
 )
-TOPIC, BROKER, LOGGER, METRICS, GROUP = 2, 4, 8, 16, 32
-SET, DELETE, APPEND, SUBTRACT = range(4)
 
 
 def describing(*resources: tuple[int, str], keys: list[str] | None = None, **more: bool) -> Any:
@@ -33,27 +44,6 @@ def describing(*resources: tuple[int, str], keys: list[str] | None = None, **mor
         ],
         **more,
     )
-
-
-def replacing(name: str, kind: int = TOPIC, validate_only: bool = False, **settings: str | None) -> Any:
-    request = m.AlterConfigsRequest
-    configs = [
-        request.AlterableConfig(name=key.replace("_", "."), value=value) for key, value in settings.items()
-    ]
-    resource = request.AlterConfigsResource(resource_type=kind, resource_name=name, configs=configs)
-    return m.AlterConfigsRequest(resources=[resource], validate_only=validate_only)
-
-
-def changing(
-    name: str, *changes: tuple[str, int, str | None], kind: int = TOPIC, validate_only: bool = False
-) -> Any:
-    request = m.IncrementalAlterConfigsRequest
-    configs = [
-        request.AlterableConfig(name=key, config_operation=operation, value=value)
-        for key, operation, value in changes
-    ]
-    resource = request.AlterConfigsResource(resource_type=kind, resource_name=name, configs=configs)
-    return m.IncrementalAlterConfigsRequest(resources=[resource], validate_only=validate_only)
 
 
 async def entries(world: World, kind: int, name: str, version: int = 4, **more: Any) -> dict[str, Any]:

@@ -7,39 +7,22 @@ import pytest
 from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.gate import Gate, NotAuthenticated
 from rivven.api.rules import DESCRIBE_TOPIC, Open, Reach, Require, Split
-from rivven.api.session import ListenerFacts, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, UnknownTopicOrPartition
-from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import (
-    RequestHeader,
     parse_response,
     parse_response_header,
-    request_header_bytes,
-    write_request,
 )
 from rivven.protocol.exceptions import ProtocolError, UnsupportedApi
 from rivven.rights.chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll, DenyAll
-from rivven.types import Operation, Principal, ResourceType
+from rivven.types import Operation, ResourceType
+from tests.unit.api.dispatching import Observer, frame, raw_token, session
 
-LISTENER = ListenerFacts("test", tls=False, sasl=False, advertised_host="h", advertised_port=1)
 _Deleted = m.DeleteRecordsResponse.DeleteRecordsTopicResult
-
-
-class Observer:
-    def __init__(self) -> None:
-        self.denials: list[int] = []
-        self.failures: list[int] = []
-
-    def denied(self, api_key: int) -> None:
-        self.denials.append(api_key)
-
-    def failed(self, api_key: int) -> None:
-        self.failures.append(api_key)
 
 
 class OnlyTopic:
@@ -57,22 +40,6 @@ class OnlyTopic:
 
     def authorize_any(self, subject, operation, resource_type):
         return DenyAll().authorize_any(subject, operation, resource_type)
-
-
-def frame(api: ApiKey, version: int, request, correlation: int = 7) -> memoryview:
-    header = request_header_bytes(RequestHeader(api, version, correlation, "client"))
-    return memoryview(bytearray(header + write_request(api, version, request)))
-
-
-def session(principal: str | None = "User:alice") -> Session:
-    made = Session(LISTENER, "127.0.0.1", None)
-    if principal is not None:
-        made.become(Authenticated(Principal.parse(principal)), "PLAIN")
-    return made
-
-
-async def raw_token(session, token):
-    return [b"token"]
 
 
 def dispatch(row: Row, authorizer=None) -> tuple[Dispatch, Observer]:

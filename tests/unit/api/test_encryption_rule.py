@@ -10,9 +10,8 @@ from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, StorageFailed
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, PatternType, ResourceType
+from tests.unit.api.admin_requests import DELETE, SET, changing, codes, creation, new, replacing
 from tests.unit.api.administration import World
-from tests.unit.api.test_configs import DELETE, SET, changing, replacing
-from tests.unit.api.test_topics import codes, creation, new
 
 CREATE, ALTER, INCREMENT = (
     ApiKey.CREATE_TOPICS,

@@ -3,16 +3,14 @@
 import asyncio
 import sys
 from collections.abc import Sequence
-from itertools import count
 from types import SimpleNamespace
 from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
 
-from rivven.api.fetch import FetchHandler, check_leader_epoch, fetch_failed
-from rivven.api.fetch_sessions import IDLE_SECONDS, FetchSessions
-from rivven.api.memory import MemoryBudget
+from rivven.api.fetch import check_leader_epoch, fetch_failed
+from rivven.api.fetch_sessions import IDLE_SECONDS
 from rivven.core.turns import Scheduler
 from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
@@ -20,8 +18,9 @@ from rivven.protocol import messages as m
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.testing.files import Fault
 from rivven.types import Operation, Principal, ResourceType
-from tests.unit.api.requests import context, fetch, handles_of
-from tests.unit.cluster.data_plane import DataPlane, View, append
+from tests.unit.api.fetching import DenyLater, Fetched
+from tests.unit.api.requests import context, fetch
+from tests.unit.cluster.data_plane import View, append
 from tests.unit.waiting import until
 
 
@@ -30,37 +29,6 @@ async def parked(partition) -> None:
     for _ in range(100):
         await asyncio.sleep(0)
     assert partition._fetch_waiters
-
-
-class Fetched:
-    """A handler over a data plane."""
-
-    def __init__(self) -> None:
-        self.plane = DataPlane()
-        self.budget = MemoryBudget(1 << 20)
-        self.counted: list[int] = []
-        self.refused: list[int] = []
-        self.sessions = FetchSessions(count(1).__next__)
-        self.handler = FetchHandler(
-            handles_of(self.plane.replicas),
-            self.sessions,
-            self.budget,
-            1 << 20,
-            SimpleNamespace(fetched=self.counted.append, denied=self.refused.append),
-        )
-
-    def begin(self, request: Any) -> "asyncio.Task[Any]":
-        self.context = context(12)
-        return asyncio.ensure_future(self.handler.fetch(self.context, request))
-
-    async def fetch(self, request: Any) -> Any:
-        """The entry of the only partition."""
-        answer = await self.plane.run(self.handler.fetch(self.context_of(), request))
-        return answer.responses[0].partitions[0]
-
-    def context_of(self) -> Any:
-        self.context = context(12)
-        return self.context
 
 
 async def test_a_principal_with_its_share_of_parked_partitions_is_answered_at_once(monkeypatch) -> None:
@@ -82,21 +50,6 @@ async def test_a_principal_with_its_share_of_parked_partitions_is_answered_at_on
     again = fetched.begin(request)
     await parked(partition)
     again.cancel()
-
-
-class DenyLater:
-    """An engine that allows until `denied`, and counts what it is asked."""
-
-    def __init__(self) -> None:
-        self.denied = False
-        self.asked = 0
-
-    def authorize(self, _subject: Subject, actions: Sequence[Action]) -> list[Decision]:
-        self.asked += len(actions)
-        return [Decision.deny("gone") if self.denied else Decision.allow("there")] * len(actions)
-
-    def authorize_any(self, _subject: Subject, _operation: Operation, _kind: ResourceType) -> Decision:
-        return Decision.deny("not asked here")
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from rivven.api.names import Names
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from tests.unit.api.clustered import reassign
 from tests.unit.api.coordination import Coordination
-from tests.unit.api.test_clustered_admin import reassign
 
 
 def nothing(*_arguments, **_options):

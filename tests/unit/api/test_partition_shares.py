@@ -17,8 +17,8 @@ from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Subject
 from rivven.rights.chain import AuthorizerChain
 from rivven.types import Operation, PatternType, Principal, ResourceType
+from tests.unit.api.admin_requests import creation, new
 from tests.unit.api.administration import World
-from tests.unit.api.test_topics import creation, new
 
 
 @pytest.fixture

@@ -3,14 +3,10 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 
-from rivven.api.produce import ProduceHandler
-from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode as E
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import (
     Record,
     build_batch,
@@ -22,40 +18,10 @@ from rivven.records.batch import (
 )
 from rivven.records.compression import CODECS
 from rivven.testing.files import Fault
-from tests.unit.api.requests import context, handles_of, produce
+from tests.unit.api.producing import Produced
+from tests.unit.api.requests import context, produce
 from tests.unit.cluster.data_plane import NOW_MS, DataPlane, batch_of
 from tests.unit.waiting import until
-
-
-class Produced:
-    """A handler and what it answered."""
-
-    def __init__(self, plane: DataPlane) -> None:
-        self.plane = plane
-        self.tasks = Tasks()
-        self.workers = WorkerPool()
-        self.counted: list[tuple[int, int]] = []
-        handles = handles_of(plane.replicas, self.workers, lambda *counts: self.counted.append(counts))
-        self.handler = ProduceHandler(handles, self.tasks)
-        self.answers: list[Any] = []
-
-    def start(self, request: Any, version: int = 9) -> Any:
-        asked = context(version)
-        self.handler.start(asked, request, self.answers.append)
-        return asked
-
-    def codes(self) -> list[int]:
-        """Of the only answer."""
-        (answer,) = self.answers
-        return [entry.error_code for entry in answer.responses[0].partition_responses]
-
-    async def wait(self, count: int = 1) -> None:
-        for _ in range(2000):
-            if len(self.answers) >= count:
-                return
-            await self.plane.settle()
-            await asyncio.sleep(0.005)
-        raise AssertionError("no answer")
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from rivven.api.producer_shares import IDLE_MS, RECOUNT_MS
 from rivven.errors import ErrorCode as E
 from rivven.identity.authenticator import Authenticated
 from rivven.types import Principal
+from tests.unit.api.producing import Produced
 from tests.unit.api.requests import context, produce
-from tests.unit.api.test_produce import Produced
 from tests.unit.cluster.data_plane import DataPlane, batch_of
 
 

@@ -12,8 +12,8 @@ from rivven.protocol import messages as m
 from rivven.records.batch import iterate_batches, parse_header
 from rivven.records.control import Marker
 from rivven.testing.files import Fault
+from tests.unit.api.fetching import Fetched
 from tests.unit.api.requests import context, fetch, handles_of
-from tests.unit.api.test_fetch import Fetched
 from tests.unit.log.harness import NOW, batch_of
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending
 

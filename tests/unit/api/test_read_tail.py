@@ -4,8 +4,8 @@ import pytest
 
 from rivven.api import topic_handle
 from rivven.cluster.metadata.topic_names import kept_name
+from tests.unit.api.masking import Site
 from tests.unit.api.requests import context
-from tests.unit.api.test_masked_reads import Site
 from tests.unit.cluster.data_plane import append
 from tests.unit.log.harness import NOW
 from tests.unit.log.transactional import COMMIT

@@ -21,14 +21,7 @@ from rivven.rights.quotas import (
 )
 from rivven.types import QuotaEntity
 from tests.unit.api import requests
-
-
-class Heard:
-    def __init__(self) -> None:
-        self.quotas: list[str] = []
-
-    def throttled(self, quota: str, seconds: float) -> None:
-        self.quotas.append(quota)
+from tests.unit.api.throttling import Heard
 
 
 class World:

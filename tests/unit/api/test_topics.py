@@ -14,31 +14,11 @@ from rivven.errors import ErrorCode, StorageFailed
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, PatternType, ResourceType
+from tests.unit.api.admin_requests import codes, creation, new
 from tests.unit.api.administration import World
 
 CREATE, DELETE = ApiKey.CREATE_TOPICS, ApiKey.DELETE_TOPICS
 GROW, SHRINK = ApiKey.CREATE_PARTITIONS, ApiKey.DELETE_RECORDS
-
-
-def new(name: str, partitions: int = 1, factor: int = 1, **settings: str | None) -> Any:
-    request = m.CreateTopicsRequest
-    return request.CreatableTopic(
-        name=name,
-        num_partitions=partitions,
-        replication_factor=factor,
-        configs=[
-            request.CreatableTopicConfig(name=key.replace("_", "."), value=value)
-            for key, value in settings.items()
-        ],
-    )
-
-
-def creation(*topics: Any, validate_only: bool = False) -> Any:
-    return m.CreateTopicsRequest(topics=list(topics), validate_only=validate_only)
-
-
-def codes(results: list[Any]) -> dict[str, int]:
-    return {result.name: result.error_code for result in results}
 
 
 def deletion(version: int, *names: str) -> Any:

@@ -13,7 +13,7 @@ from rivven.audit.verify import Verifier
 from rivven.errors import StorageFailed
 from rivven.keys.secrets import AUDIT_SIGNING
 from rivven.log.files import OsFiles
-from tests.unit.app.test_auditing import config, kept, made
+from tests.unit.app.trails import config, kept, made
 
 
 async def test_every_key_that_signed_stays_listed_and_the_trail_intact(tmp_path: Path) -> None:

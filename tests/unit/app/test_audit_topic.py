@@ -10,7 +10,7 @@ import pytest
 
 from rivven.app import audit_relay, auditing
 from tests.unit.log.harness import batch_of, broker
-from tests.unit.log.offline.test_repair import KINDS
+from tests.unit.log.offline.repairing import KINDS
 
 READERS = {"alone": auditing._last_number, "cluster": partial(audit_relay._last_number, key=b"k", end=200)}
 

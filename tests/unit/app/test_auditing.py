@@ -4,33 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from rivven.app import auditing
-from rivven.app.auditing import Auditing
 from rivven.audit.chain import Line
 from rivven.audit.events import AuditEvent
 from rivven.audit.signing import public_keys
 from rivven.audit.sinks import Opened
 from rivven.audit.verify import Verifier
-from rivven.clock import SystemClock
-from rivven.config.load import validate
-from rivven.config.models import Config
 from rivven.core.extensions import Extensions
 from rivven.core.failures import StartFailed
 from rivven.identity.session_audit import audit_sessions
 from rivven.identity.sessions import Refusal, Sessions
-from rivven.keys.key_file import KeyFileRefused, PrivateOsFiles
-from rivven.keys.secrets import AUDIT_SIGNING, Secrets
+from rivven.keys.key_file import KeyFileRefused
+from rivven.keys.secrets import AUDIT_SIGNING
 from rivven.log.files import OsFiles
-from rivven.telemetry import Metrics
-
-LISTENER = {"name": "main", "bind": "127.0.0.1:9092", "protocol": "sasl_plaintext"}
+from tests.unit.app.trails import config, kept, made
 
 
 class Remembering:
@@ -49,19 +41,6 @@ class Remembering:
 
     def close(self) -> None:
         self.path.with_suffix(".closed").touch()
-
-
-def config(data: Path, *outputs: dict[str, Any]) -> Config:
-    section = {"output": [{"type": "file"}, *outputs]}
-    return validate({"listeners": [LISTENER], "data_dir": str(data), "audit": section}, "test")
-
-
-def made(settings: Config) -> Auditing:
-    return Auditing(settings, OsFiles(), SystemClock(), Metrics())
-
-
-def kept(data: Path) -> Secrets:
-    return Secrets(PrivateOsFiles(), str(data), os.urandom)
 
 
 @pytest.fixture

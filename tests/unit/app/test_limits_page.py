@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import ast
 import re
 from fnmatch import fnmatch
-from functools import cache
-from pathlib import Path
 
+from tests.unit.app.limits import limits_of_the_code
 from tools.pages.configuration import configuration_page
 from tools.pages.limits import LIMITS, POOLS, value_of
 
-ROOT = Path(__file__).resolve().parents[3]
 ROWS = [limit for limits in (*LIMITS.values(), *POOLS.values()) for limit in limits]
 
 REFUSES_NOBODY = {
@@ -96,18 +93,6 @@ REFUSES_NOBODY = {
     "protocol.connection:*": "defaults of settings whose rows are on the page",
 }
 """Constants that are on no page, by pattern of ``module:NAME``, and why."""
-
-
-@cache
-def limits_of_the_code() -> set[str]:
-    found = set()
-    for path in (ROOT / "rivven").rglob("*.py"):
-        module = ".".join(path.relative_to(ROOT / "rivven").with_suffix("").parts)
-        for node in ast.parse(path.read_text(encoding="utf-8")).body:
-            targets = node.targets if isinstance(node, ast.Assign) else [getattr(node, "target", None)]
-            names = [target.id for target in targets if isinstance(target, ast.Name)]
-            found |= {f"{module}:{name}" for name in names if re.search(r"_MAX\b|_MAX_|\bMAX_", name)}
-    return found
 
 
 def test_every_limit_is_on_the_page_or_refuses_nobody() -> None:

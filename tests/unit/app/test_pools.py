@@ -13,7 +13,7 @@ import pytest
 
 from rivven.config.settings import INT_MAX, LONG_MAX
 from tests.architecture.source import modules
-from tests.unit.app.test_limits_page import limits_of_the_code
+from tests.unit.app.limits import limits_of_the_code
 from tools.pages.limits import LIMITS, NINE_TENTHS, POOLS, WITHOUT_SHARE, value_of
 
 ROWS = [pool for pools in POOLS.values() for pool in pools]

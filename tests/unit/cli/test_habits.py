@@ -14,7 +14,7 @@ from rivven_cli.amounts import DURATION_MS, Instant, Size, Time, plain_settings
 from rivven_cli.connecting import connection_options
 from rivven_cli.main import cli, run
 from rivven_cli.session import session_of
-from tests.unit.cli.test_main import every_command
+from tests.unit.cli.command_tree import every_command
 
 COMMANDS = {" ".join(path): command for path, command in every_command()}
 FLAGS = [option.opts[0] for option in connection_options()]

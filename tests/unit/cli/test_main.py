@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import click
@@ -15,6 +14,7 @@ from rivven.core.failures import ExitCode
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_cli.main import COMMANDS, cli, run
 from rivven_client.failures import ClientFailed, FailureKind
+from tests.unit.cli.command_tree import every_command
 
 
 @pytest.fixture(autouse=True)
@@ -22,19 +22,6 @@ def nowhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """No profile of the machine the tests run on is found."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-
-
-def every_command() -> Iterator[tuple[list[str], click.Command]]:
-    def walk(path: list[str], command: click.Command) -> Iterator[tuple[list[str], click.Command]]:
-        yield path, command
-        if isinstance(command, click.Group):
-            context = click.Context(command)
-            for name in command.list_commands(context):
-                inner = command.get_command(context, name)
-                assert inner is not None
-                yield from walk([*path, name], inner)
-
-    yield from walk([], cli)
 
 
 @pytest.mark.parametrize("path", [path for path, _ in every_command()], ids=" ".join)

@@ -8,13 +8,7 @@ import pytest
 
 from rivven.config.load import ConfigError, validate
 from rivven.config.oidc import OidcIssuerConfig, issuers_problem, prefixes_problem, url_problem
-
-LISTENER = {"name": "main", "bind": "127.0.0.1:9093", "protocol": "sasl_ssl", "sasl": ["OAUTHBEARER"]}
-BASE: dict[str, Any] = {
-    "listeners": [LISTENER],
-    "server": {"tls": {"cert_path": "server.crt", "key_path": "server.key"}},
-}
-ISSUER = {"issuer": "https://a.example", "audiences": ["rivven"]}
+from tests.unit.config.oidc_samples import BASE, ISSUER, LISTENER
 
 
 def configured(issuer: dict[str, Any]) -> OidcIssuerConfig:

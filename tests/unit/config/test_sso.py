@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.config.load import ConfigError, validate
-from tests.unit.config.test_oidc import BASE, ISSUER
+from tests.unit.config.oidc_samples import BASE, ISSUER
 
 SSO = {"issuer": ISSUER["issuer"], "client_id": "console", "redirect_url": "https://localhost:9094/console/"}
 

@@ -8,27 +8,16 @@ import pytest
 from rivven.cluster.metadata.partition_state import PartitionRow, changed
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode
-from rivven.groups.commands import CommitOffsets, JoinGroup, OffsetToCommit
+from rivven.groups.commands import CommitOffsets, OffsetToCommit
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
 from rivven.shards import term
 from rivven.shards.service import CoordinatorLoading, CoordinatorUnavailable, NotCoordinator
 from tests.unit.cluster.data_plane import DataPlane
 from tests.unit.cluster.held_copy import HeldCopy
+from tests.unit.groups.commands import JOIN
 
 COMMIT = CommitOffsets("g", (OffsetToCommit("t", 0, 42, 0, ""),))
-JOIN = JoinGroup(
-    group_id="waits",
-    member_id="",
-    fresh_id="1",
-    client_id="c",
-    client_host="/h",
-    session_timeout_ms=60_000,
-    rebalance_timeout_ms=60_000,
-    protocol_type="consumer",
-    protocols=(("range", b""),),
-    require_member_id=False,
-)
 
 
 class Shard:

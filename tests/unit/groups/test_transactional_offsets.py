@@ -14,7 +14,7 @@ from rivven.groups.settings import GroupSettings
 from rivven.records.control import Marker
 from rivven.shards.transactional import ProducerEpoch, TransactionEnded
 from tests.unit.cluster.data_plane import DataPlane
-from tests.unit.groups.test_terms import JOIN
+from tests.unit.groups.commands import JOIN
 
 ONE = ProducerEpoch(1, 5)
 

@@ -12,8 +12,9 @@ from rivven.identity.external_names import ExternalNames
 from rivven.identity.issuers import Issuers, TrustedIssuer
 from rivven.identity.jwk_set import JwkSet, VerificationKey, parse_jwk_set
 from rivven.identity.jwt_verifier import JwtVerifier, Verdict
+from rivven.types import Principal
 from tests.shipped.issuer import AUDIENCE, SigningKey, claims
-from tests.unit.identity.test_external_names import NAMES
+from tests.unit.identity.own_names import NAMES
 
 NAME = "https://issuer.example"
 NOW_S = 1_700_000_000
@@ -21,6 +22,9 @@ NOW = NOW_S * 1000
 HOST = "10.0.0.1"
 KEY = SigningKey("ES256", "one")
 ISSUER = TrustedIssuer(NAME, frozenset({AUDIENCE}), groups_claim="groups", prefix="kc-", group_prefix="kc-")
+FOREIGN = SigningKey("ES256", "one")
+"""Another key under the issuer's key id."""
+NEW = SigningKey("ES256", "two")
 
 
 def token(
@@ -91,3 +95,11 @@ class World:
 
 def as_it_is(verdict: Verdict) -> Step:
     return verdict
+
+
+class Tokens:
+    """A store with the one token rvn_good."""
+
+    def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected:
+        assert (host, now_ms) == (HOST, NOW)
+        return Authenticated(Principal("User", "owner")) if text == "rvn_good" else Rejected("no such token")

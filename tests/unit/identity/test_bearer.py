@@ -6,16 +6,7 @@ import pytest
 
 from rivven.identity.authenticator import Authenticated, Rejected
 from rivven.identity.bearer import BearerAuthentication
-from rivven.types import Principal
-from tests.unit.identity.bearing import HOST, NOW, World, as_it_is, token
-
-
-class Tokens:
-    """A store with the one token rvn_good."""
-
-    def verify(self, text: str, *, host: str, now_ms: int) -> Authenticated | Rejected:
-        assert (host, now_ms) == (HOST, NOW)
-        return Authenticated(Principal("User", "owner")) if text == "rvn_good" else Rejected("no such token")
+from tests.unit.identity.bearing import HOST, NOW, Tokens, World, as_it_is, token
 
 
 def test_each_token_goes_to_its_judge() -> None:

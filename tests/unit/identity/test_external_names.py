@@ -2,31 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 import pytest
 
 from rivven.identity.external_names import (
     GROUPS_MAX,
     NAME_CHARACTERS_MAX,
-    ExternalNames,
-    OwnNames,
 )
-
-
-@dataclass
-class Directory:
-    users: frozenset[str] = frozenset({"alice"})
-    groups: frozenset[str] = frozenset({"staff"})
-
-    def find(self, name: str) -> object | None:
-        return name if name in self.users else None
-
-    def known_groups(self) -> frozenset[str]:
-        return self.groups
-
-
-NAMES = ExternalNames(OwnNames(Directory(), frozenset({"root"})))
+from tests.unit.identity.own_names import NAMES
 
 
 @pytest.mark.parametrize(

@@ -16,10 +16,12 @@ from rivven.testing.canary import leaks
 from rivven.types import Principal
 from tests.shipped.issuer import SigningKey, assemble, claims, hmac_token
 from tests.unit.identity.bearing import (
+    FOREIGN,
     HOST,
     ISSUER,
     KEY,
     NAME,
+    NEW,
     NOW,
     NOW_S,
     KeysAtHand,
@@ -29,9 +31,6 @@ from tests.unit.identity.bearing import (
 )
 
 RSA = SigningKey("RS256", "rsa")
-FOREIGN = SigningKey("ES256", "one")
-"""Another key under the issuer's key id."""
-NEW = SigningKey("ES256", "two")
 
 
 def test_a_good_token_becomes_a_principal_with_groups_in_the_issuers_namespace() -> None:

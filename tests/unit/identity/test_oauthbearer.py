@@ -22,9 +22,18 @@ from rivven.identity.oauthbearer import (
     OAuthBearerAuthenticator,
     parse_message,
 )
-from tests.unit.identity.bearing import HOST, KEY, NOW, KeysAtHand, World, key_set, token
-from tests.unit.identity.test_bearer import Tokens
-from tests.unit.identity.test_jwt_verifier import FOREIGN, NEW
+from tests.unit.identity.bearing import (
+    FOREIGN,
+    HOST,
+    KEY,
+    NEW,
+    NOW,
+    KeysAtHand,
+    Tokens,
+    World,
+    key_set,
+    token,
+)
 
 TLS = AuthContext("main", HOST, True)
 

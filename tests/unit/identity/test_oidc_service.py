@@ -22,7 +22,7 @@ from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.types import Principal
-from tests.unit.identity.test_external_names import NAMES
+from tests.unit.identity.own_names import NAMES
 from tests.unit.waiting import until
 
 ONE, TWO = "https://localhost:1/one", "https://localhost:1/two"

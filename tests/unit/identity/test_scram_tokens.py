@@ -12,7 +12,7 @@ from rivven.identity.authenticator import Authenticated, Challenge, Rejected
 from rivven.identity.scram import ScramAuthenticator, TokenLogins
 from rivven.protocol import scram
 from rivven.protocol.scram import ScramMechanism
-from tests.unit.identity.test_tokens import NOW, Store, stored
+from tests.unit.identity.token_store import NOW, Store, stored
 
 
 class NoUsers:

@@ -9,12 +9,9 @@ from hypothesis import strategies as st
 from rivven.identity.password_verifiers import Argon2Password
 from rivven.identity.user_files import UsersFileError, parse_users
 from rivven.identity.users import FileUser
-from rivven.protocol.scram import ScramMechanism, derive_verifier, format_verifier
 from rivven.testing.canary import leaks
+from tests.unit.identity.hashes import HASH, HASH_512, VERIFIER, VERIFIER_512
 
-VERIFIER = derive_verifier(ScramMechanism.SCRAM_SHA_256, "canary-Pa55word", b"canary-of-salt-x", 4096)
-VERIFIER_512 = derive_verifier(ScramMechanism.SCRAM_SHA_512, "canary-Pa55word", b"canary-of-salt-x", 4096)
-HASH, HASH_512 = format_verifier(VERIFIER), format_verifier(VERIFIER_512)
 ARGON2 = "$argon2id$v=19$m=1024,t=1,p=1$c2FsdHNhbHRzYWx0$8iKb1CBTCdLkWeFAYwtnkA"
 
 

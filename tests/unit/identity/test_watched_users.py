@@ -15,7 +15,7 @@ from rivven.identity.users import FileUser, Users
 from rivven.identity.watched_users import FILE_BYTES_MAX, UsersFile, read_users_file
 from rivven.telemetry import Metrics
 from tests.unit.identity.directory import Store, Stored
-from tests.unit.identity.test_user_files import HASH, VERIFIER
+from tests.unit.identity.hashes import HASH, VERIFIER
 
 
 def refused(metrics: Metrics) -> float:

@@ -23,7 +23,7 @@ from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, NOW, ROOT, Broker, batch_of, broker, checker_of, noted_up_to
-from tests.unit.log.offline.test_repair import offsets_in, repaired, segments
+from tests.unit.log.offline.repairing import offsets_in, repaired, segments
 
 PLAIN = TopicConfig(segment_bytes=600)
 SEALED = TopicConfig(segment_bytes=900, encryption_enabled=True)

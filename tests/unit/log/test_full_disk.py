@@ -12,7 +12,7 @@ from rivven.errors import StorageFailed
 from rivven.log.checkpoint import CHECKPOINT_SECONDS
 from rivven.log.retention import delete_expired, delete_records_before
 from rivven.testing.files import Fault
-from tests.unit.log.compaction.test_replacing import _prepare
+from tests.unit.log.compaction.cleaned import _prepare
 from tests.unit.log.harness import DIRECTORY, NOW, Broker, batch_of, broker
 
 CONFIG = TopicConfig(segment_bytes=300, index_interval_bytes=0, file_delete_delay_ms=0)

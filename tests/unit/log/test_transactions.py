@@ -18,10 +18,10 @@ from rivven.log.rewriting import SourceSegment, Target
 from rivven.log.rewriting_keys import source_fields
 from rivven.records.batch import parse_header
 from rivven.testing.files import CrashFiles
-from tests.simulation.log.test_reencryption_power_loss import Life
+from tests.simulation.log.life import Life
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
 from tests.unit.log.harness import DIRECTORY, NOW, ROOT, TOPIC, Broker, batch_of, broker
-from tests.unit.log.offline.test_repair import SEALED, kinds, repaired, segments
+from tests.unit.log.offline.repairing import SEALED, kinds, repaired, segments
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
 
 COMPACTED = TopicConfig(cleanup_policy=frozenset({"compact"}))

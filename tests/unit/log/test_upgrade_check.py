@@ -4,45 +4,22 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from typing import Any
 
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.partition_notes import GivenUp, PartitionNotes
 from rivven.log.retention import delete_expired, delete_records_before
-from rivven.log.rewriting import SourceSegment
 from rivven.log.true_times import times_path
 from rivven.log.upgrade_check import EXAMINATION_NAME, Examiner, load_examination
-from rivven.log.upgrade_check_jobs import examine
-from rivven.records.batch import parse_header, patch_max_timestamp, seal_batch
+from rivven.records.batch import parse_header, seal_batch
 from rivven.records.stored import with_true_timestamps
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import NOW, ROOT, Broker, batch_of, broker
+from tests.unit.log.wrong_times import Inline, claiming
 
 DAY = 86_400_000
 SMALL = TopicConfig(segment_bytes=2000, index_interval_bytes=100, retention_ms=DAY)
-
-
-class Inline:
-    """The worker's job, on the test's own disk."""
-
-    def __init__(self, made: Broker) -> None:
-        self._files = made.files
-        self.read = 0
-
-    async def run(self, name: str, *args: Any) -> Any:
-        assert name == "examine_segment"
-        self.read += 1
-        source, interval, keep = args
-        return examine(self._files, SourceSegment(*source), interval, keep=keep)
-
-
-def claiming(claimed: int, *values: bytes, **arguments: Any) -> memoryview:
-    """A batch as an old client sends it and an old broker takes it."""
-    batch = batch_of(*values, **arguments)
-    patch_max_timestamp(batch, claimed)
-    return batch
 
 
 def examiner_of(

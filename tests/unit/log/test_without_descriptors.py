@@ -10,7 +10,7 @@ import pytest
 from rivven.errors import StorageFailed
 from rivven.log.retention import delete_records_before
 from rivven.testing.files import Fault
-from tests.unit.log.compaction.test_replacing import CONFIG, _filled, _prepare
+from tests.unit.log.compaction.cleaned import CONFIG, _filled, _prepare
 from tests.unit.log.harness import DIRECTORY, LIMITS, ROOT, TOPIC, batch_of, broker
 
 MORE_THAN_IS_TRIED_AT_ONCE = 100

@@ -11,7 +11,7 @@ import pytest
 from rivven.machine import journal_end
 from rivven.machine.journal import JournalCorrupt
 from rivven.testing.files import PowerCut
-from tests.unit.machine.test_local_journal import KEY, PATH, Disk, records
+from tests.unit.machine.journal_disk import KEY, PATH, Disk, records
 
 END = PATH + journal_end.SUFFIX
 

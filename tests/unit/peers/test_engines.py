@@ -22,8 +22,8 @@ from rivven.tls import pki
 from rivven.tls.contexts import peer_context
 from rivven.tls.files import pem_of
 from tests.shipped.tls_engines import BOTH, WITH_RUSTLS
+from tests.unit.peers.dialing import credentials, dial, logged_in
 from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B
-from tests.unit.peers.test_login import credentials, dial, logged_in
 from tests.unit.waiting import until
 
 

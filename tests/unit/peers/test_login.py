@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl
 from pathlib import Path
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from rivven.cluster.links import Call, Incompatible, Unreachable
-from rivven.config.tls import CertificatePair
 from rivven.config.values import parse_address
-from rivven.peers.certificates import Certificates, node_name
+from rivven.peers.certificates import node_name
 from rivven.peers.credentials import PeerCredentials
 from rivven.peers.listening import STRANGERS_PER_ADDRESS_MAX
-from rivven.peers.login import VERSIONS, LoginHello, Transcript
 from rivven.peers.refusals import PERIOD_S, REPORTS_MAX, Refusals
-from rivven.peers.secret import Secret
 from rivven.peers.wire import (
-    ALIVE,
     ANSWER,
     FRAME_BYTES_MAX,
     GREET_FRAME_BYTES_MAX,
@@ -29,69 +23,12 @@ from rivven.peers.wire import (
     LOGIN_FRAME_BYTES_MAX,
     REQUEST,
 )
-from rivven.tls.files import read_authorities, read_pair
-from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B, Node, Nodes
+from tests.unit.peers.dialing import End, credentials, dial, logged_in
+from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B, Nodes
 from tests.unit.waiting import until
 
 REFUSED = [(LOGIN, b"")]
 """The one answer to every proof that fails."""
-
-
-def credentials(node_id: int, secret: str = A, tls: dict[str, str] | None = None) -> PeerCredentials:
-    given = None
-    if tls is not None:
-        pair = CertificatePair(cert_path=Path(tls["cert_path"]), key_path=Path(tls["key_path"]))
-        given = Certificates(read_pair(pair, "tls"), read_authorities(Path(tls["ca_path"]), "tls"))
-    return PeerCredentials(node_id, ec.generate_private_key(ec.SECP256R1()), {"": Secret(secret)}, given)
-
-
-class End:
-    """One end of a TLS connection, whose frames the test writes by hand."""
-
-    def __init__(self, nodes: Nodes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader, self.writer = reader, writer
-        self.certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-        nodes.callback(lambda: self.writer.transport.abort())  # It also keeps the writer alive.
-
-    def send(self, body: bytes, kind: int = LOGIN, code: int = 0) -> None:
-        self.writer.write(HEADER.pack(len(body), kind, code, 1) + body)
-
-    async def frame(self) -> tuple[int, bytes]:
-        size, kind, _, _ = HEADER.unpack(await self.reader.readexactly(HEADER.size))
-        return await self.frame() if kind == ALIVE else (kind, await self.reader.readexactly(size))
-
-    async def body(self) -> bytes:
-        return (await self.frame())[1]
-
-    async def rest(self) -> list[tuple[int, bytes]]:
-        """The frames until the connection closes."""
-        frames = []
-        with contextlib.suppress(asyncio.IncompleteReadError, OSError):
-            while True:
-                frames.append(await self.frame())
-        return frames
-
-    async def prove(
-        self, node: Node, own: PeerCredentials, role: bytes = b"client", **changes: object
-    ) -> bytes:
-        hello = LoginHello(
-            VERSIONS, own.node_id, "ours", node.now_ms(), bytes(32), own.public_key, b"hello", False
-        )
-        for name, value in changes.items():
-            setattr(hello, name, value)
-        return Transcript(own.certificate, self.certificate, await self.body()).prove(role, hello, own)
-
-
-async def dial(nodes: Nodes, node: Node, context: ssl.SSLContext) -> End:
-    return End(nodes, *await asyncio.open_connection(*parse_address(node.links.address), ssl=context))
-
-
-async def logged_in(nodes: Nodes, node: Node, **changes: object) -> End:
-    own = credentials(1)
-    end = await dial(nodes, node, own.client.context)
-    end.send(await end.prove(node, own, b"client", **changes))
-    assert await end.body()
-    return end
 
 
 async def pose_as(nodes: Nodes, own: PeerCredentials) -> asyncio.Future[End]:

@@ -15,7 +15,7 @@ from rivven.rights.operations import VALID_OPERATIONS
 from rivven.rights.roles import RoleDirectory
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission
 from rivven_cli import acl, role
-from tests.unit.rights.test_explain import CLUSTER, PRODUCE, TOPIC, WRITE, World, rule, world_of_policies
+from tests.unit.rights.world import CLUSTER, PRODUCE, TOPIC, WRITE, World, rule, world_of_policies
 
 HERE, ELSEWHERE = "10.0.0.7", "10.0.0.8"
 IMPLIED = dict.fromkeys(("READ", "WRITE", "DELETE", "ALTER"), "DESCRIBE") | {

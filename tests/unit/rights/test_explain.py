@@ -7,67 +7,27 @@ from pathlib import Path
 import pytest
 
 from rivven.core.actions import Permit, WordError
-from rivven.rights.acl import AclAuthorizer
-from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
-from rivven.rights.cedar.engine import CedarAuthorizer
-from rivven.rights.chain import SCOPE, SUPER_USERS, AuthorizerChain
-from rivven.rights.explain import Explainer, parse_question
+from rivven.rights.authorizer import Action, Decision, Subject, Verdict
+from rivven.rights.chain import SCOPE, SUPER_USERS
+from rivven.rights.explain import parse_question
 from rivven.rights.operations import VALID_OPERATIONS
-from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
-from rivven.rights.roles import RoleDirectory
 from rivven.testing.authorizers import DenyAll
 from rivven.types import (
     CLUSTER_NAME,
-    AclBinding,
     Operation,
     PatternType,
     Permission,
     Principal,
     ResourceType,
 )
-from tests.unit.rights.cedar.policy_world import rules
-from tests.unit.rights.role_sources import Store, UserFile
-
-TOPIC, CLUSTER = ResourceType.TOPIC, ResourceType.CLUSTER
-READ, WRITE = Operation.READ, Operation.WRITE
-PRODUCE = Action(WRITE, TOPIC, "orders")
-
-
-def rule(
-    principal: str,
-    name: str = "orders",
-    operation: Operation = WRITE,
-    permission: Permission = Permission.ALLOW,
-    pattern: PatternType = PatternType.LITERAL,
-) -> AclBinding:
-    return AclBinding(TOPIC, name, pattern, principal, "*", operation, permission)
-
-
-class Users(UserFile):
-    """Users with groups."""
-
-    def groups_of(self, name: str) -> tuple[str, ...]:
-        return {"ann": ("staff",)}.get(name, ())
-
-
-class World:
-    """Both engines over rules and roles a test changes."""
-
-    def __init__(self, *rules: AclBinding, **others: Authorizer) -> None:
-        self.rules = list(rules)
-        self.store = Store()
-        self.users = Users({"ann": (), "bob": ("consumer",)})
-        roles = RoleDirectory(lambda: self.store, self.users)
-        source = lambda: (len(self.rules), tuple(self.rules))  # noqa: E731
-        self.chain = AuthorizerChain(
-            {"acl": AclAuthorizer(source, roles), "rbac": RbacAuthorizer(roles), **others},
-            ["User:root"],
-            ScopeCeiling(roles),
-        )
-        self.explainer = Explainer(self.chain, roles, self.users, source)
-
-    def about(self, member: str, action: Action = PRODUCE):
-        return self.explainer.explain(self.explainer.subject(member), action)
+from tests.unit.rights.world import (
+    PRODUCE,
+    TOPIC,
+    WRITE,
+    World,
+    rule,
+    world_of_policies,
+)
 
 
 def test_what_allows_is_named() -> None:
@@ -164,16 +124,6 @@ resource == Topic::"orders");
 @id("broken") forbid(principal, action, resource) when { context.weekday + 9223372036854775807 < 0 };
 @id("consumers") permit(principal in Role::"consumer", action, resource == Cluster::"kafka-cluster");
 """
-
-
-def world_of_policies(directory: Path, text: str) -> World:
-    world = World()
-    source = rules(directory, text)
-    roles = RoleDirectory(lambda: world.store, world.users)
-    world.chain.engines["cedar"] = CedarAuthorizer(lambda: source, roles, lambda: 0)
-    world.chain = AuthorizerChain(world.chain.engines, ["User:root"], ScopeCeiling(roles))
-    world.explainer = Explainer(world.chain, roles, world.users, lambda: (0, ()))
-    return world
 
 
 def test_every_policy_in_the_way_is_named(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from rivven.records.batch import Record, build_batch, crc_matches, iterate_batch
 from rivven.rules.engine import RuleEngine
 from rivven.rules.outcomes import SchemasLacking
 from rivven.rules.rule import DataRule, RulePlan
+from rivven.schemas.schema import SchemaSource, format_of
 
 TOKEN_KEY = b"k" * 32
 
@@ -115,3 +116,7 @@ def mutated(rng: random.Random, data: bytes, likely: bytes = b"\x00\x01\x02\x7f\
         new = [rng.choice(likely) if rng.random() < 0.8 else rng.randrange(256)]
         changed[at : at + rng.randint(0, 1)] = new[: rng.randint(0, 3)]
     return bytes(changed)
+
+
+def shape(kind, text):
+    return format_of(kind).shape(SchemaSource(kind, text, ()))

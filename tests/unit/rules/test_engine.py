@@ -8,9 +8,8 @@ from rivven.records.limits import RECORD_ERRORS_MAX
 from rivven.rules.catalog import STRANGE_IDS_MAX
 from rivven.rules.outcomes import Finding, NeedsWorker
 from rivven.rules.rule import DetectPii, MaskField, SeverityAction, TextPattern, Validate
-from rivven.schemas.schema import SchemaSource, format_of
 from rivven.schemas.shape import Shape
-from tests.unit.rules.harness import Rules, batch_of, guid_of, prefixed, records_of, token
+from tests.unit.rules.harness import Rules, batch_of, guid_of, prefixed, records_of, shape, token
 
 CARD = b"4111111111111111"
 SECRET = b'{"card":"%s","n":1.50}' % CARD
@@ -23,10 +22,6 @@ PRODUCER = {"producer_id": 7, "producer_epoch": 2, "base_sequence": 40, "transac
 
 def detect(action):
     return DetectPii((TextPattern("credit_card"),), (SeverityAction(action, "high"),))
-
-
-def shape(kind, text):
-    return format_of(kind).shape(SchemaSource(kind, text, ()))
 
 
 def lasting(header):

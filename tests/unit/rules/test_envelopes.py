@@ -6,22 +6,8 @@ from base64 import b64decode, b64encode
 import pytest
 
 from rivven.rules.rule import MaskField, TextPattern
+from tests.unit.rules.envelopes import DECIMAL, SECRET, envelope, of, struct
 from tests.unit.rules.harness import Rules, token
-
-SECRET = "4111111111111111"
-DECIMAL = {"type": "bytes", "name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": "2"}}
-
-
-def struct(**fields):
-    return {"type": "struct", "fields": [each | {"field": name} for name, each in fields.items()]}
-
-
-def of(kind, **more):
-    return {"type": kind, **more}
-
-
-def envelope(schema, payload):
-    return json.dumps({"schema": schema, "payload": payload}).encode()
 
 
 def key_of(schema, payload):

@@ -7,9 +7,8 @@ import pytest
 from rivven.rules.outcomes import NeedsWorker
 from rivven.rules.rule import MaskField, TextPattern
 from rivven.rules.walk_json import TEXT_LEVELS_MAX
-from tests.unit.rules.harness import Rules, batch_of, prefixed
-from tests.unit.rules.test_engine import shape
-from tests.unit.rules.test_walk_avro import written
+from tests.unit.rules.avro_values import written
+from tests.unit.rules.harness import Rules, batch_of, prefixed, shape
 
 CARDS = MaskField(fields=("card",))
 FORMATS = ["json", "avro string", "avro bytes", "protobuf string", "protobuf bytes"]

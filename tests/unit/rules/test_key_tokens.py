@@ -7,11 +7,10 @@ import pytest
 from rivven.rules.masks import Tokenizer
 from rivven.rules.rule import MaskField, TextPattern
 from rivven.schemas.shape import Shape
-from tests.unit.rules.harness import TOKEN_KEY, Rules, batch_of, prefixed, token
-from tests.unit.rules.test_engine import shape
-from tests.unit.rules.test_walk_avro import read, written
-from tests.unit.rules.test_walk_protobuf import INTEGERS, library
-from tests.unit.schemas.test_avro import decimal, enum, fixed, logical
+from tests.unit.rules.avro_values import read, written
+from tests.unit.rules.harness import TOKEN_KEY, Rules, batch_of, prefixed, shape, token
+from tests.unit.rules.protobuf_values import INTEGERS, library
+from tests.unit.schemas.avro_schemas import decimal, enum, fixed, logical
 
 IDS = MaskField(fields=("id",))
 TOKENS = Tokenizer(TOKEN_KEY, "")

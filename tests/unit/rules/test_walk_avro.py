@@ -1,51 +1,19 @@
 """The walker of Avro values, judged by what fastavro reads from its results."""
 
-import io
-import json
 from datetime import UTC, datetime
 from decimal import Decimal
 from uuid import UUID
 
-import fastavro
 import pytest
 
 from rivven.records.batch import Record, build_batch
 from rivven.rules.engine import RuleEngine
 from rivven.rules.hook import TextHook
 from rivven.rules.rule import DataRule, MaskField, RulePlan
-from rivven.rules.selection import Selection, Selector
-from rivven.rules.walk_avro import EMPTY_ITEMS_MAX, AvroWalker
+from rivven.rules.walk_avro import EMPTY_ITEMS_MAX
 from rivven.rules.walker import NotUnderstood
-from rivven.schemas.avro.format import shape
-from rivven.schemas.schema import AVRO, SchemaSource
-from tests.unit.schemas.test_avro import LIST, array, chain, decimal, enum, field, fixed, logical, record
-
-
-def shape_of(schema):
-    return shape(SchemaSource(AVRO, json.dumps(schema)))
-
-
-def walker(schema, versions=(), keys=False, **config):
-    tagged = {each.identity: each.tags[0] for one in (schema, *versions) for each in shape_of(one).tagged}
-    selectors = [Selector("rule", MaskField(**config), {}, tagged)] if config else []
-    return AvroWalker(shape_of(schema), Selection(selectors, b"key", keys=keys).root, bool(config))
-
-
-def walk(walker, payload, hook=None):
-    return walker.walk(b"12345" + payload + b"\0\0\0", 5, 5 + len(payload), (), hook)
-
-
-def written(schema, value):
-    out = io.BytesIO()
-    fastavro.schemaless_writer(out, schema, value)
-    return out.getvalue()
-
-
-def read(schema, payload):
-    stream = io.BytesIO(payload)
-    value = fastavro.schemaless_reader(stream, schema)
-    assert not stream.read()
-    return value
+from tests.unit.rules.avro_values import read, shape_of, walk, walker, written
+from tests.unit.schemas.avro_schemas import LIST, array, chain, decimal, enum, field, fixed, logical, record
 
 
 def masked(schema, value, hook=None, **config):

@@ -5,21 +5,19 @@ from functools import cache
 
 import pytest
 from google.protobuf.message import DecodeError
-from google.protobuf.message_factory import GetMessageClass
 
 from rivven.rules.hook import TextHook
 from rivven.rules.rule import MaskField
 from rivven.rules.selection import Selection, Selector
 from rivven.rules.walk_protobuf import ProtobufWalker
 from rivven.rules.walker import NotUnderstood
-from rivven.schemas.protobuf.files import load
 from rivven.schemas.protobuf.format import shape
 from rivven.schemas.schema import PROTOBUF, SchemaSource
 from tests.seeds import seeds
+from tests.unit.rules.protobuf_values import INTEGERS, library
 
 SEEDS = seeds(4)
 CANARY = "canary"
-INTEGERS = [f"{kind}{bits}" for kind in ("int", "uint", "sint", "fixed", "sfixed") for bits in (32, 64)]
 SCALARS = ["double", "float", *INTEGERS, "bool", "string", "bytes", "Kind"]
 FIELDS = "".join(
     f"LABEL {kind} one_{kind.lower()} = {at + 1}; repeated {kind} many_{kind.lower()} = {at + 250};"
@@ -41,11 +39,6 @@ GROUP = "repeated group Part = 31 { required string word = 1; optional Root chil
 PROTO2 = COMMON.replace("LABEL", "optional").replace("MORE", GROUP)
 PROTO2 += "enum Kind { A = -2; B = 7; } extend Root { optional string note = 900; }"
 both = pytest.mark.parametrize("text", [PROTO3, PROTO2], ids=["proto3", "proto2"])
-
-
-@cache
-def library(text, name="t.Root"):
-    return GetMessageClass(load(SchemaSource(PROTOBUF, text)).pool.FindMessageTypeByName(name))
 
 
 @cache

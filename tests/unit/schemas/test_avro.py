@@ -12,42 +12,19 @@ import fastavro
 import pytest
 
 from rivven.schemas.avro import format as avro
-from rivven.schemas.schema import AVRO, InvalidSchema, InvalidValue, SchemaSource
-
-
-def source(schema, *references):
-    def text(each):
-        return each if isinstance(each, str) and not each.isidentifier() else json.dumps(each)
-
-    return SchemaSource(AVRO, text(schema), tuple((f"r{n}", text(each)) for n, each in enumerate(references)))
-
-
-def record(*fields, name="R", **more):
-    return {"type": "record", "name": name, "fields": list(fields), **more}
-
-
-def field(name, type, **more):
-    return {"name": name, "type": type, **more}
-
-
-def enum(*symbols, **more):
-    return {"type": "enum", "name": "E", "symbols": list(symbols), **more}
-
-
-def fixed(size, **more):
-    return {"type": "fixed", "name": "F", "size": size, **more}
-
-
-def array(items):
-    return {"type": "array", "items": items}
-
-
-def logical(type, name, **more):
-    return {"type": type, "logicalType": name, **more}
-
-
-def decimal(precision, scale):
-    return logical("bytes", "decimal", precision=precision, scale=scale)
+from rivven.schemas.schema import InvalidSchema, InvalidValue
+from tests.unit.schemas.avro_schemas import (
+    LIST,
+    array,
+    chain,
+    decimal,
+    enum,
+    field,
+    fixed,
+    logical,
+    record,
+    source,
+)
 
 
 def text_of(schema, *references, normalize=False):
@@ -180,9 +157,6 @@ def test_a_bad_schema_is_refused_with_its_place(schema, reason):
         avro.parse(source(schema), False)
 
 
-LIST = record(field("value", "int"), field("next", ["null", "R"]))
-
-
 @pytest.mark.parametrize(
     ("reader", "writer", "rule"),
     [
@@ -293,12 +267,6 @@ def test_a_value_that_does_not_fit_is_refused(value, reason):
 def test_a_hostile_payload_is_refused(schema, payload, reason):
     with pytest.raises(InvalidValue, match=reason):
         avro.decode(source(schema), payload)
-
-
-def chain(count, *names, first="int"):
-    """Each record has the one before it in every field."""
-    start = record(field("a", first), name="R0")
-    return [start, *(record(*(field(x, f"R{n}") for x in names), name=f"R{n + 1}") for n in range(count))]
 
 
 def try_hostile_schemas():

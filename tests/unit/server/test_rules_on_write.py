@@ -14,7 +14,7 @@ from rivven.records.compression import CODECS
 from rivven.rules.rule import DataRule, MaskField, Validate
 from rivven.telemetry import Metrics
 from tests.unit.cluster.data_plane import NOW_MS
-from tests.unit.server.test_prepared import calls_of_a_repeated_produce, nodes, produce_frame  # noqa: F401
+from tests.unit.server.prepared import calls_of_a_repeated_produce, nodes, produce_frame  # noqa: F401
 
 
 class Workers:

@@ -10,7 +10,7 @@ import pytest
 from rivven.config.models import Config
 from rivven.tls.expiry import outgoing_authorities
 from tests.shipped.authority import DAY_S, Authority, Issued
-from tests.unit.tls.test_material import World
+from tests.unit.tls.material import World
 
 
 async def test_warnings_at_thirty_seven_and_one_day_and_at_the_end(

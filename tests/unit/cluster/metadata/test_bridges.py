@@ -36,26 +36,7 @@ from rivven.features.bridges.credentials import opened_properties, sealed_proper
 from rivven.features.bridges.plan import NAME_TAKEN, SourceTopic, is_copied, is_wanted, plan_topics
 from rivven.features.bridges.promotion import QUIET_SECONDS, all_closed, grouped, promotion_step
 from rivven.groups.events import CommittedOffset
-
-ID, THEIRS = UUID(int=1), UUID(int=2)
-WEST = Bridge("west", ID, "source:9093", "source", {"digest": b"sealed"}, ("orders*", "__named"))
-
-
-def run(machine, command):
-    """Every event goes through its record."""
-    outcome = machine.decide(command, 1, 1_000)
-    for event in outcome.events:
-        machine.apply(machine.decode(machine.encode(event)))
-    return outcome.replies[0][1]
-
-
-def follow(machine, **found):
-    image = machine.image
-    defaults = image.broker.topic_defaults({})
-    plan = plan_topics(image.of(Bridges).by_name["west"], found, image, defaults, uuid4)
-    for _, command in plan.commands:
-        run(machine, command)
-    return plan
+from tests.unit.cluster.metadata.bridging import ID, THEIRS, WEST, follow, run
 
 
 def move(machine, state, **more):

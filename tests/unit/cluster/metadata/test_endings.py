@@ -21,7 +21,7 @@ from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode
-from tests.unit.cluster.metadata.test_realms import refusal, restored, run
+from tests.unit.cluster.metadata.deciding import refusal, restored, run
 
 ACME, PROD = 1, 3
 ERASE = BeginEnding("acme", ACME, "user:admin", "5a" * 16)

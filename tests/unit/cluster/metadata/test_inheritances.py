@@ -27,7 +27,7 @@ from rivven.features.data_rules.enforcer import Enforcer
 from rivven.features.data_rules.plans import TopicPlan
 from rivven.features.transforms.rights import TransformRights
 from rivven.rules.rule import DataRule, MaskField
-from tests.unit.cluster.metadata.test_bridges import THEIRS, WEST, follow, run
+from tests.unit.cluster.metadata.bridging import THEIRS, WEST, follow, run
 
 DIGEST = "d" * 64
 VERSION, SCHEMA = SubjectVersion("orders-value", 1, 7), StoredSchema("", 7, UUID(int=7), DIGEST, "AVRO", "1")

@@ -18,7 +18,7 @@ from rivven.cluster.metadata.topics import PARTITIONS_TOTAL_MAX
 from rivven.errors import RivvenError
 from rivven.rules.rule import DataRule, MaskField
 from tests.unit.cluster.metadata.controller import Controller, do
-from tests.unit.cluster.metadata.test_realms import restored
+from tests.unit.cluster.metadata.deciding import restored
 
 PROD = "@acme/prod.3/"
 

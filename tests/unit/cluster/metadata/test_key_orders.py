@@ -5,9 +5,8 @@ from uuid import uuid4
 import pytest
 from msgspec.structs import replace
 
-from rivven.cluster.metadata import key_orders, records
+from rivven.cluster.metadata import key_orders
 from rivven.cluster.metadata.holders import Holders
-from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import (
     ClaimKeys,
     GiveOrder,
@@ -20,42 +19,10 @@ from rivven.cluster.metadata.key_orders import (
 from rivven.cluster.metadata.nodes import ENCRYPTED, Node, NodeChanged, NodeRemoved, member_of
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.shared_secrets import SharedSecret, SharedSecrets, ShareSecret
-from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged, TopicCreated
+from rivven.cluster.metadata.topics import Placed, TopicConfigsChanged
 from rivven.errors import RivvenError
 from rivven.keys.cluster.certificate import ClusterErasure
-
-ONE, TWO, THREE = (member_of(node, node) for node in (1, 2, 3))
-
-
-class World:
-    """Three nodes that encrypt. The image is rebuilt from its stored snapshot after every change."""
-
-    def __init__(self):
-        self.image = MetadataImage()
-        for node, member in enumerate((ONE, TWO, THREE), 1):
-            self.apply(NodeChanged(Node(node, member, "key", "a:1", epoch=1, defaults={ENCRYPTED: "true"})))
-            self.ask(ClaimKeys(MemberKeys(member, (f"kek-{node}",), (("id", "pem"),))))
-
-    def apply(self, *events):
-        for event in events:
-            self.image.apply(records.decode(records.encode(event)))
-        old, self.image = self.image, MetadataImage()
-        for event in old.events():
-            self.image.apply(records.decode(records.encode(event)))
-
-    def ask(self, command, family=KeyOrders):
-        events, reply = self.image.of(family).decide(command, self.image, 7)
-        self.apply(*events)
-        return reply
-
-    def topic(self, *places):
-        topic_id = uuid4()
-        placed = (Placed(topic_id, ((0, PartitionRow((node,), (node,), node)),)) for node in places)
-        self.apply(TopicCreated("orders", topic_id, 1, {}, False), *placed)
-        return topic_id
-
-    def shred(self, topic_id, **fields):
-        return self.ask(GiveOrder(KeyOrder(uuid4().hex, "shred", "orders", topic_id, **fields)))
+from tests.unit.cluster.metadata.key_world import ONE, TWO, World
 
 
 def test_an_erasure_waits_for_all_who_ever_had_a_copy_and_names_those_who_left():

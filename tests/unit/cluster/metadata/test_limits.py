@@ -16,10 +16,10 @@ from rivven.cluster.metadata import acls, quotas, revocations, roles, tokens, to
 from rivven.cluster.metadata import commands as c
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
+from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.scram import ScramMechanism, verifier_from_salted_password
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
-from tests.unit.cluster.metadata.test_topics_decided import broker_defaults
 from tests.unit.cluster.metadata.token_world import NOW, issue
 
 REFUSAL_SECONDS_MAX = 0.2

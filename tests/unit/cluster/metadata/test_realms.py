@@ -6,7 +6,6 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import (
     AlterScram,
     ConfigChange,
@@ -19,7 +18,6 @@ from rivven.cluster.metadata.commands import (
     ScramDeletion,
     StoreScram,
 )
-from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs
 from rivven.cluster.metadata.nodes import ClusterChanged, EnrolNode, Node, NodeChanged, UpgradeCluster
 from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, Roles
@@ -36,35 +34,13 @@ from rivven.cluster.metadata.tenants.realms import (
     SetUpTenant,
     Tenant,
 )
-from rivven.config.broker_settings import broker_defaults
 from rivven.core.actions import Permit
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode
 from rivven.protocol.scram import ScramMechanism, verifier_from_salted_password
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
+from tests.unit.cluster.metadata.deciding import FULL, refusal, restored, run
 
-FULL = ErrorCode.POLICY_VIOLATION
 VERIFIER = verifier_from_salted_password(ScramMechanism.from_code(1), bytes(32), uuid4().bytes, 4096)
-
-
-def run(machine, command, now_ms=0):
-    outcome = machine.decide(command, 0, now_ms)
-    for event in outcome.events:
-        machine.apply(machine.decode(machine.encode(event)))
-    return outcome.replies[0][1]
-
-
-def refusal(machine, command, code, now_ms=0):
-    with pytest.raises(RivvenError) as refused:
-        run(machine, command, now_ms)
-    assert refused.value.code is code
-    return str(refused.value)
-
-
-def restored(machine):
-    again = MetadataMachine(BrokerValues(1, broker_defaults()))
-    for event in machine.snapshot():
-        again.apply(again.decode(machine.encode(event)))
-    return again
 
 
 def user(name):

@@ -11,7 +11,7 @@ from rivven.cluster.metadata.remote_keys import (
     RemoteKeys,
 )
 from rivven.errors import RivvenError
-from tests.unit.cluster.metadata.test_key_orders import ONE, THREE, TWO, World
+from tests.unit.cluster.metadata.key_world import ONE, THREE, TWO, World
 
 KEY, OTHER = "00000000" + "a" * 24, "00000000" + "b" * 24
 

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.tenants.realms import (
 from rivven.cluster.metadata.tenants.sharing import ExportTopic, ImportTopic, export_behind
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode
-from tests.unit.cluster.metadata.test_realms import FULL, refusal, restored, run
+from tests.unit.cluster.metadata.deciding import FULL, refusal, restored, run
 
 OWNER, READER = "acme/default", "zeta/prod"
 

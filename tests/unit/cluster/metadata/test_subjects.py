@@ -25,7 +25,7 @@ from rivven.cluster.metadata.tenants import realms
 from rivven.cluster.metadata.tenants.realms import CreateTenant, DropRealm, InRealm, Tenant
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode
-from tests.unit.cluster.metadata.test_realms import refusal, restored, run
+from tests.unit.cluster.metadata.deciding import refusal, restored, run
 
 
 @pytest.fixture

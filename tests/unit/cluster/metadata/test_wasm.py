@@ -16,7 +16,7 @@ from rivven.cluster.metadata.wasm import (
     WasmVendor,
 )
 from rivven.errors import ErrorCode, RivvenError
-from tests.unit.cluster.metadata.test_realms import FULL, refusal, restored, run
+from tests.unit.cluster.metadata.deciding import FULL, refusal, restored, run
 
 TRUST = ChangeWasm(WasmVendor("v", b"key", "vendor", 0))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rivven.http.admin.problems import Problem
-from tests.unit.http.admin.test_keys import Keys, World
+from tests.unit.http.admin.key_world import Keys, World
 
 
 @pytest.mark.parametrize("name", ["audit", "erasure"])

@@ -6,35 +6,11 @@ import asyncio
 from dataclasses import replace
 
 from rivven.config.topic_settings import TopicConfig
-from rivven.log.compaction.swap import PreparedSegment, cleaned_path
 from rivven.log.retention import delete_expired, delete_records_before
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
-from tests.unit.log.harness import DIRECTORY, Broker, batch_of, broker
-
-CONFIG = TopicConfig(segment_bytes=300, index_interval_bytes=0, cleanup_policy=frozenset({"compact"}))
-
-
-def _filled(b: Broker) -> None:
-    for number in range(9):
-        b.commit(batch_of(b"%d" % number * 50))
-    b.threads.advance(10)  # a checkpoint: only what is below a saved recovery point can be cleaned
-
-
-def _prepare(b: Broker, keep: list[int], old: int = 2) -> tuple[list[int], PreparedSegment]:
-    """A cleaned segment in place of the first `old`, holding the batches with these base offsets."""
-    view = b.log.cleanable(b.clock.ms)
-    assert view is not None
-    replaced = view.segments[:old]
-    batches = b.read_all()
-    content = b"".join(batches[number] for number in keep)
-    path = cleaned_path(DIRECTORY, replaced[0].base_offset, "ab")
-    file = b.files.open(path, "new")
-    if content:
-        file.write((content,), 0)
-    file.sync()
-    prepared = PreparedSegment(replaced[0].base_offset, replaced[-1].end_offset, len(content), -1, path)
-    return [segment.base_offset for segment in replaced], prepared
+from tests.unit.log.compaction.cleaned import CONFIG, _filled, _prepare
+from tests.unit.log.harness import DIRECTORY, batch_of, broker
 
 
 def test_only_closed_durable_segments_below_the_saved_recovery_point_are_cleanable() -> None:

@@ -13,20 +13,16 @@ from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.compaction.swap import PreparedSegment, cleaned_path
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, SegmentKeys
 from rivven.log.identity import DirectoryLocked
-from rivven.log.offline.repair import Loss, Repair
+from rivven.log.offline.repair import Repair
 from rivven.log.offline.verify import verify
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.rewriting import SourceSegment, Target
 from rivven.log.rewriting_keys import source_fields
 from rivven.log.scanning import BatchDamaged
 from rivven.testing.files import CrashFiles
-from rivven.testing.segment_keys import StaticSegmentKeys
-from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, Broker, batch_of, broker
+from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, batch_of, broker
+from tests.unit.log.offline.repairing import KINDS, PLAIN, kinds, offsets_in, repaired, segments
 
-PLAIN = TopicConfig(segment_bytes=600)
-SEALED = TopicConfig(segment_bytes=900, encryption_enabled=True)
-KINDS = [(PLAIN, None), (SEALED, StaticSegmentKeys())]
-kinds = pytest.mark.parametrize(("config", "keys"), KINDS, ids=["plain", "sealed"])
 COUNT = 20
 SIZE = len(batch_of(b"000" * 10))
 
@@ -37,31 +33,6 @@ def filled(config: TopicConfig, keys: SegmentKeys | None, *, clean: bool = False
             b.commit(batch_of(b"%03d" % number * 10))
         b.threads.advance(10)
         return b.stop(clean=clean)
-
-
-def segments(files: CrashFiles) -> list[str]:
-    return [f"{DIRECTORY}/{name}" for name in sorted(files.list(DIRECTORY)) if name.endswith(".log")]
-
-
-def repaired(files: CrashFiles, path: str = ROOT, position: int | None = None) -> list[Loss]:
-    with Repair(files, path) as repair:
-        losses = repair.losses(position)
-        repair.give_up()
-    with Repair(files, ROOT) as again:
-        assert again.losses(None) == [], "what is given up is not given up again"
-    return losses
-
-
-def offsets_in(b: Broker) -> list[int]:
-    """Of every batch that a consumer gets, to where nothing more comes."""
-    found, offset, end = [], b.log.log_start_offset, b.log.acknowledgeable_end
-    while offset < end:
-        result = b.run(b.log.reader.read_cold(offset, 1, end, at_least_one=True))
-        if result.next_offset == offset:
-            break
-        found.append(result.first_offset)
-        offset = result.next_offset
-    return found
 
 
 def served(files: CrashFiles, config: TopicConfig, keys: SegmentKeys | None) -> list[int]:

@@ -1,0 +1,29 @@
+"""Runs pytest on somebody else's project that uses `rivven.testing`."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+
+def run_tests(tmp_path: Path, files: dict[str, str], workers: str, python: str = sys.executable) -> None:
+    """These tests as a project's own, and nothing of the brokers is left."""
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    (tmp_path / "tmp").mkdir()
+    unused = [
+        f"-pno:{plugin}" for plugin in ("cacheprovider", "schemathesis", "hypothesispytest", "benchmark")
+    ]
+    done = subprocess.run(
+        [python, "-m", "pytest", "-q", "-n", workers, *unused, "."],
+        cwd=tmp_path,
+        env={"PATH": "/usr/bin:/bin", "TMPDIR": str(tmp_path / "tmp")},
+        capture_output=True,
+        text=True,
+        timeout=200,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert " passed" in done.stdout
+    assert not list((tmp_path / "tmp").glob("rivven-*"))
