@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.conformance.web import web_of
-from tests.console.test_browser import Console
+from tests.console.pages import Console
 from tests.shipped.browser import CHROMIUM
 from tests.shipped.command import RIVVEN, spawn
 

@@ -12,11 +12,11 @@ from itertools import count
 import pytest
 
 from rivven.cluster.metadata.nodes import LEVELS
-from rivven.core.failures import ExitCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven_client.deleted_topics import restore_topic
 from tests.cluster.copies import wait_for
+from tests.cluster.joining import refusal
 from tests.cluster.served import write
 from tests.cluster.workload import Workload, roles, three_racks
 from tests.conformance.member import Member
@@ -59,14 +59,6 @@ true_ns = time.time_ns
 time.time_ns = lambda: true_ns() + int(Path("ahead").read_text() or 0) * 10**9
 time.time = lambda: time.time_ns() / 1e9
 """
-
-
-def refusal(node):
-    """What a node says when the cluster does not take it."""
-    before = len(node.logged())
-    node.spawn()
-    assert node.wait(60) == ExitCode.CLUSTER, node.tail()
-    return node.logged()[before:]
 
 
 def raise_level(cluster, level=LATER_LEVEL):

@@ -5,28 +5,25 @@ from __future__ import annotations
 import csv
 import io
 import json
-import os
 import re
-import subprocess
 import time
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer
 
 from rivven.records.batch import Record, build_batch
-from tests.architecture.source import ROOT
 from tests.conformance.client import Client, now_ms, read_all
 from tests.conformance.encrypted import encryption
 from tests.conformance.sharing import ACCEPT, Sharer, configure
 from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
+from tests.console.pages import HOSTILE, Console
 from tests.console.shop import PASSWORD, open_shop
 from tests.console.visitor import Visitor
 from tests.shipped import trail
 from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
-from tests.shipped.browser import CHROMIUM, Browser
+from tests.shipped.browser import CHROMIUM
 from tests.shipped.connection import Account
 from tests.shipped.registry import user_with
 from tests.shipped.tenants import admin_of, rivven_as
@@ -38,8 +35,6 @@ pytestmark = [
     pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed"),
 ]
 
-SCREENSHOTS = os.environ.get("RIVVEN_SCREENSHOTS")
-HOSTILE = '"><img src=x onerror=window.hacked=1><script>window.hacked=1</script>'
 
 # The name of the picture, the address, and what the page must say.
 PAGES = {
@@ -77,71 +72,6 @@ PAGES = {
     "expiry": ("expiry", "server.tls.cert_path", "Encryption key in 90 days", "Token in 5 days"),
     "keys": ("keys", "current", "orders encrypted"),
 }
-
-
-class Console(Browser):
-    url = user = ""
-
-    def go(self, address):
-        self.run(f"""document.querySelector("main")?.remove();
-            history.pushState(null, "", {json.dumps(f"#/{address}")});
-            dispatchEvent(new Event("hashchange"))""")
-        self.settle()
-
-    def settle(self):
-        self.until("!!document.querySelector('main') && !document.querySelector('.view[aria-busy]')")
-
-    def log_out(self):
-        self.go("tokens")
-        if "Log out" in self.text():
-            self.click("Log out")
-        self.sees("Log in")
-        self.user = ""
-
-    def log_in(self, account):
-        if self.user != account.user:
-            self.log_out()
-            self.press(account.user, "Tab", account.password, "Enter")
-            self.sees("Log out")
-            self.user = account.user
-
-    def submit(self, button, **values):
-        """Fill in the open dialog, and wait until it is gone."""
-        self.until("!!(window.asked = document.querySelector('dialog[open]'))")
-        self.enter(**values)
-        self.click(button)
-        self.until("!asked.isConnected")
-
-    def secret(self):
-        self.sees("Copy it now")
-        (secret,) = self.texts("dialog code")
-        self.click("Done")
-        return secret
-
-    def picture(self, name):
-        guides = "".join(page.read_text() for page in ROOT.glob("docs/operate/console*.md"))
-        assert f"(../console/{name}.png)" in guides
-        if SCREENSHOTS:
-            self.run("document.getElementById('toasts').replaceChildren()")
-            width, height = self.run("[innerWidth, innerHeight]")
-            scheme = "dark" if self.run("matchMedia('(prefers-color-scheme: dark)').matches") else "light"
-            self.screen(*((1366, 768) if width > 760 else (width, height)), scheme)
-            small = subprocess.check_output(
-                ["pngquant", "--nofs", "--speed=1", "64", "-"], input=self.screenshot()
-            )
-            Path(SCREENSHOTS, f"{name}.png").write_bytes(small)
-            self.screen(width, height, scheme)
-
-    def raw_values(self):
-        """What JavaScript writes for a value that a page has not formatted. A random id may hold "NaN"."""
-        return re.findall(r"undefined|\[object|(?<![\w-])NaN|NaN(?![\w-])", self.text())
-
-    def fits(self):
-        """Whether nothing has to be scrolled sideways."""
-        return self.run(
-            "[...document.querySelectorAll('html, .table, dialog')]"
-            ".every((e) => e.scrollWidth <= e.clientWidth)"
-        )
 
 
 @pytest.fixture(scope="module")

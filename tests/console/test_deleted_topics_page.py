@@ -4,7 +4,7 @@ import pytest
 
 from tests.conformance.client import Client
 from tests.conformance.deleting import GRACE, deleted
-from tests.console.test_browser import Console
+from tests.console.pages import Console
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.browser import CHROMIUM
 

@@ -20,7 +20,7 @@ from rivven.http.console import sso
 from rivven.http.console.sso import Returned
 from tests.conformance.web import web_of
 from tests.console.code_provider import CLIENT, SECRET, CodeProvider
-from tests.console.test_browser import HOSTILE, Console
+from tests.console.pages import HOSTILE, Console
 from tests.shipped import trail
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.browser import CHROMIUM

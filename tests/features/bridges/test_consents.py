@@ -25,7 +25,7 @@ from tests.architecture.source import ROOT
 from tests.conformance import sharing, wire
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
-from tests.console.test_browser import Console
+from tests.console.pages import Console
 from tests.console.visitor import Visitor
 from tests.dev.runbook import blocks
 from tests.features.bridges.consents import consume, login, properties

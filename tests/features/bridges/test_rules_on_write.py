@@ -7,7 +7,7 @@ import pytest
 from rivven_client.failures import ClientFailed
 from tests.conformance.client import Client, fresh
 from tests.conformance.web import web_of
-from tests.console.test_browser import Console
+from tests.console.pages import Console
 from tests.console.visitor import Visitor
 from tests.features.bridges.sites import Site
 from tests.features.bridges.target_rules import CARD, ORDER, PLAIN, mask, put_rules

@@ -12,8 +12,8 @@ from rivven.records.batch import Record, build_batch
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, now_ms, read_all
 from tests.conformance.web import web_of
+from tests.console.pages import HOSTILE, Console
 from tests.console.shop import PASSWORD
-from tests.console.test_browser import HOSTILE, Console
 from tests.console.visitor import Visitor
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker

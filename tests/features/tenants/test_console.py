@@ -8,7 +8,7 @@ from confluent_kafka import Consumer
 
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
-from tests.console.test_browser import Console
+from tests.console.pages import Console
 from tests.console.visitor import Visitor
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.browser import CHROMIUM

@@ -12,7 +12,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from rivven_client.admin import path
-from tests.cluster.test_unlike_nodes import refusal
+from tests.cluster.joining import refusal
 from tests.conformance.client import fresh
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor

@@ -1,0 +1,27 @@
+"""Tests share helper modules, and import no other test."""
+
+from tests.architecture.source import ROOT, file_imports
+
+
+def imported_tests(names: frozenset[str]) -> list[str]:
+    ours = (name for name in names if name.startswith(("tests.", "benches.")))
+    return sorted(name for name in ours if ".test_" in name)
+
+
+def test_no_file_imports_a_test_module() -> None:
+    paths = [*ROOT.glob("tests/**/*.py"), *ROOT.glob("benches/**/*.py")]
+    suspects = [path for path in paths if "node_modules" not in path.parts and names_a_test(path.read_text())]
+    found = {str(path): names for path in suspects if (names := imported_tests(file_imports(path)))}
+    assert not found, "Move what they share into a helper module."
+
+
+def names_a_test(text: str) -> bool:
+    """Parsing every file would take seconds."""
+    return "test_" in text.replace("def test_", "")
+
+
+def test_both_forms_of_import_are_found(tmp_path) -> None:
+    path = tmp_path / "sample.py"
+    path.write_text("from tests.a import test_b, c\nimport tests.test_d\n")
+    assert names_a_test(path.read_text())
+    assert imported_tests(file_imports(path)) == ["tests.a.test_b", "tests.test_d"]
