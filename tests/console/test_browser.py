@@ -330,12 +330,12 @@ def test_hostile_names_and_messages_stay_text(console, kafka, broker):
     record = Record(0, now_ms(), raw, raw + "\u202e".encode(), [(HOSTILE, raw)])
     assert kafka.produce(topic, bytes(build_batch([record]))).error_code == 0
     assert kafka.commit(HOSTILE, topic, 0) == 0
-    # No topic can have such a name, but rules and the audit trail can.
+    # No topic can have such a name, but groups, their rules and the audit trail can.
     with Client(broker.connection(account=Account("alice", PASSWORD))) as alice:
         assert alice.fetch(HOSTILE, 0).error_code
     console.go("acls")
     console.click("New ACL")
-    console.submit("Add ACL", principal=f"user:{HOSTILE}", resource=f"topic:{HOSTILE}")
+    console.submit("Add ACL", principal=f"user:{HOSTILE}", resource=f"group:{HOSTILE}")
     console.screen(360)
     for address, link, expected in [
         ("topics", None, "W" * 249),

@@ -1,5 +1,6 @@
 """Every way of logging in selects a namespace, and a credential counts only in its own tenant."""
 
+import re
 import secrets
 import socket
 import ssl
@@ -200,9 +201,13 @@ def test_guesses_at_one_alice_do_not_keep_out_another_and_are_her_tenants_events
 
 
 def test_a_tenants_trail_tells_nothing_about_the_users_of_another(site):
-    user = fresh("probe")
+    def digests():
+        return set(re.findall(r"unknown user #\w+", site.broker.logged()))
+
+    user, before = fresh("probe"), digests()
     assert reached(site.at("own", Account(f"{user}@zeta/prod", "guess"))) is None
-    [event] = trail.wait_for(site.broker, lambda event: user in (event["reason"] or ""))
+    [digest] = site.broker.until(lambda: digests() - before)
+    [event] = trail.wait_for(site.broker, lambda event: digest in (event["reason"] or ""))
     assert not event["tenant"]
     with Client(site.zeta.connection()) as client, pytest.raises(Refused):
         client.login(Account(f"{user}@acme/prod", "guess"))

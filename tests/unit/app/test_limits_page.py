@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from fnmatch import fnmatch
 
+import pytest
+
 from tests.unit.app.limits import limits_of_the_code
 from tools.pages.configuration import configuration_page
-from tools.pages.limits import LIMITS, POOLS, value_of
+from tools.pages.limits import LIMITS, POOLS, Limit, described_in, value_of
 
 ROWS = [limit for limits in (*LIMITS.values(), *POOLS.values()) for limit in limits]
 
@@ -104,7 +106,7 @@ def test_every_limit_is_on_the_page_or_refuses_nobody() -> None:
     missing = {
         item for item in known - named if not any(fnmatch(item, pattern) for pattern in REFUSES_NOBODY)
     }
-    assert not missing, "add them to tools/pages/limits.py, or say why they refuse nobody"
+    assert not missing, "describe them as CONTRIBUTING.md shows, or say why they refuse nobody"
     assert [pattern for pattern in REFUSES_NOBODY if not any(fnmatch(item, pattern) for item in known)] == []
 
 
@@ -115,3 +117,42 @@ def test_each_limit_is_there_once_and_its_settings_exist() -> None:
         assert value_of(limit) > 0 and limit.refusal
         if limit.setting and limit.setting != "listeners":
             assert f"`{limit.setting}`" in page, limit.setting
+
+
+def test_a_description_is_read_from_a_constant_a_field_and_a_setting() -> None:
+    text = '''
+KEY_MAX = 1
+"""Why it is so.
+
+Limit (Tokens): a key, in bytes. Refusal: 422.
+"""
+class Config:
+    size: int = 2
+    """Pool (Workers): jobs. Refusal: they
+    wait. Setting: jobs.size. Share: all. Kept in: a.b, c."""
+SETTINGS = (
+    # Limit (Avro): a name.
+    # Refusal: 413.
+    Setting(name="name.max"),
+)
+'''
+    assert described_in("m", text) == [
+        Limit("m:KEY_MAX", "Limit", "Tokens", "a key", "bytes", "422", "", "", ""),
+        Limit("m:Config.size", "Pool", "Workers", "jobs", "", "they wait", "jobs.size", "all", "a.b c"),
+        Limit("name.max", "Limit", "Avro", "a name", "", "413", "", "", ""),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ('A_MAX = 1\n"""Limit (Tokens): a key."""', "has not the form"),
+        ('A_MAX = 1\n"""Limit (Tokens): a key. Refusal: 422. Why it is so."""', "has not the form"),
+        ('A_MAX = 1\n"""Pool (Workers): jobs. Refusal: 422."""', "has not the form"),
+        ('A_MAX = 1\n"""Limit (Token): a key. Refusal: 422."""', "is not one of"),
+        ("# Limit (Tokens): a key. Refusal: 422.\nA_MAX = 1", "belongs to no constant"),
+    ],
+)
+def test_a_faulty_description_is_not_passed_over(text: str, problem: str) -> None:
+    with pytest.raises(ValueError, match=problem):
+        described_in("m", text)

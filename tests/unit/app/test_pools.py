@@ -86,7 +86,7 @@ def test_every_ledger_queue_and_set_of_workers_belongs_to_a_pool():
     building = {
         name for name, each in MODULES.items() if words.search(each.text) and builds_a_pool(each.tree)
     }
-    assert building - listed == NOT_FOR_USERS.keys(), "add a row to POOLS in tools/pages/limits.py"
+    assert building - listed == NOT_FOR_USERS.keys(), "describe the pool as CONTRIBUTING.md shows"
 
 
 def test_every_bound_that_is_named_like_a_pool_is_one():
@@ -94,7 +94,7 @@ def test_every_bound_that_is_named_like_a_pool_is_one():
     listed |= {limit.source for area in WITHOUT_PRINCIPALS for limit in LIMITS[area]}
     names = {source for source in limits_of_the_code() if POOL_WORDS.search(source.partition(":")[2])}
     unlisted = {source for source in names - listed if "PER_PRINCIPAL" not in source}
-    assert unlisted == NO_POOLS.keys(), "add a row to POOLS in tools/pages/limits.py"
+    assert unlisted == NO_POOLS.keys(), "describe the pool as CONTRIBUTING.md shows"
 
 
 def test_every_other_limit_says_of_which_one_thing_it_is():
