@@ -101,6 +101,24 @@ def test_a_former_holder_signs_and_a_replaced_one_is_not_covered(tmp_path):
         assert "one node" in keys("verify-certificate", "part.json", "--public-key", "all.pub", code=16)
 
 
+@pytest.mark.nightly
+def test_a_plaintext_history_survives_a_move_and_a_replaced_disk(tmp_path):
+    with ShippedCluster(tmp_path, extra=encrypted()) as cluster:
+        keys = KeysCommand(cluster[1])
+        written(cluster, "once", [3], encryption_enabled="false")
+        assert keys.run("topic", "alter", "once", "--set", "encryption.enabled=true").returncode == 0
+        move(cluster, "once", [1])
+        cluster[3].stop()
+        assert keys.run("cluster", "replace", 3, "--yes").returncode == 0
+        keys = KeysCommand(cluster.add(3).start())
+        refused = keys.run("keys", "shred", "--topic", "once", "--yes")
+        assert refused.returncode and "--accept-plaintext-history" in refused.stderr
+        first = keys.json("shred", "--topic", "once", "--yes", "--accept-plaintext-history")
+        last = verified(keys, first["certificate_id"])
+        assert last["plaintext_history"]
+        assert "records that node 3 may have stored unencrypted" in last["does_not_cover"]
+
+
 @pytest.mark.slow
 def test_a_former_holder_that_missed_a_deletion_destroys_its_keys(tmp_path):
     with ShippedCluster(tmp_path, 2, extra=encrypted()) as cluster:
