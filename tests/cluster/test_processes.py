@@ -39,6 +39,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.slow
 def test_a_single_node_grows_to_three_processes_and_goes_back(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path))
     with broker:

@@ -84,6 +84,7 @@ def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) ->
     assert feature.name == "metadata.version" and feature.max_version_level >= 7  # 3.3, the first with one
 
 
+@pytest.mark.slow
 def test_a_new_pause_of_the_cleaner_holds_at_once(own_directory) -> None:
     name = "log.cleaner.backoff.ms"
     with (
