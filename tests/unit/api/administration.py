@@ -62,7 +62,7 @@ class CountingPartition:
     leads, kept = True, False
 
     def __init__(self, topic: Topic, index: int, config: TopicConfig) -> None:
-        self.topic_name = topic.name
+        self.topic_name, self.topic_id = topic.name, topic.topic_id
         self.index = index
         self.log = CountingLog(config)
         self.high_watermark = 0
