@@ -334,7 +334,8 @@ def hurried(node, module, name):
     node.program = node.directory / "hurried"
     node.program.write_text(
         f"#!{sys.executable}\nimport {module}\nfrom rivven_cli.entry import main\n"
-        f"{module}.{name} = 0\nif __name__ == '__main__':\n    raise SystemExit(main())\n"
+        f"assert {module}.{name}\n{module}.{name} = 0\n"
+        "if __name__ == '__main__':\n    raise SystemExit(main())\n"
     )
     node.program.chmod(0o700)
     node.restart()
@@ -353,7 +354,7 @@ def drop_tombstones(node, *left):
 
 def test_a_compacted_topic_returns_from_its_daily_replacement_without_what_was_deleted(node, tmp_path):
     node.change(broker=CLEANING)
-    hurried(node, "rivven.features.tiered_storage.service", "SWEEP_INTERVAL_MS")
+    hurried(node, "rivven.remote.head_writer", "SWEEP_INTERVAL_MS")
     with admin_of(node) as admin:
         admin.create_topic("stock", partitions=1, settings=EAGER)
         for key, written in ((b"apples", ORDERS), (b"pears", [*ORDERS, None])):
