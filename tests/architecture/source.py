@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import ast
+import gc
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import cache, cached_property
@@ -38,14 +42,17 @@ class Module:
     @cached_property
     def tree(self) -> ast.Module:
         """Parsed at the first use, because every worker lists the modules when it collects tests."""
-        tree = ast.parse(self.text)
-        freeze_heap()  # Otherwise all trees would add seconds to each full collection in later tests.
-        return tree
+        with _kept():
+            return ast.parse(self.text)
 
     @property
     def nodes(self) -> tuple[ast.AST, ...]:
-        """All nodes of the tree, in the order of `ast.walk`."""
+        """The nodes of the tree in the order of `ast.walk`, without `Load` and `Store`."""
         return _nodes(self.tree)
+
+    def of(self, *kinds: type[ast.AST]) -> list[ast.AST]:
+        """The nodes of these classes, one class after the other."""
+        return _of(self.tree, *kinds)
 
     @property
     def is_package(self) -> bool:
@@ -106,15 +113,50 @@ def _own(names: frozenset[str]) -> set[str]:
     return {name for name in names if name in by_name()}
 
 
+@contextmanager
+def _kept() -> Iterator[None]:
+    """What the block makes stays to the end. Searching it for garbage would take seconds, now and later."""
+    enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        freeze_heap()
+        if enabled:
+            gc.enable()
+
+
 @cache
 def _nodes(tree: ast.Module) -> tuple[ast.AST, ...]:
-    return tuple(ast.walk(tree))
+    """`ast.walk` takes three times as long."""
+    nodes: list[ast.AST] = [tree]
+    for node in nodes:
+        if type(node) not in (ast.Name, ast.Constant):
+            for name in node._fields:
+                value = getattr(node, name)
+                if type(value) is list:
+                    nodes += [each for each in value if isinstance(each, ast.AST)]
+                elif isinstance(value, ast.AST) and name != "ctx":
+                    nodes.append(value)
+    return tuple(nodes)
+
+
+@cache
+def _by_class(tree: ast.Module) -> dict[type[ast.AST], list[ast.AST]]:
+    found = defaultdict(list)
+    for node in _nodes(tree):
+        found[type(node)].append(node)
+    return found
+
+
+def _of(tree: ast.Module, *kinds: type[ast.AST]) -> list[ast.AST]:
+    return [node for kind in kinds for node in _by_class(tree)[kind]]
 
 
 @cache
 def _imports(tree: ast.Module) -> frozenset[str]:
     found = set[str]()
-    for node in _nodes(tree):
+    for node in _of(tree, ast.Import, ast.ImportFrom):
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module is not None:
@@ -126,7 +168,7 @@ def _imports(tree: ast.Module) -> frozenset[str]:
 def _aliases(tree: ast.Module) -> dict[str, str]:
     """What a bare name stands for because of an import: `from os import open as o` makes o os.open."""
     known: dict[str, str] = {}
-    for node in _nodes(tree):
+    for node in _of(tree, ast.Import, ast.ImportFrom):
         if isinstance(node, ast.Import):
             known |= {alias.asname: alias.name for alias in node.names if alias.asname}
         elif isinstance(node, ast.ImportFrom) and node.module is not None:
@@ -138,18 +180,18 @@ def _aliases(tree: ast.Module) -> dict[str, str]:
 def _uses(tree: ast.Module) -> tuple[tuple[int, str], ...]:
     aliases = _aliases(tree)
     found = []
-    for node in _nodes(tree):
+    for node in _of(tree, ast.Name, ast.Attribute):
         if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
             continue  # A field called `input` is no use of that function.
-        if isinstance(node, ast.Attribute | ast.Name):
-            name = _dotted(node)
-            if name is not None:
-                first, dot, rest = name.partition(".")
-                found.append((node.lineno, aliases.get(first, first) + dot + rest))
+        if (name := _dotted(node)) is not None:
+            first, dot, rest = name.partition(".")
+            found.append((node.lineno, aliases.get(first, first) + dot + rest))
     return tuple(found)
 
 
 def _dotted(node: ast.Attribute | ast.Name) -> str | None:
+    if isinstance(node, ast.Name):
+        return node.id
     parts = []
     current: ast.expr = node
     while isinstance(current, ast.Attribute):

@@ -343,9 +343,8 @@ def broad_clauses(module: Module) -> list[ast.ExceptHandler]:
     """Clauses that catch everything and do not end in a bare `raise`."""
     return [
         node
-        for node in module.nodes
-        if isinstance(node, ast.ExceptHandler)
-        and (node.type is None or ast.unparse(node.type) in ("Exception", "BaseException"))
+        for node in module.of(ast.ExceptHandler)
+        if (node.type is None or ast.unparse(node.type) in ("Exception", "BaseException"))
         and not (isinstance(node.body[-1], ast.Raise) and node.body[-1].exc is None)
     ]
 
@@ -358,8 +357,7 @@ def test_only_outermost_frames_catch_everything() -> None:
 def test_no_global_is_rebound() -> None:
     """State lives in objects that the composition root builds."""
     for module in modules():
-        for node in module.nodes:
-            assert not isinstance(node, ast.Global), f"{module.path}:{node.lineno}"
+        assert not [f"{module.path}:{node.lineno}" for node in module.of(ast.Global)]
 
 
 def test_entropy_is_banned_in_simulated_code_alone() -> None:

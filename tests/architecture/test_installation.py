@@ -16,7 +16,7 @@ EXTRAS = {
 }
 TOOLS = {"uv", "pytest", "confluent-kafka[schemaregistry]"}  # for `make lock`, and the examples of tests
 
-INSTALLS = re.compile(r"\bpip3? install ((?:[^\n`&|;()\"{]|\\\n)+)")
+INSTALLS = re.compile(r"pip(?<!\wpip)3? install ((?:[^\n`&|;()\"{]|\\\n)+)")
 BY_INDEX_NAME = re.compile(r"(?i)rivven([-_.](?!yaml|service)\w+)?(\[[\w,]+\])?([=<>~!]=?.*)?$")
 
 
@@ -48,7 +48,7 @@ def test_nothing_names_the_project_as_an_index_would() -> None:
             continue
         text = text_of(name)
         ours = [word for word in by_index_name(text) if BY_INDEX_NAME.match(word)]
-        ours += re.findall(rf"\brivven(?:-broker)?\[(?:{'|'.join(EXTRAS)})\]", text)
+        ours += re.findall(rf"rivven(?<!\wrivven)(?:-broker)?\[(?:{'|'.join(EXTRAS)})\]", text)
         if ours:
             found[name] = ours
     assert not found

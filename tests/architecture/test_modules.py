@@ -23,7 +23,7 @@ FUNCTION_LINES_MAX = 70
 BANNED_NAMES = frozenset(
     {"utils", "util", "helpers", "helper", "common", "manager", "base", "misc", "stuff", "tools"}
 )
-UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b|\bNotImplementedError\b|\bunittest\.mock\b|\bMagicMock\b")
+UNFINISHED = ("TODO", "FIXME", "XXX", "HACK", "NotImplementedError", "unittest.mock", "MagicMock")
 CHECKED_FOLDERS = (*PACKAGES, "tests", "benches", "tools")
 # What starts a program: nobody imports it.
 ENTRY_POINTS = {
@@ -59,9 +59,9 @@ def problems_of(path: Path) -> list[str]:
     found = []
     if BANNED_NAMES & {path.stem, *relative.parts[1:-1]}:
         found.append("a name that says nothing")
-    unfinished = UNFINISHED.search(text)
-    if unfinished and path.parent != Path(__file__).parent:  # which must spell out what it looks for
-        found.append(f"{unfinished.group(0)} in it")
+    if path.parent != Path(__file__).parent:  # which must spell out what it looks for
+        suspects = [word for word in UNFINISHED if word in text]
+        found += [f"{word} in it" for word in suspects if re.search(rf"\b{re.escape(word)}\b", text)]
     return found
 
 
@@ -97,10 +97,8 @@ def named_in_strings() -> set[str]:
     return {
         node.value.partition(":")[0]
         for module in modules()
-        for node in module.nodes
-        if isinstance(node, ast.Constant)
-        and isinstance(node.value, str)
-        and node.value.partition(":")[0] in names
+        for node in module.of(ast.Constant)
+        if isinstance(node.value, str) and node.value.partition(":")[0] in names
     }
 
 
@@ -125,9 +123,8 @@ def test_no_function_is_too_long() -> None:
     assert not [
         f"{module.path}:{node.lineno} {node.name}"
         for module in modules()
-        for node in module.nodes
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        and node.end_lineno - node.lineno >= FUNCTION_LINES_MAX
+        for node in module.of(ast.FunctionDef, ast.AsyncFunctionDef)
+        if node.end_lineno - node.lineno >= FUNCTION_LINES_MAX
     ]
 
 

@@ -61,29 +61,26 @@ def defined_in(module: Module) -> set[str]:
     for origin, _, imported in (name.rpartition(".") for name in module.imports()):
         if imported in bases and origin in by_name():
             names |= defined_in(by_name()[origin])
-    for node in module.nodes:
-        match node:
-            case (
-                ast.FunctionDef(name)
-                | ast.AsyncFunctionDef(name)
-                | ast.ClassDef(name)
-                | ast.Name(name, ast.Store())
-                | ast.Attribute(ast.Name("self"), name, ast.Store())
-            ):
-                names.add(name)
+    for node in module.of(ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef):
+        names.add(node.name)
+    names |= {node.id for node in module.of(ast.Name) if isinstance(node.ctx, ast.Store)}
+    for node in module.of(ast.Attribute):
+        if isinstance(node.ctx, ast.Store) and getattr(node.value, "id", "") == "self":
+            names.add(node.attr)
     return names
 
 
 def foreign_private_names(module: Module) -> set[str]:
     """Private names imported from a library, and private attributes that are defined neither by the module
     nor by one of ours that it imports."""
-    attributes = set()
-    for node in module.nodes:
-        match node:
-            case ast.Attribute(attr=name) if is_private(name) and not DOCUMENTED.fullmatch(ast.unparse(node)):
-                attributes.add(name)
-            case ast.Call(ast.Name("getattr" | "setattr" | "hasattr"), [_, ast.Constant(str(name)), *_]):
-                attributes.add(name)
+    own = defined_in(module)
+    suspects = [node for node in module.of(ast.Attribute) if node.attr not in own and is_private(node.attr)]
+    attributes = {node.attr for node in suspects if not DOCUMENTED.fullmatch(ast.unparse(node))}
+    for node in module.of(ast.Call):
+        if getattr(node.func, "id", "") in ("getattr", "setattr", "hasattr"):
+            match node.args:
+                case [_, ast.Constant(str(name)), *_]:
+                    attributes.add(name)
     if attributes:
         for ours in (module, *(by_name()[name] for name in modules_imported(module))):
             attributes -= defined_in(ours)

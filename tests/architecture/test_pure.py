@@ -137,8 +137,7 @@ def effects_of(name: str) -> list[str]:
     found += [f"line {line} uses {name}" for line, name in module.uses() if name in IMPURE_CALLS]
     found += [
         f"line {node.lineno} awaits"
-        for node in module.nodes
-        if isinstance(node, ast.AsyncFunctionDef | ast.Await | ast.AsyncFor | ast.AsyncWith)
+        for node in module.of(ast.AsyncFunctionDef, ast.Await, ast.AsyncFor, ast.AsyncWith)
     ]
     return found
 

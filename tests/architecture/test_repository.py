@@ -12,12 +12,12 @@ import pytest
 from tests.architecture.source import ROOT
 from tests.architecture.tracked import text_of, tracked
 
-# Written so that this file does not find itself.
-MACHINE_PATHS = re.compile(r"(?<![\w./-])/(?:work|root|home/\w+|Users/\w+)/(?!\.\.\.)\w")
+# Written so that this file does not find itself. An expression that begins with plain text is much faster.
+MACHINE_PATHS = re.compile(r"/(?<![\w./-]/)(?:work|root|home/\w+|Users/\w+)/(?!\.\.\.)\w")
 REGISTRY_HOSTS = re.compile(
-    r"(pypi\.(?:org)|files\.python"
+    r"pypi\.(?:org)|files\.python"
     + r"hosted\.org|registry\.(?:npmjs|yarnpkg)\.|repo\d?\.maven\.(?:org|apache)|"
-    r"proxy\.golang\.org|(?:index|extra-index)-url\s*[= ]\s*http)"
+    r"proxy\.golang\.org|index-url\s*[= ]\s*http"
 )
 PRIVATE_KEY = re.compile(r"-----BEGIN (?:[A-Z]+ )*PRIVATE" + r" KEY-----\s+[A-Za-z0-9+/]{16}")
 SECRET_FILES = re.compile(r"(\.(key|pem|p12|jks|crt)|client(-java)?\.properties|\.env)$")

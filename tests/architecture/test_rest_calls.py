@@ -43,9 +43,7 @@ def spelled(module: Module) -> list[int]:
     if module.name not in REGISTRY:
         makers.add("rivven_client.registry.registry_path")
     return [line for line, name in module.uses() if name in makers] + [
-        node.lineno
-        for node in module.nodes
-        if isinstance(node, ast.Constant) and re.match("/v1(/|$)", str(node.value))
+        node.lineno for node in module.of(ast.Constant) if re.match("/v1(/|$)", str(node.value))
     ]
 
 

@@ -64,7 +64,7 @@ _FILE_TIMES = ("st_mtime", "st_mtime_ns", "getmtime", "modified_ms")
 
 def raw_reads(module: Module) -> Iterator[int]:
     yield from (line for line, name in module.uses() if _RAW.fullmatch(name))
-    yield from (n.lineno for n in module.nodes if isinstance(n, ast.Attribute) and n.attr in _FILE_TIMES)
+    yield from (n.lineno for n in module.of(ast.Attribute) if n.attr in _FILE_TIMES)
 
 
 def _is_the_date(node: ast.AST) -> bool:
@@ -81,7 +81,7 @@ def _is_the_date(node: ast.AST) -> bool:
 
 
 def judgements(module: Module) -> Iterator[int]:
-    for node in module.nodes:
+    for node in module.of(ast.Compare, ast.BinOp):
         match node:
             case ast.Compare(ops=[ast.Is() | ast.IsNot()]):
                 pass

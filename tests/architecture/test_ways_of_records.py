@@ -32,11 +32,10 @@ CARRIERS |= {"ProduceRequest", "FetchRequest", "ShareFetchRequest"}
 
 def ways_around(module):
     """A reader may only be asked how many bytes there are, which it knows without reading a record."""
-    nodes = module.nodes
-    attributes = [node for node in nodes if isinstance(node, ast.Attribute)]
+    attributes = module.of(ast.Attribute)
     counting = {node.value for node in attributes if node.attr == "bytes_available"}
     found = [node for node in attributes if node.attr in OF_A_LOG | {"reader"} and node not in counting]
-    for node in nodes:
+    for node in module.of(ast.Call):
         match node:
             # A partition's `append` takes batch, header and time. A handle's also takes the partition.
             case ast.Call(ast.Attribute(attr="append"), given, named) if len(given) == 3 or named:
@@ -75,7 +74,7 @@ def carries_records(module):
         return "confluent_kafka" in module.imports()
     if not any(word in module.text for word in (*CARRIERS, ".reader", ".writer.append")):
         return False  # Parsing all modules would take seconds.
-    for node in module.nodes:
+    for node in module.of(ast.Name, ast.Attribute):
         match node:
             case ast.Name(name) | ast.Attribute(attr=name) if name in CARRIERS:
                 return True

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.source import ROOT
+from tests.architecture.source import ROOT, Module, select
 from tests.architecture.wording import SENTENCE_WORDS_MAX, avoided, long_sentences
 
 SHOWN_WHOLE = ("README.md", "docs/**/*.md", "k8s/monitoring/*", "rivven/http/console/static/**/*.js")
@@ -26,14 +26,11 @@ def files(*patterns: str) -> list[Path]:
     return sorted(path for pattern in patterns for path in ROOT.glob(pattern))
 
 
-def messages(source: str) -> str:
+def messages(module: Module) -> str:
     """The texts of a module that can reach a user: its strings, and the docstrings of decorated commands."""
-    nodes = list(ast.walk(ast.parse(source)))
-    helps = {node.body[0] for node in nodes if isinstance(node, ast.FunctionDef) and is_command(node)}
-    comments = {node.value for node in nodes if isinstance(node, ast.Expr) and node not in helps}
-    return "|".join(
-        str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in comments
-    )
+    helps = {node.body[0] for node in module.of(ast.FunctionDef) if is_command(node)}
+    comments = {node.value for node in module.of(ast.Expr) if node not in helps}
+    return "|".join(str(node.value) for node in module.of(ast.Constant) if node not in comments)
 
 
 def is_command(function: ast.FunctionDef) -> bool:
@@ -47,10 +44,11 @@ def test_pages_and_the_console_use_kafkas_words() -> None:
 
 def test_messages_and_help_texts_use_kafkas_words() -> None:
     found = {}
-    for path in files("rivven/**/*.py", "rivven_cli/*.py"):
-        source = path.read_text(encoding="utf-8")
-        if re.search("synced|copies|metadata lead|leads the|ccess rule", source):  # Parsing all takes long.
-            found[path.name] = avoided(messages(source))
+    for module in select("rivven", "rivven_cli").values():
+        if any(
+            words in module.text for words in ("synced", "copies", "metadata lead", "leads the", "ccess rule")
+        ):
+            found[module.path] = avoided(messages(module))
     assert {name: words for name, words in found.items() if words} == {}
 
 
@@ -63,7 +61,7 @@ def test_the_checks_find_what_they_look_for() -> None:
     assert avoided("It leaves the synced\nset.") == ["'synced\\nset': write in-sync replicas, or ISR"]
     assert not avoided("The file is synced. Destroy the copies of the keyring.")
     source = '"""A comment."""\n@topic.command()\ndef alter():\n    """A help."""\n    fail("A message.")'
-    assert messages(source) == "A help.|A message."
+    assert messages(Module("x", "x.py", source)) == "A help.|A message."
     words = "word " * SENTENCE_WORDS_MAX
     assert not long_sentences(f"{words}. {words}.\n\n```\n{words * 2}\n```\n")
     assert long_sentences(f"One\n{words}.")

@@ -12,7 +12,7 @@ INSTEAD = {
     r"metadata\s+leader|leads\s+the\s+metadata": "controller",
     r"access\s+rules?": "ACL",
 }
-AVOIDED = re.compile("|".join(rf"(\b(?:{words})\b)" for words in INSTEAD), re.IGNORECASE)
+AVOIDED = re.compile(rf"\b(?:{'|'.join(INSTEAD)})\b", re.IGNORECASE)
 
 SENTENCE_WORDS_MAX = 35
 
