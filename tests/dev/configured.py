@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import subprocess
 import time
@@ -15,14 +16,20 @@ from pathlib import Path
 from typing import Any
 
 from tests.dev.stranger import BIN, COMMAND_SECONDS_MAX
+from tests.shipped.command import RIVVEN, execute, spawn
 from tests.shipped.pki import make_pki
 
 ROOT = Path(__file__).parents[2]
 START_SECONDS_MAX = 30.0
 
 
+def _words(line: str) -> list[str | Path]:
+    program, *arguments = shlex.split(line, comments=True)
+    return [RIVVEN if program == "rivven" else program, *arguments]
+
+
 class ConfiguredServer:
-    """The shell lines that initialise and start one server, run in the project's directory."""
+    """The lines that initialise and start one server, run in the project's directory."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
@@ -42,28 +49,14 @@ class ConfiguredServer:
 
     def run(self, line: str) -> subprocess.CompletedProcess[str]:
         """Run a line to its end."""
-        return subprocess.run(
-            ["sh", "-ec", line],
-            cwd=ROOT,
-            env=self.environment,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=COMMAND_SECONDS_MAX,
-        )
+        return execute(_words(line), cwd=ROOT, env=self.environment, timeout=COMMAND_SECONDS_MAX)
 
     def serve(self, line: str) -> tuple[dict[str, Any], int]:
         """Start, wait until ready, end with SIGTERM; returns what the ready file said and the exit code."""
         ready, output = self.directory / "ready.json", self.directory / "server.log"
         ready.unlink(missing_ok=True)
         with output.open("w") as stream:
-            process = subprocess.Popen(
-                ["sh", "-ec", f"exec {line} --ready-file {ready}"],
-                cwd=ROOT,
-                env=self.environment,
-                stdout=stream,
-                stderr=subprocess.STDOUT,
-            )
+            process = spawn([*_words(line), "--ready-file", ready], stream, cwd=ROOT, env=self.environment)
         try:
             deadline = time.monotonic() + START_SECONDS_MAX
             while not ready.exists():

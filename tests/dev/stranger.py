@@ -11,6 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.dev.forking import forking_rivven
 from tests.shipped.dev import DevBroker
 
 COMMAND_SECONDS_MAX = 90.0  # a Java tool on a busy machine
@@ -38,18 +39,18 @@ class Stranger:
 
     def tries(self, script: str, *, path: Path | None = None) -> subprocess.CompletedProcess[str]:
         """As `types`, whatever comes of it."""
-        places = [str(place) for place in (path, BIN) if place is not None]
-        environment = self.broker.environment | {"PATH": os.pathsep.join([*places, os.environ["PATH"]])}
-        return subprocess.run(
-            ["sh", "-ec", script.replace(DOCUMENTED_ADDRESS, self.profile["bootstrap.servers"])],
-            cwd=self.directory,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=COMMAND_SECONDS_MAX,
-        )
+        with forking_rivven() as first:
+            places = [str(place) for place in (path, *first, BIN) if place is not None]
+            return subprocess.run(
+                ["sh", "-ec", script.replace(DOCUMENTED_ADDRESS, self.profile["bootstrap.servers"])],
+                cwd=self.directory,
+                env=self.broker.environment | {"PATH": os.pathsep.join([*places, os.environ["PATH"]])},
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                check=False,
+                timeout=COMMAND_SECONDS_MAX,
+            )
 
     def saves(self, name: str, content: str) -> Path:
         """Save a snippet as a file in the directory."""

@@ -21,7 +21,7 @@ from tests.shipped.dev import DevBroker, has_ipv6_loopback
 from tests.shipped.on_disk import holding, statuses
 from tests.shipped.ports import free_port
 
-pytestmark = [pytest.mark.slow, pytest.mark.no_fork]
+pytestmark = pytest.mark.slow
 
 CERTIFICATE_DAYS_MAX = 397  # what clients accept from public authorities; ours keeps to it
 
@@ -51,6 +51,7 @@ def port_of(dev: DevBroker, listener: str = "dev") -> int:
 # -- what is shown ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.no_fork
 def test_pasted_lines_of_the_command_work(stranger: Stranger) -> None:
     lines = [line for line in pasted(stranger.broker.printed()) if "rivven" in line]
     assert len(lines) == 3
