@@ -24,7 +24,7 @@ from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.connection import Account
 from tests.shipped.on_disk import contents
 
-SETTINGS = {"connection.failed.authentication.delay.ms": 1}  # what it does is measured elsewhere
+SETTINGS = {"connection.failed.authentication.delay.ms": 0}  # Any other delay doubles with each failure.
 READ_ONLY = ["/v1/cluster", "/v1/listeners", "/v1/tls/certificates", "/metrics"]
 
 
@@ -243,8 +243,18 @@ def test_plain_http_gets_nothing(web: Web) -> None:
     assert b"HTTP" not in received
 
 
-def test_the_right_password_gets_in_during_an_attack(web: Web, user: Account) -> None:
+@pytest.fixture
+def delaying(own_directory: Path) -> Iterator[ShippedBroker]:
+    with ShippedBroker(own_directory, settings={"connection.failed.authentication.delay.ms": 1}) as broker:
+        yield broker
+        broker.kill()  # A stop would wait for the delayed answers.
+
+
+def test_the_right_password_gets_in_during_an_attack(delaying: ShippedBroker) -> None:
     """From the same address: failures are answered late, not successes."""
+    web = web_of(delaying)
+    with Client(delaying.connection()) as admin:
+        user = admin.create_user()
     place = urlsplit(web.url)
     attackers = []
     for number in range(20):

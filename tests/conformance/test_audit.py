@@ -34,7 +34,7 @@ from tests.shipped.trail import (
     wait_for,
 )
 
-SETTINGS = {"connection.failed.authentication.delay.ms": 1}
+SETTINGS = {"connection.failed.authentication.delay.ms": 0}
 EXTRA = {"admin": {"bind": "127.0.0.1:0"}}
 PAYLOAD = b"a-payload-that-must-stay-in-its-topic"
 CHANGING = sorted(set(APIS) - UNAUDITED)
@@ -268,7 +268,7 @@ def test_without_audit_nothing_is_written(own_directory: Path) -> None:
         assert not log_of(own).exists()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_change_is_refused_when_a_required_output_fails_and_data_goes_on(own_directory: Path) -> None:
     output = [
         {"type": "file"},

@@ -211,6 +211,7 @@ def test_signing_anew_with_another_key_is_found_with_a_copy_of_the_public_key(ow
     assert report["findings"][0]["reason"] == "the signature is not of this key"
 
 
+@pytest.mark.nightly
 def test_a_running_broker_is_asked_for_its_newest_events(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as broker:
         profile = broker.connection().librdkafka_file(own_directory / "admin.properties")

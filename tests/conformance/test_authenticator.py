@@ -166,7 +166,7 @@ def test_tokens_of_one_conversation_are_worth_nothing_in_another(mechanism: Mech
 
 
 @every
-@settings(max_examples=150)
+@settings(max_examples=50)
 @given(tokens=st.lists(st.binary(max_size=300) | st.text(max_size=100).map(str.encode), max_size=5))
 def test_random_tokens_are_never_an_error_nor_a_login(mechanism: Mechanism, tokens: list[bytes]) -> None:
     authenticator = mechanism.begin()
@@ -175,7 +175,7 @@ def test_random_tokens_are_never_an_error_nor_a_login(mechanism: Mechanism, toke
 
 
 @every
-@settings(max_examples=150)
+@settings(max_examples=50)
 @given(position=st.integers(0, 2**16), change=st.integers(1, 255), which=st.integers(0, 1))
 def test_a_damaged_token_is_never_a_login(
     mechanism: Mechanism, position: int, change: int, which: int

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import pytest
-from hypothesis import given
+from hypothesis import given, note
 from hypothesis import strategies as st
 
 from rivven.rights.access import Access
@@ -53,11 +52,12 @@ bindings:
   reader: {users: [x, "*"], groups: [a]}
   a: {groups: ["*", abc]}
 """
+PARSED_ROLES = parse_roles(ROLES, "rbac.yaml")
 
 
 def roles() -> RoleDirectory:
     directory = RoleDirectory()
-    directory.replace_file(parse_roles(ROLES, "rbac.yaml"))
+    directory.replace_file(PARSED_ROLES)
     return directory
 
 
@@ -82,52 +82,53 @@ subjects = st.builds(
 )
 actions = st.builds(Action, st.sampled_from(Operation), st.sampled_from(ResourceType), names)
 
-every = pytest.mark.parametrize("make", IMPLEMENTATIONS.values(), ids=IMPLEMENTATIONS.keys())
+
+def every() -> Iterator[Callable[[], Authorizer]]:
+    """All engines get the same example, because drawing it costs more than their decisions."""
+    for name, make in IMPLEMENTATIONS.items():
+        note(name)
+        yield make
 
 
-@every
 @given(subject=subjects, questions=st.lists(actions, max_size=8))
 def test_one_decision_per_action_in_order_and_the_same_each_time(
-    make: Callable[[], Authorizer], subject: Subject, questions: list[Action]
+    subject: Subject, questions: list[Action]
 ) -> None:
-    authorizer = make()
-    together = authorizer.authorize(subject, questions)
-    assert len(together) == len(questions)
-    assert together == [authorizer.authorize(subject, [question])[0] for question in questions]
-    assert together[::-1] == authorizer.authorize(subject, questions[::-1])
-    assert together == make().authorize(subject, questions), "a fresh one decides alike"
+    for make in every():
+        authorizer = make()
+        together = authorizer.authorize(subject, questions)
+        assert len(together) == len(questions)
+        assert together == [authorizer.authorize(subject, [question])[0] for question in questions]
+        assert together[::-1] == authorizer.authorize(subject, questions[::-1])
+        assert together == make().authorize(subject, questions), "a fresh one decides alike"
 
 
-@every
 @given(subject=subjects, question=actions)
-def test_decisions_are_whole(make: Callable[[], Authorizer], subject: Subject, question: Action) -> None:
-    for decision in (
-        make().authorize(subject, [question])[0],
-        make().authorize_any(subject, question.operation, question.resource_type),
-    ):
-        assert isinstance(decision, Decision)
-        assert decision.allowed is (decision.verdict is Verdict.ALLOW)
-        assert decision.reason
-        assert "\n" not in decision.reason
+def test_decisions_are_whole(subject: Subject, question: Action) -> None:
+    for make in every():
+        for decision in (
+            make().authorize(subject, [question])[0],
+            make().authorize_any(subject, question.operation, question.resource_type),
+        ):
+            assert isinstance(decision, Decision)
+            assert decision.allowed is (decision.verdict is Verdict.ALLOW)
+            assert decision.reason
+            assert "\n" not in decision.reason
 
 
-@every
 @given(subject=subjects, question=actions)
-def test_what_is_allowed_on_one_resource_is_allowed_on_some(
-    make: Callable[[], Authorizer], subject: Subject, question: Action
-) -> None:
-    authorizer = make()
-    if authorizer.authorize(subject, [question])[0].allowed:
-        assert authorizer.authorize_any(subject, question.operation, question.resource_type).allowed
+def test_what_is_allowed_on_one_resource_is_allowed_on_some(subject: Subject, question: Action) -> None:
+    for make in every():
+        authorizer = make()
+        if authorizer.authorize(subject, [question])[0].allowed:
+            assert authorizer.authorize_any(subject, question.operation, question.resource_type).allowed
 
 
-@every
 @given(subject=subjects, questions=st.lists(actions, min_size=1, max_size=4))
-def test_a_denier_in_the_chain_denies_whoever_else_allows(
-    make: Callable[[], Authorizer], subject: Subject, questions: list[Action]
-) -> None:
-    for engines in ({"it": make(), "deny": DenyAll()}, {"deny": DenyAll(), "it": make()}):
-        access = Access(subject, AuthorizerChain(engines))
-        for operation, kind, name in questions:
-            assert not access.allowed(operation, kind, name)
-            assert not access.allowed_any(operation, kind)
+def test_a_denier_in_the_chain_denies_whoever_else_allows(subject: Subject, questions: list[Action]) -> None:
+    for make in every():
+        for engines in ({"it": make(), "deny": DenyAll()}, {"deny": DenyAll(), "it": make()}):
+            access = Access(subject, AuthorizerChain(engines))
+            for operation, kind, name in questions:
+                assert not access.allowed(operation, kind, name)
+                assert not access.allowed_any(operation, kind)

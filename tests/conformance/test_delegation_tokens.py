@@ -76,6 +76,7 @@ def test_a_token_acts_as_its_owner_with_the_owners_rights(
     assert admin.values(mine) == [b"by token"]
 
 
+@pytest.mark.slow
 def test_the_session_ends_with_the_token(plain: Connection, alice: Client) -> None:
     token = made(alice, max_lifetime_ms=3500)
     with logged_in(plain, token) as client:

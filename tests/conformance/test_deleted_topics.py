@@ -263,6 +263,7 @@ def test_a_tenants_administrator_may_allow_new_readers(broker):
         assert client.values(name) == [b"x"]
 
 
+@pytest.mark.nightly
 def test_the_hints_lead_to_the_topic_that_was_meant(broker, client):
     name = client.create_topic()
     client.produced(name, b"original")

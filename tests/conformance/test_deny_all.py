@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
@@ -289,38 +289,32 @@ def extra(tmp_path_factory: pytest.TempPathFactory) -> dict[str, object]:
     }
 
 
-@pytest.fixture(scope="module", params=ENGINES)
-def holder(
-    request: pytest.FixtureRequest,
-    module_admin: Client,
-    plain: Connection,
-    names: Names,
-    broker: ShippedBroker,
-) -> Iterator[Callable[[list[Grant]], Client]]:
-    """Connections of users who hold these grants on every name of the matrix, by one engine."""
-    clients: dict[str, Client] = {}
-
-    def connect(held: list[Grant]) -> Client:
-        label = _label(held)
-        if label not in clients:
-            account = ENGINES[request.param](module_admin, broker, held)
-            clients[label] = Client(plain.as_user(account))
-        return clients[label]
-
-    yield connect
-    for client in clients.values():
-        client.close()
+MATRIX = [
+    pytest.param(
+        engine,
+        held,
+        id=f"{engine}-{_label(held)}",
+        marks=[pytest.mark.nightly] * (row % len(ENGINES) != column),
+    )
+    for column, engine in enumerate(ENGINES)
+    for row, held in enumerate(HELD)
+]
+"""What an API asks does not depend on who answers, so in CI the engines take turns."""
 
 
-@pytest.mark.parametrize("held", HELD, ids=_label)
+@pytest.fixture
+def client(
+    engine: str, held: list[Grant], module_admin: Client, plain: Connection, broker: ShippedBroker
+) -> Iterator[Client]:
+    """A connection of a user who holds these grants on every name of the matrix, by one engine."""
+    with Client(plain.as_user(ENGINES[engine](module_admin, broker, held))) as client:
+        yield client
+
+
+@pytest.mark.parametrize(("engine", "held"), MATRIX)
 def test_each_api_works_with_exactly_its_permission(
-    holder: Callable[[list[Grant]], Client],
-    module_admin: Client,
-    names: Names,
-    missing: Names,
-    held: list[Grant],
+    client: Client, module_admin: Client, names: Names, missing: Names, held: list[Grant]
 ) -> None:
-    client = holder(held)
     # Somebody before may have been allowed to delete it.
     assert module_admin.commit(names.group, names.topic, 1, "note") == 0
     for key, case in CALLS.items():

@@ -109,6 +109,7 @@ def test_out_of_descriptors_nothing_goes_offline(own_directory: Path) -> None:
         assert "offline" not in broker.log.read_text()
 
 
+@pytest.mark.nightly
 def test_what_cannot_be_closed_does_not_keep_the_process(own_directory: Path) -> None:
     """The end is that of a crash: what was acknowledged is there at the next start."""
     settings = {"shutdown_timeout_secs": 2.0}
@@ -132,6 +133,7 @@ def test_what_cannot_be_closed_does_not_keep_the_process(own_directory: Path) ->
 )
 @pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "sealed"])
 @pytest.mark.nightly_variants
+@pytest.mark.nightly
 def test_a_deleted_topic_holds_no_space(
     own_directory: Path, configs: dict[str, str], encrypted: bool
 ) -> None:

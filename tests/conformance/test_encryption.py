@@ -99,6 +99,7 @@ def test_clients_notice_nothing_over_restarts_and_kills(broker: ShippedBroker) -
 
 
 @pytest.mark.parametrize("algorithm", ["chacha20-poly1305", None])
+@pytest.mark.nightly_variants
 def test_a_marker_is_in_no_file_and_in_many_without_encryption(
     broker: ShippedBroker, algorithm: str | None
 ) -> None:
@@ -265,6 +266,7 @@ def keys_of(broker: ShippedBroker) -> list[bytes]:
 # -- the provider goes away while the broker runs ------------------------------------------------------------
 
 
+@pytest.mark.nightly
 def test_an_outage_does_not_reach_open_topics_and_ends_by_itself(broker: ShippedBroker) -> None:
     use = EncryptedUse(broker.start())
     use.create("t", segment_bytes="2000")

@@ -38,7 +38,7 @@ WIDE = {
     ApiKey.DELETE_TOPICS,
     ApiKey.DESCRIBE_CONFIGS,
 }
-IN_CI = (ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.LIST_OFFSETS, ApiKey.METADATA)
+IN_CI = (ApiKey.FETCH,)
 REQUESTS = [
     pytest.param(key, name, id=key.name, marks=[pytest.mark.nightly] * (key not in IN_CI))
     for key, name, _, _ in wide_requests(0)
@@ -73,6 +73,7 @@ def test_others_are_served_while_a_long_request_is_worked_on(
         wide.receive(key, version, correlation, timeout=120)
 
 
+@pytest.mark.nightly
 def test_an_administrator_holds_up_nobody_either(plain: Connection, admin: Client) -> None:
     version, request = filled(ApiKey.CREATE_TOPICS, "topics", CREATED)
     request.validate_only = True

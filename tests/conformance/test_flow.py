@@ -145,6 +145,7 @@ def test_large_answers_and_requests_arrive_whole(broker: ShippedBroker, protocol
 
 
 @needs_proc
+@pytest.mark.slow
 def test_a_hundred_stalled_consumers_cost_nobody_anything(
     broker: ShippedBroker, plain: Connection, admin: Client
 ) -> None:

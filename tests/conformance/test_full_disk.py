@@ -40,7 +40,8 @@ with open(sys.argv[1], "ab", buffering=0) as file:
         except OSError:
             pass
 """
-VALUE = os.urandom(1 << 16)
+LARGE = os.urandom(1 << 19)
+VALUE = LARGE[: 1 << 16]
 
 
 @contextmanager
@@ -67,15 +68,15 @@ def broker(own_directory: Path, request: pytest.FixtureRequest) -> Iterator[Ship
 
 def topic_with_records(client: Client, mebibytes: int = 4) -> str:
     topic = client.create_topic()
-    for _ in range(mebibytes * 16):
-        client.produced(topic, VALUE)
+    for _ in range(mebibytes * 4):
+        client.produced(topic, *[VALUE] * 4)
     return topic
 
 
 def produce_until_full(client: Client, topic: str) -> None:
     """Records to the last one that fits, however small."""
-    for size in (1 << 16, 1 << 10, 1):
-        while client.produce(topic, batch(VALUE[:size])).error_code == E.NONE:
+    for size in (len(LARGE), 1 << 16, 1 << 13, 1 << 10, 1):
+        while client.produce(topic, batch(LARGE[:size])).error_code == E.NONE:
             pass
     assert client.produce(topic, batch(b"x")).error_code == E.KAFKA_STORAGE_ERROR
 
@@ -174,6 +175,7 @@ def test_shorter_retention_makes_room_after_a_restart(broker: ShippedBroker, end
         broker.until(lambda: client.produce(other, batch(VALUE)).error_code == E.NONE, SECONDS_MAX)
 
 
+@pytest.mark.nightly
 def test_audit_lines_reach_a_topic_too(own_directory: Path) -> None:
     """Where the audit trail must reach a topic, deleting another one waits for that."""
     audit = {"output": [{"type": "file"}, {"type": "topic", "required": True}]}
@@ -199,7 +201,7 @@ def test_a_disk_that_fails_ends_the_readiness(own_directory: Path) -> None:
             topic = client.create_topic()
             assert is_ready(broker)
             broker.until(
-                lambda: client.produce(topic, batch(VALUE)).error_code == E.KAFKA_STORAGE_ERROR, SECONDS_MAX
+                lambda: client.produce(topic, batch(LARGE)).error_code == E.KAFKA_STORAGE_ERROR, SECONDS_MAX
             )
             assert not is_ready(broker)
             broker.kill()

@@ -113,6 +113,7 @@ def test_a_topic_starts_over_when_its_keys_are_given_up(place: Place) -> None:
         assert client.values("whole") == [VALUE] * 5
 
 
+@pytest.mark.nightly
 def test_groups_are_there_again_when_their_keys_are(place: Place, tmp_path: Path) -> None:
     with place.client() as client:
         client.create_topic("read")

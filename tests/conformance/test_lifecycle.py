@@ -50,7 +50,7 @@ def connect(broker: ShippedBroker) -> Client:
 # -- what is kept --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.parametrize("end", [pytest.param("stop", marks=pytest.mark.nightly), "kill"])
 @pytest.mark.no_fork  # Forks share one seed for `hash`, and nothing stored may depend on it.
 def test_everything_is_there_after_a_restart(own: ShippedBroker, end: str) -> None:
     with connect(own) as client:
@@ -107,6 +107,7 @@ def setting(client: Client, topic: str, name: str) -> str:
 
 
 @pytest.mark.no_fork
+@pytest.mark.nightly
 def test_a_member_of_a_group_goes_on_after_a_restart(own: ShippedBroker) -> None:
     group = fresh("g")
     protocols = [m.JoinGroupRequest.JoinGroupRequestProtocol(name="range", metadata=b"meta")]

@@ -118,6 +118,7 @@ def test_a_half_open_tls_handshake_is_closed_by_the_deadline(broker: ShippedBrok
     log.wait_for("TLS handshake took too long")
 
 
+@pytest.mark.slow
 def test_a_finished_handshake_without_a_login_is_closed_too(own_directory) -> None:
     broker = ShippedBroker(own_directory, extra={"limits": {"connection_timeout_secs": STEP_S}})
     with broker, Client(broker.connection(), login=False) as client:

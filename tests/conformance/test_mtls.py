@@ -153,6 +153,7 @@ def test_with_sasl_on_top_sasl_says_who_it_is(
 
 
 @pytest.mark.parametrize("protocol", [MTLS, BOTH])
+@pytest.mark.nightly_variants
 def test_it_ends_with_the_certificate(
     broker: ShippedBroker, authority: ClientAuthority, protocol: str, user: Account
 ) -> None:

@@ -65,6 +65,7 @@ def test_a_token_needs_no_kid(broker: ShippedBroker, issuer: ScriptedIssuer) -> 
         login(broker, key.token(claims(issuer.url), kid=None)).close()
 
 
+@pytest.mark.nightly
 def test_the_session_ends_with_the_token(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     end = int(time.time()) + 4
     with login(broker, issuer.token(exp=end)) as wire:
@@ -170,6 +171,7 @@ def test_a_name_of_ours_is_refused_from_outside(tmp_path: Path, issuer: Scripted
             assert works(wire)
 
 
+@pytest.mark.nightly
 def test_a_rotated_key_is_no_outage(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with ScriptedIssuer(issuer.pki) as own, broker_for(tmp_path / "b", own.settings()) as broker:
         login(broker, own.token()).close()
@@ -181,6 +183,7 @@ def test_a_rotated_key_is_no_outage(tmp_path: Path, issuer: ScriptedIssuer) -> N
         )  # the least time between two fetches is 5 s, the longest wait 12 s
 
 
+@pytest.mark.nightly
 def test_an_outage_keeps_the_last_good_keys(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with ScriptedIssuer(issuer.pki) as own, broker_for(tmp_path / "b", own.settings()) as broker:
         login(broker, own.token()).close()
@@ -240,6 +243,7 @@ WRONG_ANSWERS = {
 }
 
 
+@pytest.mark.nightly
 def test_keys_are_not_taken_from_an_answer_that_is_not_right(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with contextlib.ExitStack() as running:
         scripted = {script: running.enter_context(ScriptedIssuer(issuer.pki)) for script in WRONG_ANSWERS}

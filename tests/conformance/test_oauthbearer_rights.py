@@ -201,6 +201,7 @@ def test_a_user_created_under_the_name_of_an_external_one_ends_its_connections(
     assert "local user" in refusal(broker, issuer.token("dave"))
 
 
+@pytest.mark.nightly
 def test_a_good_token_gets_in_while_strangers_invent_keys(
     broker: ShippedBroker, issuer: ScriptedIssuer
 ) -> None:

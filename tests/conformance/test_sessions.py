@@ -26,6 +26,7 @@ SETTINGS = {
 }
 
 
+@pytest.mark.slow
 def test_a_session_is_renewed_on_the_live_connection(plain: Connection) -> None:
     assert plain.account is not None
     with Client(plain) as client:

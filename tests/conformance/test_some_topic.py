@@ -20,7 +20,11 @@ from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 
 ENGINES = ("acl", "rbac", "cedar")
-SETS = [chosen for size in (1, 2, 3) for chosen in combinations(ENGINES, size)]
+SETS = [
+    pytest.param(chosen, marks=[pytest.mark.nightly] * (size == 2))
+    for size in (1, 2, 3)
+    for chosen in combinations(ENGINES, size)
+]
 GRANTED = {engine: f"by-{engine}" for engine in ENGINES}
 """Who may write the topic `mine`, by one engine only."""
 CLOSED = {"acl": "closed-by-acl", "cedar": "closed-by-cedar"}

@@ -5,6 +5,7 @@ Limits that take many requests to reach are tested beside the code that holds th
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -291,7 +292,7 @@ def test_a_file_past_a_limit_is_named_with_its_setting(tmp_path: Path, what: str
     section, key, content = FOLLOWED[what](most + 1)
     path = tmp_path / "followed.yaml"
     path.touch(mode=0o600)
-    path.write_text(yaml.safe_dump(content))
+    path.write_text(json.dumps(content))  # JSON is YAML, and megabytes of it are written far faster.
     setting = {key: str(path) if key == "users_file" else {"file": str(path)}}
     problem = checked(tmp_path / "rivven.yaml", {"listeners": [listener(1)], section: setting})
     assert f"{section}.{key}" in problem and path.name in problem and str(most) in problem

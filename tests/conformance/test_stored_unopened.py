@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -14,6 +13,7 @@ from rivven.records.batch import iterate_batches, patch_max_timestamp, seal_batc
 from tests.conformance.client import Client, batch, now_ms
 from tests.conformance.process import LogTail
 from tests.shipped.broker import RIVVEN, ShippedBroker
+from tests.shipped.command import execute
 
 pytestmark = pytest.mark.slow
 
@@ -70,7 +70,7 @@ def test_it_is_examined_once(own_directory: Path) -> None:
         named = re.search(r"`rivven (log repair (\S+) --position (\d+))`", line)
         assert named is not None
         assert (named[2], int(named[3])) == (str(segment), position)
-        subprocess.run([RIVVEN, *named[1].split(), "--yes"], check=True, timeout=60)
+        execute([RIVVEN, *named[1].split(), "--yes"], check=True)
         broker.start()
         with Client(broker.connection(PLAIN)) as client:
             assert client.values(topic) == [b"v"] * 9

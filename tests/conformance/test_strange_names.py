@@ -24,7 +24,7 @@ from tests.shipped.trail import log_of
 
 pytestmark = pytest.mark.slow
 
-SETTINGS = {"connection.failed.authentication.delay.ms": 1}
+SETTINGS = {"connection.failed.authentication.delay.ms": 0}
 STRANGE = "\n=1+41\x1b[31m\x9b2J\u202egnp.exe  result=allowed"
 
 

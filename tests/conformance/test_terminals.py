@@ -34,6 +34,7 @@ def test_without_a_terminal_the_watched_files_are_looked_at(tmp_path: Path, own_
 
 
 @pytest.mark.parametrize("outlives", [False, True])
+@pytest.mark.nightly_variants
 def test_a_closed_terminal_stops_it_cleanly_unless_it_is_to_outlive_it(
     tmp_path: Path, outlives: bool
 ) -> None:

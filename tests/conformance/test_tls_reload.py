@@ -196,6 +196,7 @@ def test_a_new_certificate_is_shown_at_once_and_nobody_is_dropped(
 
 @pytest.mark.parametrize("what", ["another key", "half", "ended"])
 @pytest.mark.slow
+@pytest.mark.nightly_variants
 def test_a_broken_pair_keeps_the_old_one_and_raises_the_alarm(world: World, what: str) -> None:
     leaf = world.show(world.root.issue())
     world.wait_shown(leaf)
@@ -294,6 +295,7 @@ class TestClients:
             assert old.metadata().brokers
         self.restore(world, world.clients.issue("old"))
 
+    @pytest.mark.slow
     def test_a_session_ends_with_the_authority_above_its_certificate(self, world: World) -> None:
         brief = Authority("brief", seconds=3.0)
         client = brief.issue("outlives")
@@ -333,6 +335,7 @@ class TestClients:
         assert is_refused(world.connection(MTLS, client))
         self.restore(world, client)
 
+    @pytest.mark.nightly
     def test_an_expired_list_refuses_its_authority_and_alarms(self, world: World) -> None:
         log = LogTail(world.broker)
         client = world.clients.issue("late")

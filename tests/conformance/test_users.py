@@ -234,6 +234,7 @@ class TestAttack:
     """Guesses from one address, and a login in the middle of them from the same one."""
 
     @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
+    @pytest.mark.nightly
     def test_a_right_password_is_never_refused_because_of_others_failures(
         self, own_directory: Path, mechanism: str
     ) -> None:
@@ -348,6 +349,7 @@ class TestCommands:
         assert f"rivven user groups {name} --add *" in done.stderr
         assert logs_in(broker, Account(name, json.loads(done.stdout)["password"]))
 
+    @pytest.mark.nightly
     def test_a_hash_of_the_command_is_a_user(
         self, broker: ShippedBroker, users_file: Path, tmp_path: Path
     ) -> None:

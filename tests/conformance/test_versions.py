@@ -24,6 +24,17 @@ from tests.shipped.connection import Account, Connection
 SETTINGS = {"connection.failed.authentication.delay.ms": 0}
 MEMBER_APIS = {ApiKey.SYNC_GROUP, ApiKey.HEARTBEAT, ApiKey.LEAVE_GROUP}
 SASL_APIS = {ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE}
+HARMLESS_APIS = {
+    ApiKey.API_VERSIONS,
+    ApiKey.CREATE_TOPICS,
+    ApiKey.FETCH,
+    ApiKey.FIND_COORDINATOR,
+    ApiKey.INIT_PRODUCER_ID,
+    ApiKey.JOIN_GROUP,
+    ApiKey.METADATA,
+    ApiKey.OFFSET_FETCH,
+    ApiKey.OFFSET_FOR_LEADER_EPOCH,
+}
 
 EVERY_VERSION = [
     (key, version)
@@ -33,8 +44,25 @@ EVERY_VERSION = [
 ]
 
 
-@pytest.fixture
+def leaves_names_alone(key: ApiKey) -> bool:
+    """Whether the case of this API changes nothing that another case looks at."""
+    if "SHARE" in key.name or "TRANSACTIONS" in key.name or key is ApiKey.DESCRIBE_ACLS:
+        return False
+    return key.name.startswith(("DESCRIBE_", "LIST_")) or key in MEMBER_APIS | HARMLESS_APIS
+
+
+@pytest.fixture(scope="module")
+def admin(plain: Connection) -> Iterator[Client]:
+    with Client(plain) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
 def names(admin: Client) -> Names:
+    return new_names(admin)
+
+
+def new_names(admin: Client) -> Names:
     """A topic with one record, a group that committed offset 1, a user."""
     topic, group = admin.create_topic(), fresh("g")
     admin.produced(topic, VALUE)
@@ -62,6 +90,8 @@ def test_every_api_of_the_table_has_a_case() -> None:
 @pytest.mark.parametrize(("key", "version"), EVERY_VERSION, ids=lambda item: getattr(item, "name", str(item)))
 def test_an_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, version: int) -> None:
     case = CALLS[key]
+    if not leaves_names_alone(key):
+        names = new_names(admin)
     if key in MEMBER_APIS:
         names = joined(admin, names, synced=key is not ApiKey.SYNC_GROUP)
     elif key is ApiKey.JOIN_GROUP:
@@ -113,7 +143,8 @@ def test_metadata_without_a_name_needs_version_12(admin: Client, names: Names, v
     assert (topic.error_code, topic.name) == (ErrorCode.INVALID_REQUEST, "")
 
 
-def test_delete_by_topic_id(admin: Client, names: Names) -> None:
+def test_delete_by_topic_id(admin: Client) -> None:
+    names = new_names(admin)
     state = m.DeleteTopicsRequest.DeleteTopicState(topic_id=names.topic_id)
     request = m.DeleteTopicsRequest(topics=[state], timeout_ms=10_000)
     (result,) = admin.call(ApiKey.DELETE_TOPICS, 6, request).responses
@@ -125,7 +156,7 @@ def test_delete_by_topic_id(admin: Client, names: Names) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-def test_old_produce_is_listed_and_closes(plain: Connection, names: Names, version: int) -> None:
+def test_old_produce_is_listed_and_closes(plain: Connection, version: int) -> None:
     """Listed so that old librdkafka compresses (KAFKA-18659); a request of it ends the connection."""
     assert API_RANGES[ApiKey.PRODUCE][0] == 0
     with Client(plain) as client:
@@ -268,10 +299,11 @@ def test_garbage_as_a_token_is_refused_like_a_wrong_password(stranger: Client) -
     assert stranger.is_closed()
 
 
-def test_a_token_without_a_handshake_on_a_live_session_is_illegal_and_harmless(admin: Client) -> None:
-    token = admin.call(ApiKey.SASL_AUTHENTICATE, 2, m.SaslAuthenticateRequest(auth_bytes=b"n,,n=a,r=b"))
-    assert token.error_code == ErrorCode.ILLEGAL_SASL_STATE
-    assert admin.metadata().brokers
+def test_a_token_without_a_handshake_on_a_live_session_is_illegal_and_harmless(plain: Connection) -> None:
+    with Client(plain) as client:
+        token = client.call(ApiKey.SASL_AUTHENTICATE, 2, m.SaslAuthenticateRequest(auth_bytes=b"n,,n=a,r=b"))
+        assert token.error_code == ErrorCode.ILLEGAL_SASL_STATE
+        assert client.metadata().brokers
 
 
 def test_wire_refuses_an_answer_out_of_order(admin: Client) -> None:

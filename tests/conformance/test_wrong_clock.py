@@ -48,6 +48,7 @@ def test_a_leap_ahead_is_held_back_through_a_restart_until_an_operator_trusts_it
         broker.until(lambda: not (broker.data / "clock-hold").exists())
 
 
+@pytest.mark.nightly
 def test_a_hold_ends_by_itself_and_a_session_ends_whatever_the_clock_does(tmp_path):
     broker = ShippedBroker(tmp_path, settings=OFTEN | {"clock.leap.hold.ms": 2000})
     clock = WallClock(broker)
