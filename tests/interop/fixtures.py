@@ -45,7 +45,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
     Failed logins are answered at once: the default doubles a delay with each from one address, and here all
     clients have one. How that works is shown over the wire by conformance/, with brokers of its own.
     """
-    settings = {"auto.create.topics.enable": False, "connection.failed.authentication.delay.ms": 1}
+    settings = {"auto.create.topics.enable": False, "connection.failed.authentication.delay.ms": 0}
     broker = ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings | NO_RETENTION_CHECK)
     with broker.unharmed():
         yield broker

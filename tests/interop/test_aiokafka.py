@@ -45,6 +45,7 @@ async def test_produce_consume(
     assert codecs_on_disk(broker.data, reference.topic_id(topic)) == {codec}
 
 
+@pytest.mark.nightly
 async def test_group_members_join_and_leave(user: Connection, make_topic: Callable[..., str]) -> None:
     topic = make_topic(PARTITIONS)
     members: list[AIOKafkaConsumer] = []
@@ -82,7 +83,7 @@ async def test_offsets_by_time(user: Connection, topic: str) -> None:
         assert await consumer.end_offsets([partition]) == {partition: 10}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 async def test_idempotent_produce_across_restart(own_broker: ShippedBroker) -> None:
     reference = Reference(own_broker.connection())
     topic = reference.create_topic("steady")

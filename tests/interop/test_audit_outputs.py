@@ -207,6 +207,7 @@ def test_clients_cannot_take_the_name_of_the_topic(broker: ShippedBroker) -> Non
         ] == "failure"
 
 
+@pytest.mark.nightly
 def test_librdkafka_sees_why_a_change_was_refused(tmp_path: Path) -> None:
     from confluent_kafka.admin import AdminClient, NewTopic
 

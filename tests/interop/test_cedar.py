@@ -195,6 +195,7 @@ def test_a_forbid_is_live_within_a_second_and_so_is_its_end(world: World) -> Non
 NESTED = f'@id("n")\npermit(principal, action, resource)\nwhen {{ {"(" * 1000}true{")" * 1000} }};'
 
 
+@pytest.mark.nightly
 def test_five_thousand_alternatives_are_a_policy_like_another(world: World) -> None:
     names = " || ".join(f'resource == Topic::"{name}"' for name in (*range(5000), "theirs"))
     since = world.broker.metric("rivven_policy_last_success_timestamp_seconds")
@@ -208,6 +209,7 @@ def test_five_thousand_alternatives_are_a_policy_like_another(world: World) -> N
     "broken",
     ["permit(", ONE_PERMIT + ONE_PERMIT, '@id("x") forbid(principal, action, resource);', NESTED],
 )
+@pytest.mark.nightly_variants
 def test_broken_policies_leave_those_from_before_and_show_it(world: World, broken: str) -> None:
     since = world.broker.metric("rivven_policy_last_success_timestamp_seconds")
     assert since > 0

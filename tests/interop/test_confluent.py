@@ -50,6 +50,7 @@ def test_both_mechanisms(user: Connection, topic: str, mechanism: str) -> None:
 
 
 @pytest.mark.parametrize("assignor", ["range", "roundrobin", "cooperative-sticky"])
+@pytest.mark.nightly_variants
 def test_group_members_join_and_leave(
     user: Connection, make_topic: Callable[..., str], assignor: str
 ) -> None:

@@ -34,6 +34,7 @@ from tests.interop.samples import samples
 from tests.interop.with_confluent import consume, produce, subscriber
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.waiting import until
 
 WAIT = 15.0
 
@@ -171,6 +172,19 @@ def test_deny_wins(broker: ShippedBroker, reference: Reference, topic: str) -> N
     assert caught.value.args[0].code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
 
 
+def assert_refused(connection: Connection) -> None:
+    errors: list[KafkaError] = []
+    client = AdminClient(connection.librdkafka() | {"error_cb": errors.append})
+
+    def refused() -> bool:
+        with pytest.raises(KafkaException):
+            client.list_topics(timeout=0.1)
+        client.poll(0)
+        return any(error.code() == KafkaError._AUTHENTICATION for error in errors)
+
+    until(refused, WAIT)
+
+
 def test_users(broker: ShippedBroker, reference: Reference, topic: str) -> None:
     admin = reference.admin
     account = reference.create_user("carol", "First-word 1!")
@@ -182,15 +196,13 @@ def test_users(broker: ShippedBroker, reference: Reference, topic: str) -> None:
     connection = broker.connection(account=account)
     assert AdminClient(connection.librdkafka()).list_topics(timeout=WAIT).topics == {}
     reference.create_user("carol", "Second-word 2!")
-    with pytest.raises(KafkaException):
-        AdminClient(connection.librdkafka()).list_topics(timeout=3)
+    assert_refused(connection)
     only(
         admin.alter_user_scram_credentials(
             [UserScramCredentialDeletion("carol", ScramMechanism.SCRAM_SHA_256)]
         )
     )
-    with pytest.raises(KafkaException):
-        AdminClient(connection.with_password("Second-word 2!").librdkafka()).list_topics(timeout=3)
+    assert_refused(connection.with_password("Second-word 2!"))
 
 
 def test_cluster(broker: ShippedBroker, reference: Reference) -> None:

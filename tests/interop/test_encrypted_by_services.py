@@ -85,7 +85,7 @@ FURTHER = {"pkcs11": in_softhsm, "gcp": at_google}
 
 
 @pytest.fixture(
-    params=["kms", "vault", *(pytest.param(name, marks=pytest.mark.nightly) for name in FURTHER)],
+    params=["vault", *(pytest.param(name, marks=pytest.mark.nightly) for name in ("kms", *FURTHER))],
     scope="module",
 )
 def service(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
@@ -167,6 +167,7 @@ def test_clients_notice_nothing_and_the_disk_tells_nothing(broker: ShippedBroker
 
 
 @pytest.mark.parametrize(("name", "state"), [("pkcs11", "complete"), ("gcp", "pending")])
+@pytest.mark.nightly
 def test_records_outlast_a_restart_a_rotation_and_a_shredding(broker, tmp_path, name, state):
     with contextmanager(FURTHER[name])(tmp_path) as service:
         broker.change(storage=service.section)

@@ -46,6 +46,7 @@ def test_produce_consume(
 
 
 @pytest.mark.parametrize("assignor", ["RangeAssignor", "CooperativeStickyAssignor"])
+@pytest.mark.nightly
 def test_group_members_join_and_leave(
     java: JavaPrograms, properties: Path, user: Connection, make_topic: Callable[..., str], assignor: str
 ) -> None:
@@ -63,6 +64,7 @@ def test_group_members_join_and_leave(
     assert_history(result["history"], PARTITIONS)
 
 
+@pytest.mark.nightly
 def test_idempotent_produce_across_restart(
     java: JavaPrograms, properties: Path, own_broker: ShippedBroker
 ) -> None:
@@ -102,6 +104,7 @@ def test_admin(java: JavaPrograms, properties: Path, broker: ShippedBroker, name
     }
 
 
+@pytest.mark.nightly
 def test_wrong_password_is_refused(
     java: JavaPrograms, properties: Path, wrong_password: Connection, topic: str
 ) -> None:
@@ -110,12 +113,14 @@ def test_wrong_password_is_refused(
     assert result["error"].startswith("SaslAuthenticationException")
 
 
+@pytest.mark.nightly
 def test_wrong_ca_is_refused(java: JavaPrograms, properties: Path, wrong_ca: Connection, topic: str) -> None:
     result = java.run("fails", wrong_ca, properties, topic=topic)
     assert result["failed"]
     assert result["error"].startswith("SslAuthenticationException")
 
 
+@pytest.mark.nightly
 def test_denied_topic(java: JavaPrograms, properties: Path, user: Connection, secret_topic: str) -> None:
     result = java.run("fails", user, properties, topic=secret_topic)
     assert result["failed"]

@@ -43,9 +43,8 @@ def succeed(done: subprocess.CompletedProcess[str]) -> str:
 
 
 def read(run: Kcat, connection: Connection, topic: str) -> list[dict[str, Any]]:
-    output = succeed(
-        run(connection, "-C", "-t", topic, "-o", "beginning", "-e", "-J", "-X", "check.crcs=true")
-    )
+    settings = ["-X", "check.crcs=true", "-X", "fetch.wait.max.ms=20"]
+    output = succeed(run(connection, "-C", "-t", topic, "-o", "beginning", "-e", "-J", *settings))
     return [json.loads(line) for line in output.splitlines()]
 
 
@@ -77,7 +76,7 @@ def test_offset_by_time(run: Kcat, user: Connection, topic: str) -> None:
 
 def test_group(run: Kcat, user: Connection, topic: str) -> None:
     succeed(run(user, "-P", "-t", topic, "-p", "0", text="a\nb\nc\n"))
-    settings = ["-X", "auto.offset.reset=earliest"]
+    settings = ["-X", "auto.offset.reset=earliest", "-X", "fetch.wait.max.ms=20"]
     assert succeed(run(user, "-G", topic, "-e", *settings, topic)).split() == ["a", "b", "c"]
     succeed(run(user, "-P", "-t", topic, "-p", "0", text="d\n"))
     assert succeed(run(user, "-G", topic, "-e", *settings, topic)).split() == ["d"]
@@ -89,15 +88,15 @@ def test_idempotent_producer(run: Kcat, user: Connection, topic: str) -> None:
     assert [row["payload"] for row in read(run, user, topic)] == text.split()
 
 
-def test_wrong_password_is_refused(run: Kcat, wrong_password: Connection) -> None:
-    # The answer to a wrong password waits longer with each recent failure from an address: up to 5 s.
-    done = run(wrong_password, "-L", "-m", "12", "-d", "security")
+def test_wrong_password_is_refused(run: Kcat, wrong_password: Connection, topic: str) -> None:
+    # A producer ends at the refusal. A listing would wait for its time-out.
+    done = run(wrong_password, "-P", "-t", topic, "-p", "0", "-d", "security", text="x\n")
     assert done.returncode != 0
     assert "authentication" in done.stderr.lower()
 
 
-def test_wrong_ca_is_refused(run: Kcat, wrong_ca: Connection) -> None:
-    done = run(wrong_ca, "-L", "-m", "5")
+def test_wrong_ca_is_refused(run: Kcat, wrong_ca: Connection, topic: str) -> None:
+    done = run(wrong_ca, "-P", "-t", topic, "-p", "0", text="x\n")
     assert done.returncode != 0
     assert "certificate verify failed" in done.stderr.lower()
 

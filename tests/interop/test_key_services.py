@@ -30,6 +30,7 @@ def moto(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MotoServer]:
         yield server
 
 
+@pytest.mark.nightly
 class TestMoto(Conformance):
     """What moto tells otherwise than the service's documentation is overridden here and said why; the
     scripted server of the unit tests goes by the documentation."""
@@ -222,6 +223,7 @@ def test_a_pod_logs_in_with_its_service_account(bao: OpenBao, connect: Connect, 
             connect(bao.url, method="kubernetes", role="broker", jwt_path=jwt).current_id("")
 
 
+@pytest.mark.nightly
 def test_a_token_is_renewed_past_its_lease(bao: OpenBao, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TEST_TOKEN", bao.token(ttl="5s"))
     section = {"address": bao.url, "auth": {"token": "env:TEST_TOKEN"}}

@@ -125,6 +125,7 @@ async def test_aiokafka(masked, fetch_bytes):
     assert values == masked.committed
 
 
+@pytest.mark.nightly
 def test_java(masked, java, tmp_path):
     def java_file(path):
         with masked.connection.java_file(path).open("a") as file:

@@ -86,6 +86,7 @@ def test_java(java: JavaPrograms, duke: Connection, reference: Reference, tmp_pa
     assert produced == {"offsets": list(range(len(records)))}
 
 
+@pytest.mark.nightly
 def test_a_foreign_certificate_is_refused(mtls: ShippedBroker, tmp_path: Path) -> None:
     foreign = ClientAuthority(tmp_path / "foreign", "foreign").issue("Duke")
     client = AdminClient(mtls.connection("ssl").with_certificate(foreign).librdkafka())
@@ -93,6 +94,7 @@ def test_a_foreign_certificate_is_refused(mtls: ShippedBroker, tmp_path: Path) -
         client.list_topics(timeout=3)
 
 
+@pytest.mark.nightly
 def test_librdkafka_works_under_sasl_until_its_certificate_ends(
     mtls: ShippedBroker, authority: ClientAuthority, reference: Reference
 ) -> None:

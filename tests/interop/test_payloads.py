@@ -53,7 +53,7 @@ Connect = Callable[[str], BuiltInProvider]
 """The provider of one program, by its part: producer or consumer."""
 
 
-@pytest.fixture(params=["file", "kms", "vault"], scope="module")
+@pytest.fixture(params=["file", pytest.param("kms", marks=pytest.mark.nightly), "vault"], scope="module")
 def service(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connect]:
     directory = tmp_path_factory.mktemp("service")
     if request.param == "file":

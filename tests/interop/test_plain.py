@@ -135,6 +135,7 @@ async def test_aiokafka_is_refused(refused: Connection) -> None:
     await producer.stop()
 
 
+@pytest.mark.nightly
 def test_kafka_python_is_refused(refused: Connection) -> None:
     with pytest.raises(KafkaPythonError) as caught:
         KafkaAdminClient(**(refused.kafka_python() | pure.QUICK))

@@ -125,6 +125,7 @@ def test_librdkafka_pushes_and_follows_a_changed_subscription(server, wire, coll
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
+@pytest.mark.nightly
 def test_java_pushes_what_kafkas_tool_subscribes_to(java, server, wire, collector, tmp_path):
     file = server.connection().java_file(tmp_path / "admin.properties")
     where = "--bootstrap-server", server.connection().bootstrap, "--command-config", str(file)
@@ -244,7 +245,7 @@ def test_subscriptions_are_checked_authorised_and_audited(server, wire):
     assert described == [("interval.ms", "300000", 5), ("match", "", 5), ("metrics", "*", 7)]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_silent_collector_holds_up_neither_clients_nor_a_stop(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         extra = yaml.safe_load(

@@ -33,6 +33,7 @@ def brief(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBroker]:
         yield broker
 
 
+@pytest.mark.nightly
 async def test_aiokafka_which_cannot_loses_nothing_and_doubles_nothing(brief: ShippedBroker) -> None:
     """Its idempotent producer lives through a new connection every two seconds."""
     reference = Reference(brief.connection())
@@ -56,6 +57,7 @@ async def test_aiokafka_which_cannot_loses_nothing_and_doubles_nothing(brief: Sh
     assert stored == list(range(sent)), f"{sent} sent, {len(stored)} stored, {len(set(stored))} different"
 
 
+@pytest.mark.nightly
 def test_librdkafka_renews_on_the_live_connection(tmp_path: Path) -> None:
     """It does so after nine tenths of the time: the last tenth must outlast the pauses of a busy machine."""
     settings = {"connections.max.reauth.ms": 4 * LIFETIME_MS}

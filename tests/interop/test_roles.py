@@ -288,6 +288,7 @@ def test_offered_commands_pass_a_shell_and_grant_only_what_was_asked(world: Worl
     }
 
 
+@pytest.mark.nightly
 def test_explain_names_rules_remedies_and_denials(world: World) -> None:
     account = world.user("asker")
     question = ("authz", "explain", "--action", "produce", "--resource", "topic:orders-1", "-o", "json")

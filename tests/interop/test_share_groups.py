@@ -43,6 +43,7 @@ def name(wire):
     return name
 
 
+@pytest.mark.nightly
 def test_java(java, login, wire, name, tmp_path):
     wire.produced(name, b"RENEW")
     expected, file = DELIVERIES + Counter(RENEW1=2), login.java_file(tmp_path / "share.properties")

@@ -95,6 +95,7 @@ async def test_aiokafkas_idempotent_producer_loses_and_doubles_nothing(broker: S
     assert stored(broker, topic) == VALUES
 
 
+@pytest.mark.nightly
 def test_members_of_a_throttled_group_keep_their_partitions(broker: ShippedBroker) -> None:
     """Data comes slowly and every request is over a quota, yet heartbeats are answered in time."""
     connection, account, topic = limited_user(broker, consumer_byte_rate=RATE)

@@ -129,6 +129,7 @@ LATER = [pytest.mark.nightly, pytest.mark.timeout(480)]  # The first use downloa
 @pytest.mark.parametrize(
     "client", ["librdkafka", *(pytest.param(name, marks=LATER) for name in ("java", "go", "node"))]
 )
+@pytest.mark.nightly_variants
 def test_a_client_stays_through_a_swap_and_a_new_one_comes(
     request, broker, engine, authority, name, tmp_path, client, listener
 ):

@@ -229,7 +229,14 @@ def test_a_token_works_as_its_owner(
     assert info["last_used_at_ms"] >= info["issued_at_ms"]
 
 
-@way
+@pytest.mark.parametrize(
+    "way",
+    [
+        pytest.param(item, marks=[pytest.mark.nightly] * (item in (*PATIENT, confluent_bearer)))
+        for item in WAYS
+    ],
+    ids=lambda item: item.__name__,
+)
 def test_what_does_not_hold_is_refused(
     owner: Tokens, broker: ShippedBroker, reference: Reference, make_topic: Callable[..., str], way: Any
 ) -> None:
@@ -396,6 +403,7 @@ def with_token(connection: Connection, token_id: str, secret: str, mechanism: st
 
 
 @pytest.mark.parametrize("mechanism", MECHANISMS[:2])
+@pytest.mark.nightly_variants
 def test_java_logs_in_with_tokenauth(
     java: JavaPrograms,
     owner: Tokens,
