@@ -8,7 +8,9 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -102,7 +104,9 @@ class Site:
         wait_for(2)
 
     def records(self, prefix):
-        return [comparable(table, record) for table in TABLES for record in self.read(prefix, table)]
+        with ThreadPoolExecutor(len(TABLES)) as threads:  # A reader mostly waits for its connections.
+            topics = zip(TABLES, threads.map(partial(self.read, prefix), TABLES), strict=True)
+            return [comparable(table, record) for table, records in topics for record in records]
 
 
 @pytest.fixture

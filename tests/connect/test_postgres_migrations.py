@@ -91,6 +91,7 @@ def test_a_server_that_cannot_stream_gets_no_publication(broker):
         assert not shop.sql("table pg_publication")
 
 
+@pytest.mark.nightly
 def test_generated_columns_of_18_keep_updates_working_and_keys_whole(shop_18):
     shop = shop_18
     shop.sql(f"{USERS}; {ROWS}; {FULL}; alter table orders add twice int generated always as (id * 2) stored")

@@ -265,6 +265,7 @@ def test_a_snapshot_that_outlasts_a_transaction_needs_chunks(shop, monkeypatch):
     assert [key["id"] for key, _ in records] == [*range(1, 101), *range(2, 251), 1, 1, 251]
 
 
+@pytest.mark.nightly
 def test_a_row_that_is_too_large_stops_the_source_and_is_not_skipped(shop):
     topic = f"{shop.name}.public.orders"
     create_topic(shop.connection(), topic, 1, {"max.message.bytes": "10000"}, validate_only=False)

@@ -506,6 +506,7 @@ def test_tokens_are_managed(console, broker):
     assert web.get("/v1/whoami").status == 401
 
 
+@pytest.mark.nightly
 def test_a_reader_is_offered_no_change(console, broker):
     console.log_in(Account("bob", PASSWORD))
     for name, (address, *_) in PAGES.items():
@@ -525,6 +526,7 @@ def test_a_reader_is_offered_no_change(console, broker):
     assert not denied & {"user:bob", "user:checkout"}
 
 
+@pytest.mark.nightly
 def test_an_expired_session_leads_to_the_login_and_back(console, broker):
     console.log_out()
     console.go("sessions")

@@ -22,7 +22,7 @@ from tests.deployment.releases import INSIDE, OUTSIDE, HookFailed, release_in
 from tests.deployment.sites import section
 from tests.shipped.earlier import SECOND_RELEASE, export
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.no_fork, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.no_fork, pytest.mark.timeout(900)]
 
 PAGE = "kubernetes.md"
 VALUES, INSTALL, CREDENTIALS = section("Install with Helm", PAGE)
@@ -128,7 +128,6 @@ def test_the_manual_leads_to_a_record_outside_that_outlasts_the_founders_volume(
     )
 
 
-@pytest.mark.nightly
 def test_three_nodes_grow_to_five_roll_and_shrink(three):
     with ledger(three):
         before = [pod.pid for pod in three.pods.values()]
@@ -159,7 +158,6 @@ def test_three_nodes_grow_to_five_roll_and_shrink(three):
     status(three, 4)
 
 
-@pytest.mark.nightly
 def test_the_founder_on_a_new_volume_waits_while_the_others_are_down(three):
     cluster_id = status(three, 3)["cluster_id"]
     with ledger(three):
@@ -175,7 +173,6 @@ def test_the_founder_on_a_new_volume_waits_while_the_others_are_down(three):
         assert status(three, 3)["cluster_id"] == cluster_id
 
 
-@pytest.mark.nightly
 def test_one_node_grows_into_three_racks(release):
     release.zones = {
         f"rivven-{index}": {"topology.kubernetes.io/zone": zone} for index, zone in enumerate("ab")
@@ -195,7 +192,6 @@ def test_one_node_grows_into_three_racks(release):
         release.roll_out()
 
 
-@pytest.mark.nightly
 def test_a_release_of_the_first_chart_is_upgraded_and_grown_with_its_data(release):
     old = release.directory / SECOND_RELEASE
     if not export(SECOND_RELEASE, old):
@@ -229,7 +225,6 @@ def test_a_release_of_the_first_chart_is_upgraded_and_grown_with_its_data(releas
         status(release, 3)
 
 
-@pytest.mark.nightly
 def test_the_keys_of_a_standalone_release_move_to_a_volume_of_their_own(release):
     made = by_name(run(program("helm"), "template", "rivven", ROOT / "k8s/chart", "--set=layout=cluster"))
     for name in ("rivven-certificate", "rivven-admin"):

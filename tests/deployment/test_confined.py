@@ -66,6 +66,7 @@ def use_workers(broker):
     assert web_of(broker).get("/v1/whoami").status == 200
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize(
     ("unit", "lowered"), [(UNIT, True), (WITHOUT_PRIORITIES, False)], ids=["own", "earlier"]
 )

@@ -22,7 +22,7 @@ from tests.shipped.openbao import OpenBao, openbao_program
 from tests.shipped.pki import make_pki
 from tools.environment import Environment
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(1800)]
 
 AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 POLICY = '@id("alice") permit (principal == User::"idp-alice", action == Action::"Write", resource is Topic);'
@@ -70,7 +70,6 @@ def buildah(tmp_path_factory, release):
         shutil.rmtree(store)
 
 
-@pytest.mark.nightly_variants
 @pytest.mark.parametrize(("release", "engine"), [("bookworm", "prebuilt"), ("trixie", "compiled")])
 def test_the_image_founds_a_cluster_read_only_as_user_1000(buildah, tmp_path, engine):
     options = ["--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base"]

@@ -194,6 +194,7 @@ def test_the_usual_values_reach_the_pod():
         ("podLabels: {app.kubernetes.io/name: other}", "podLabels"),
     ],
 )
+@pytest.mark.slow_variants
 def test_a_value_that_the_chart_cannot_apply_is_refused(values, named):
     with pytest.raises(AssertionError, match=f"(?s)schema.*{named}"):
         chart("--values=-", input=values)
@@ -209,6 +210,7 @@ def test_a_value_that_the_chart_cannot_apply_is_refused(values, named):
         ("null", __version__),
     ],
 )
+@pytest.mark.nightly_variants
 def test_what_looks_like_a_number_stays_text(written, tag):
     values = (
         f"{{image: {{tag: {written}}}, storage: {{size: 50000000000, className: '1'}}, global: {{a: b}}}}"

@@ -15,7 +15,7 @@ from tests.deployment.programs import run
 from tests.deployment.prometheus import prometheus
 from tests.deployment.sites import FIRST_START, OVERLAY, PROFILE, Site, section
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(600)]
 
 STOP_ALL, START_ALL = section("Back up and restore")
 VARIABLES = {"$namespace": ".*", "$instance": "rivven-.", "$__rate_interval": "5m"}
@@ -68,7 +68,6 @@ def test_prometheus_runs_the_dashboard_and_the_rules_and_notices_a_drained_node(
     assert read(pod, "watched") == ["first", "second"]
 
 
-@pytest.mark.nightly
 def test_no_record_is_lost_in_a_rolling_restart_and_a_full_one(site):
     pod, sent = site.pods["rivven-2"], []
     pod.execute("rivven topic create rolled --partitions 3")
@@ -88,7 +87,6 @@ def test_no_record_is_lost_in_a_rolling_restart_and_a_full_one(site):
     assert len(sent) == 900 and read(pod, "rolled") == sorted(sent)
 
 
-@pytest.mark.nightly
 def test_a_pod_is_not_ready_until_it_has_caught_up(site):
     late, pod = site.pods["rivven-3"], site.pods["rivven-2"]
     pod.execute("rivven topic create missed")
@@ -102,7 +100,6 @@ def test_a_pod_is_not_ready_until_it_has_caught_up(site):
     site.roll_out()
 
 
-@pytest.mark.nightly
 def test_a_backup_takes_the_cluster_back(site, tmp_path):
     pod, volumes = site.pods["rivven-2"], [pod.volume for pod in site.pods.values()]
     write(pod, "saved")
@@ -118,7 +115,6 @@ def test_a_backup_takes_the_cluster_back(site, tmp_path):
     assert read(pod, "saved") == ["first"]
 
 
-@pytest.mark.nightly
 def test_the_cluster_returns_after_all_pods_were_killed(site):
     write(site.pods["rivven-2"], "killed")
     for pod in site.pods.values():
@@ -128,7 +124,6 @@ def test_the_cluster_returns_after_all_pods_were_killed(site):
     assert read(site.pods["rivven-2"], "killed") == ["first"]
 
 
-@pytest.mark.nightly
 def test_the_founder_without_its_volume_founds_no_second_cluster(site):
     founder = site.pods["rivven-1"]
     write(site.pods["rivven-2"], "copied")
@@ -140,7 +135,6 @@ def test_the_founder_without_its_volume_founds_no_second_cluster(site):
     assert any(b"first" in file.read_bytes() for file in founder.volume.glob("data/partitions/*/*.log"))
 
 
-@pytest.mark.nightly
 def test_one_broker_grows_into_three(tmp_path):
     with Site(tmp_path, "base") as site:
         site.types(*section("Upgrade"))

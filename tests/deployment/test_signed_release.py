@@ -38,6 +38,7 @@ def shell(tmp_path):
 
 
 @pytest.mark.parametrize("tool", KEYS)
+@pytest.mark.nightly_variants
 def test_the_manuals_check_passes_only_for_what_was_signed(shell, tool):
     done = shell(f"{KEYS[tool]}\n{SIGN}\n{CHECK}")
     assert done.returncode == 0 and "Verified OK" in done.stderr and "rivven.whl: OK" in done.stdout, done

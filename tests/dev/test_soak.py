@@ -117,6 +117,7 @@ def test_changed_areas_go_first_and_then_weight_and_waiting_count(site):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process adopt orphans")
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_an_interruption_loses_one_job_and_leaves_no_process(site, number):
     jobs = [job("first", weight=9), job("hangs", HANGS, weight=3), job("last")]

@@ -60,7 +60,7 @@ def printed_line(installed):
     return shlex.split(done.stderr.partition("run: ")[2])
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.cluster
 def test_an_installed_wheel_prints_its_files_and_the_line_for_the_engine(installed, tmp_path):
     assert installed("rivven", "config", "sample").stdout == (ROOT / "config/production.yaml").read_text()
