@@ -73,6 +73,8 @@ class Relay:
             with self._lock:
                 self._open |= {near, far}
             for source, sink in ((near, far), (far, near)):
+                with contextlib.suppress(OSError):  # Else a request's body waits for the ACK of its head.
+                    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 threading.Thread(target=self._pump, args=(source, sink), daemon=True).start()
 
     def _pump(self, source: socket.socket, sink: socket.socket) -> None:

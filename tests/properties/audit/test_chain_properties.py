@@ -10,8 +10,9 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.tail import numbered
 from rivven.audit.verify import AuditReport, Verifier
 from rivven.testing.files import CrashFiles
+from tests.effort import examples
 
-unhurried = settings(deadline=None)  # machines are shared; the work is counted by its examples
+generated = settings(max_examples=examples(100))
 
 TEXTS = st.text(max_size=30)
 EVENTS = st.lists(
@@ -42,7 +43,7 @@ def verify(lines: list[bytes]) -> AuditReport:
     return Verifier(files).verify(["/log"])
 
 
-@unhurried
+@generated
 @given(EVENTS)
 def test_a_chain_as_it_was_written_is_intact(events: list[AuditEvent]) -> None:
     lines = chained(events)
@@ -51,7 +52,7 @@ def test_a_chain_as_it_was_written_is_intact(events: list[AuditEvent]) -> None:
     assert report.findings == [] and report.lines == len(events)
 
 
-@unhurried
+@generated
 @given(EVENTS, st.data())
 def test_one_changed_byte_is_found(events: list[AuditEvent], data: st.DataObject) -> None:
     lines = chained(events)
@@ -62,7 +63,7 @@ def test_one_changed_byte_is_found(events: list[AuditEvent], data: st.DataObject
     assert verify(lines).findings[0].line in (number + 1, number + 2)
 
 
-@unhurried
+@generated
 @given(EVENTS, st.data())
 def test_one_deleted_line_is_found(events: list[AuditEvent], data: st.DataObject) -> None:
     lines = chained(events)
@@ -72,7 +73,7 @@ def test_one_deleted_line_is_found(events: list[AuditEvent], data: st.DataObject
     assert found.line in (0, number + 1)
 
 
-@unhurried
+@generated
 @given(EVENTS, st.data())
 def test_a_line_in_another_place_is_found(events: list[AuditEvent], data: st.DataObject) -> None:
     lines = chained(events)
@@ -82,7 +83,7 @@ def test_a_line_in_another_place_is_found(events: list[AuditEvent], data: st.Dat
     assert verify(lines).findings
 
 
-@unhurried
+@generated
 @given(EVENTS, st.data())
 def test_a_repeated_line_is_found(events: list[AuditEvent], data: st.DataObject) -> None:
     lines = chained(events)
@@ -90,7 +91,7 @@ def test_a_repeated_line_is_found(events: list[AuditEvent], data: st.DataObject)
     assert verify(lines).findings
 
 
-@unhurried
+@generated
 @given(st.binary(min_size=2, max_size=200), st.binary(min_size=64, max_size=64))
 def test_a_signature_comes_out_as_it_went_in(content: bytes, signature: bytes) -> None:
     body = b'{"x":"' + content.hex().encode() + b'"}'
@@ -103,7 +104,7 @@ def test_a_signature_comes_out_as_it_went_in(content: bytes, signature: bytes) -
     assert split_signature(with_signature(body, sign)) == (signed[0], signature)
 
 
-@unhurried
+@generated
 @given(st.binary(max_size=300))
 def test_bytes_that_are_no_line_are_no_line(content: bytes) -> None:
     found = numbered(content)

@@ -11,7 +11,7 @@ import errno
 import random
 from uuid import UUID
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rivven.config.topic_settings import TopicConfig
@@ -20,6 +20,7 @@ from rivven.log.encryption.sealing import Sealer, SegmentHeader
 from rivven.log.files import Buffer
 from rivven.testing.files import CrashFiles, Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.effort import examples
 from tests.unit.log.harness import DIRECTORY, LIMITS, ROOT, TOPIC, batch_of, broker, noted_up_to
 
 SEALED = TopicConfig(encryption_enabled=True, segment_bytes=1000)
@@ -93,6 +94,7 @@ def _truncate(files: CrashFiles, seed: int) -> None:
     noted_up_to(files, 0)
 
 
+@settings(max_examples=examples(100))
 @given(
     st.lists(
         st.tuples(st.sampled_from(("live", "truncate", "copy", "restore")), st.integers(0, 1 << 30)),

@@ -22,7 +22,7 @@ HIGHEST_ERROR_CODE = 119
 def _text(rng: random.Random) -> str:
     # Lengths on both sides of the one-byte compact limit (127), and text that is not ASCII.
     length = rng.choice([0, 1, 3, 12, 126, 127, 128, 300])
-    return "".join(rng.choice("abcXYZ09-._é漢🦀") for _ in range(length))
+    return "".join(rng.choices("abcXYZ09-._é漢🦀", k=length))
 
 
 def _primitive(rng: random.Random, kind: str, name: str) -> Any:

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from rivven.protocol.connection import ProtocolCore
 from rivven.protocol.exceptions import ProtocolError
+from tests.effort import examples
 from tests.unit.internals import buffered_bytes
 
 
@@ -49,7 +50,7 @@ def test_answers_leave_in_order_whatever_the_order_of_completion(order: list[int
     assert connection.pending == connection.held_bytes == 0
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(data=st.binary(max_size=200))
 def test_random_bytes_raise_nothing_but_protocol_errors(data: bytes) -> None:
     connection = ProtocolCore(scratch=bytearray(64))

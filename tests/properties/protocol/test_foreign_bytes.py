@@ -16,14 +16,15 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.layout import Layout
+from tests.effort import examples
 
 VERSIONS = [(key, version) for key, api in APIS.items() for version in range(api.decodable_from, api.max + 1)]
 
-MUTATIONS = 25
-"""Mutated copies of each message and version: 9,000 in about five seconds."""
+MUTATIONS = examples(25)
+"""Mutated copies of each message and version."""
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=examples(500))
 @given(which=st.sampled_from(VERSIONS), data=st.binary(max_size=200), response=st.booleans())
 def test_random_bodies(which: tuple[ApiKey, int], data: bytes, response: bool) -> None:
     parse = codec.parse_response if response else codec.parse_request
@@ -33,7 +34,7 @@ def test_random_bodies(which: tuple[ApiKey, int], data: bytes, response: bool) -
         assert "\n" not in str(error)
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=examples(500))
 @given(data=st.binary(max_size=60))
 def test_random_headers(data: bytes) -> None:
     try:
@@ -42,7 +43,7 @@ def test_random_headers(data: bytes) -> None:
         assert "\n" not in str(error)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 @given(data=st.binary(max_size=120), name=st.sampled_from(sorted(m.DATA)), version=st.integers(-1, 5))
 def test_random_stored_structs(data: bytes, name: str, version: int) -> None:
     try:
@@ -95,7 +96,7 @@ def test_a_lying_count_allocates_nothing(count: bytes) -> None:
         tracemalloc.stop()
 
 
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=examples(500))
 @given(data=st.one_of(st.binary(max_size=80), st.text("n,=rcpm23CDabi+/", max_size=60).map(str.encode)))
 def test_random_scram_messages(data: bytes) -> None:
     first = scram.client_first("u", "n")

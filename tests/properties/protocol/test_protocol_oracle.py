@@ -17,12 +17,13 @@ from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.layout import Layout
 from rivven.protocol.schema import Struct, fields_of
+from tests.effort import examples
 
 kio_index = pytest.importorskip("kio.index", reason="kio (development-only oracle) is not installed here")
 kio_serial = pytest.importorskip("kio.serial")
 
-FILLED = 8
-"""Random instances of each (message, version): 2,900 round trips in about ten seconds."""
+FILLED = examples(10)
+"""Random instances of each (message, version)."""
 
 
 NEWER_THAN_KIO = {(18, 5), (42, 3), (88, 1), (89, 1)}

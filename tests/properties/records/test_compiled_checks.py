@@ -34,6 +34,7 @@ from rivven.records.record_checks import (
 )
 from rivven.records.unreadable import RecordsUnreadable
 from rivven.records.validation import validate_produce
+from tests.effort import examples
 
 pytestmark = pytest.mark.skipif(
     not compiled(), reason="rivven/records/native.c was not compiled: there was no compiler"
@@ -88,7 +89,7 @@ rules = st.builds(
 )
 
 
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 @given(contents, changes, st.integers(-1, 1), times | numbers, rules)
 @pytest.mark.slow
 def test_damaged_records(
@@ -105,7 +106,7 @@ def test_damaged_records(
     assert by_compiled(body, count, base, asked) == by_python(body, count, base, asked)
 
 
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 @given(st.binary(max_size=60), st.integers(0, 5), numbers, rules)
 def test_random_bytes(body: bytes, count: int, base: int, asked: RecordRules) -> None:
     assert by_compiled(body, count, base, asked) == by_python(body, count, base, asked)

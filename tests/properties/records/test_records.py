@@ -23,6 +23,7 @@ from rivven.records.record import read_varint, write_varint
 from rivven.records.record_checks import RecordRules
 from rivven.records.timestamps import first_offset_with_timestamp, max_timestamp_offset
 from rivven.records.validation import open_and_validate, validate_produce
+from tests.effort import examples
 
 codecs = st.sampled_from(sorted(CODECS.values()))
 optional_bytes = st.none() | st.binary(max_size=300)
@@ -49,7 +50,7 @@ def test_varints_round_trip(value: int, before: bytes) -> None:
     assert read_varint(bytes(out), len(before)) == (value, len(out))
 
 
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(record_lists(), codecs)
 def test_batches_round_trip(records: list[Record], codec: int) -> None:
     batch = build_batch(records, codec=codec)
@@ -59,7 +60,7 @@ def test_batches_round_trip(records: list[Record], codec: int) -> None:
     assert (header.base_offset, header.last_offset) == (records[0].offset, records[-1].offset)
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(record_lists(), codecs, timestamps)
 def test_time_lookup_agrees_with_a_scan(records: list[Record], codec: int, target: int) -> None:
     batch = build_batch(records, codec=codec)
@@ -70,7 +71,7 @@ def test_time_lookup_agrees_with_a_scan(records: list[Record], codec: int, targe
     assert max_timestamp_offset(batch) == (None if newest == -1 else expected)
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(st.binary(max_size=400), codecs, st.integers(0, 4096))
 def test_random_bytes_never_inflate_beyond_the_limit_or_escape(data: bytes, codec: int, limit: int) -> None:
     try:
@@ -79,7 +80,7 @@ def test_random_bytes_never_inflate_beyond_the_limit_or_escape(data: bytes, code
         pass
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(st.binary(max_size=400), st.integers(0, 60))
 def test_random_records_never_escape(body: bytes, count: int) -> None:
     header = parse_header(build_batch([Record(0, 0, b"", b"")]))._replace(
@@ -91,7 +92,7 @@ def test_random_records_never_escape(body: bytes, count: int) -> None:
         pass
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(record_lists(), codecs, st.data())
 def test_damaged_batches_never_escape(records: list[Record], codec: int, data: st.DataObject) -> None:
     """Any few bytes changed anywhere: typed errors only, whether the CRC is looked at or not."""

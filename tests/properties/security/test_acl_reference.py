@@ -14,6 +14,7 @@ from rivven.rights.authorizer import Action, Subject, Verdict
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from tests.effort import examples
 
 DESCRIBERS = {Operation.DESCRIBE, Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER}
 CONFIG_DESCRIBERS = {Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS}
@@ -91,7 +92,7 @@ def reference(
     return everyone and not about
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400))
 @given(
     st.lists(rules, max_size=14),
     st.booleans(),
@@ -114,7 +115,7 @@ def test_every_answer_is_the_naive_one(
         assert decision.allowed is (decision.verdict is Verdict.ALLOW)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 @given(
     st.lists(rules, max_size=10),
     st.booleans(),
@@ -132,7 +133,7 @@ def test_any_is_allowed_exactly_if_some_name_is(
     assert authorizer.authorize_any(subject, operation, kind).allowed is some
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200))
 @given(st.lists(rules, max_size=12), subjects, st.sampled_from(KINDS), st.sampled_from(NAMES))
 def test_authorized_operations_are_the_single_answers(
     stored: list[AclBinding], subject: Subject, kind: ResourceType, name: str
@@ -142,7 +143,7 @@ def test_authorized_operations_are_the_single_answers(
     assert access.authorized_operations(kind, name) == expected
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200))
 @given(st.lists(st.lists(rules, max_size=8), min_size=2, max_size=4), subjects, st.sampled_from(NAMES))
 def test_a_new_version_replaces_every_remembered_answer(
     versions: list[list[AclBinding]], subject: Subject, name: str

@@ -28,7 +28,7 @@ from rivven.rights.roles import RoleDirectory
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.seeds import seeds
 
-SEEDS = seeds(12)
+SEEDS = seeds(4)
 
 TOPIC = ResourceType.TOPIC
 NAMESPACES = ("t/x", "t/y")

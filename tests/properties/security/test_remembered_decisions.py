@@ -18,6 +18,7 @@ from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from tests.effort import examples
 from tests.unit.rights.cedar.policy_world import Standing
 from tests.unit.rights.role_sources import Store, UserFile
 
@@ -108,7 +109,7 @@ def policies(tmp_path_factory: pytest.TempPathFactory) -> tuple[PolicyStore, Sta
     return PolicyStore(directory, None, Metrics(), clock), clock
 
 
-@settings(max_examples=150)
+@settings(max_examples=examples(150))
 @given(taken=steps)
 def test_what_is_remembered_is_what_would_be_answered(
     policies: tuple[PolicyStore, Standing], taken: list[tuple[Any, Any]]

@@ -22,6 +22,7 @@ from rivven.rights.rbac import ScopeCeiling, parse_scope
 from rivven.rights.roles import RoleDirectory
 from rivven.rights.roles_file import RolesFileProblem, parse_roles
 from rivven.types import Operation, ResourceType
+from tests.effort import examples
 
 words = st.sampled_from(
     ["roles", "bindings", "permissions", "resource", "actions", "users", "groups", "admin", "topic:a-*", "*"]
@@ -48,7 +49,7 @@ def test_random_bytes(text: bytes) -> None:
         parse_roles(text, "r.yaml")
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 @given(st.dictionaries(words, yamlish, max_size=3))
 def test_random_documents(document: dict[str, object]) -> None:
     with contextlib.suppress(RolesFileProblem):  # JSON is YAML

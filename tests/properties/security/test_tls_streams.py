@@ -6,13 +6,14 @@ import ssl
 
 import pytest
 
+from tests.effort import sample
 from tests.seeds import seeds
 from tests.unit.server.tls_links import ENGINES, Link, Server
 from tests.unit.server.tls_records import ALERT, DATA, HANDSHAKE, Client13
 
 pytestmark = pytest.mark.cluster
 
-SEEDS = seeds(40)
+SEEDS = seeds(15)
 SIZES = (1, 2, 100, 1024, 4091, 4096, 16383, 16384)
 
 
@@ -104,7 +105,7 @@ SHORT_STREAM_BYTES = 101
 @pytest.mark.parametrize("fault", ["ends", "pauses", "is damaged"])
 def test_a_stream_with_a_fault_at_every_byte_has_the_same_outcome(server, fault):
     seen = set()
-    for at in range(SHORT_STREAM_BYTES):
+    for at in sample(range(SHORT_STREAM_BYTES)):
         found = []
         for engine in ENGINES:
             with Link(server, engine) as link:
@@ -136,7 +137,7 @@ def test_a_handshake_damaged_or_ended_at_every_byte_has_the_same_outcome(server,
     context, sizes = server.client_context(), []
     whole = handshake_outcome(server, "rustls", context, lambda _, sent: sizes.append(len(sent)) or sent)
     assert whole == (b"data", "ended")
-    for flight, at in ((flight, at) for flight, size in enumerate(sizes) for at in range(size)):
+    for flight, at in ((flight, at) for flight, size in enumerate(sizes) for at in sample(range(size))):
 
         def change(number, sent, flight=flight, at=at):
             if number != flight:

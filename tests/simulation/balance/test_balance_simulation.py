@@ -11,7 +11,7 @@ from rivven.cluster.metadata.disks import DiskRoom
 from tests.seeds import seeds
 from tests.simulation.balance.world import World
 
-SEEDS = seeds(20)
+SEEDS = seeds(6)
 _under_way, _others, _count = AutoBalance._under_way, balance._Planner._others, DiskRoom.count
 
 

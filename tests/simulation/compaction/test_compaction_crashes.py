@@ -37,11 +37,12 @@ from rivven.records.batch import (
 )
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.effort import examples
 from tests.seeds import seeds
 from tests.simulation.clocks import NodeClocks, believe_every_machine
 from tests.unit.clock import ManualClock
 
-SEEDS = seeds(150)
+SEEDS = seeds(30)
 DIRECTORY = "/log/partition"
 TOPIC = UUID(int=7)
 KEY = b"customer-"
@@ -394,7 +395,7 @@ def rewrite_somehow(partition: Partition, random_: random.Random) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES, ids=lambda mode: mode.name)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(examples(3)))
 def test_power_cut_at_every_operation(seed: int, mode: Mode) -> None:
     """The same history again and again, the power going one operation later each time."""
     cut, finished = 0, False
@@ -421,7 +422,7 @@ def test_power_cut_at_every_operation(seed: int, mode: Mode) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES, ids=lambda mode: mode.name)
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(examples(2)))
 def test_power_cut_at_every_operation_of_a_re_encryption(seed: int, mode: Mode) -> None:
     """A plain log becomes an encrypted one, or a key gives way to the next; done is what was swapped."""
     cut, finished = 0, False

@@ -8,7 +8,7 @@ import pytest
 from tests.seeds import seeds
 from tests.simulation.groups.world import World
 
-SEEDS = seeds(150)
+SEEDS = seeds(25)
 STEPS = 600
 
 

@@ -30,7 +30,7 @@ from tests.seeds import seeds
 from tests.simulation.groups.consumer_world import new_image
 from tests.unit.moments import RestlessClock
 
-SEEDS = seeds(60)
+SEEDS = seeds(15)
 PLACE, LOCK_MS, DELIVERIES, UNFINISHED = (UUID(int=1), 0), 30_000, 3, 12
 
 

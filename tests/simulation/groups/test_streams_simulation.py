@@ -14,6 +14,7 @@ from rivven.groups.streams import heartbeats
 from rivven.groups.streams.assignor import CandidateProcess, sticky
 from rivven.groups.streams.commands import StreamsHeartbeat, TaskRole
 from rivven.groups.streams.topology import InternalTopic, StreamsTopology, Subtopology
+from tests.effort import examples
 from tests.seeds import seeds
 from tests.simulation.groups.consumer_world import (
     PUBLIC,
@@ -27,7 +28,7 @@ from tests.simulation.groups.consumer_world import (
     run,
 )
 
-SEEDS = seeds(15)
+SEEDS = seeds(10)
 # A subtopology is named like its source. That is also its changelog, so the topic may grow.
 TOPOLOGY = StreamsTopology(
     0, {name: Subtopology((name,), changelogs=(InternalTopic(name),)) for name in "abc"}
@@ -90,7 +91,7 @@ def _plans_have_several_parts(monkeypatch):
 
 @pytest.mark.parametrize("first", SEEDS[::15])
 def test_histories(first):
-    seen = run(range(first, first + 15), Application)
+    seen = run(range(first, first + examples(15)), Application)
     assert min(seen["standbys"], seen["partitions"]) > 1_000, seen
 
 

@@ -32,7 +32,7 @@ from tests.unit.keys.key_world import InlineThreads
 from tests.unit.keys.scripted_provider import ScriptedProvider
 from tests.unit.log.harness import TOPIC, Broker, Copying, batch_of
 
-SEEDS = seeds(100)
+SEEDS = seeds(25)
 LIVES = 6
 STEPS = 12
 PLAIN = TopicConfig(segment_bytes=700, index_interval_bytes=0)

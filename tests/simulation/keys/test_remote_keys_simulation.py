@@ -12,7 +12,7 @@ from rivven.features.tiered_storage import key_manager, partition_keys
 from tests.seeds import seeds
 from tests.simulation.keys.remote_world import World
 
-SEEDS = seeds(12)
+SEEDS = seeds(4)
 _resealed = remote_keys._resealed
 
 

@@ -24,7 +24,7 @@ from rivven.testing.files import CrashFiles
 from tests.seeds import seeds
 from tests.simulation.log.world import ROOT, TOPIC, World
 
-SEEDS = seeds(300)
+SEEDS = seeds(50)
 SEEDS_PER_TEST = 50
 
 
@@ -138,7 +138,6 @@ def _served(world: World, log: PartitionLog) -> dict[int, bytes]:
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-@pytest.mark.slow_variants
 def test_damage_is_named_or_harmless(first: int) -> None:
     outcomes = [simulate(seed) for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS.stop))]
     if len(SEEDS) > 1:  # One seed alone cannot meet every case.

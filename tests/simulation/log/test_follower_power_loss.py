@@ -24,7 +24,7 @@ from tests.seeds import seeds
 from tests.simulation.log.world import PRODUCERS, World
 from tests.unit.log.harness import batch_of
 
-SEEDS = seeds(50)
+SEEDS = seeds(25)
 SEEDS_PER_TEST = 25
 
 

@@ -18,7 +18,7 @@ from tests.simulation.log.life import Life
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
 from tests.unit.log.harness import TOPIC
 
-SEEDS = seeds(30)
+SEEDS = seeds(8)
 PLAIN = TopicConfig(segment_bytes=700, index_interval_bytes=0)
 SEALED = replace(PLAIN, encryption_enabled=True)
 

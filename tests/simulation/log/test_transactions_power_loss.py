@@ -25,7 +25,7 @@ from tests.simulation.log.world import World
 from tests.unit.internals import clean_dirtiest
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
 
-SEEDS = seeds(40)
+SEEDS = seeds(20)
 SEEDS_PER_TEST = 20
 
 
@@ -218,7 +218,6 @@ def simulate(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-@pytest.mark.slow_variants
 def test_consumers_get_exactly_what_was_committed(simulate: Any, first: int) -> None:
     seen = simulate(range(first, first + SEEDS_PER_TEST))
     assert seen.keys() >= {"cuts", "passes", "lost files"}

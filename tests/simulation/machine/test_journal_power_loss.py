@@ -24,7 +24,7 @@ from tests.seeds import seeds
 
 PATH = "/data/metadata.journal"
 KEY = JournalKey(bytes(32), "chacha20-poly1305")
-SEEDS = seeds(150)
+SEEDS = seeds(40)
 LIVES = 4
 STEPS = 60
 

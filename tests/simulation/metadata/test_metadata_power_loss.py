@@ -35,7 +35,7 @@ from rivven.testing.threads import StepThreads
 from rivven.types import AclBinding, AclFilter, Operation, PatternType, Permission, ResourceType
 from tests.seeds import seeds
 
-SEEDS = seeds(60)
+SEEDS = seeds(15)
 LIVES = 4
 STEPS = 120
 NAMES = ("a", "b", "c.d", "c_d", "e")

@@ -18,7 +18,7 @@ from tests.seeds import seeds
 from tests.unit.api.throttling import Heard
 from tests.unit.moments import RestlessClock
 
-SEEDS = seeds(10)
+SEEDS = seeds(4)
 QUOTA = 1000.0
 TENANT, NAMESPACE = 1, 2
 

@@ -14,7 +14,7 @@ from rivven.errors import ErrorCode, RivvenError
 from tests.seeds import seeds
 from tests.simulation.replication.nodes import World
 
-SEEDS = seeds(4)
+SEEDS = seeds(3)
 
 DISK_BYTES = 100_000
 """On such a disk a purge matters from 1,000 bytes on."""

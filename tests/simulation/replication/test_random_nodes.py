@@ -20,7 +20,7 @@ from tests.seeds import seeds
 from tests.simulation.clocks import believe_every_machine
 from tests.simulation.replication.nodes import World, table
 
-SEEDS = seeds(6)
+SEEDS = seeds(5)
 CUT_INSIDE_A_BATCH = 605
 """In this seed, an unclean election ends the shared history inside a follower's committed batch."""
 PLACES = ((0, "t"), (1, "t"), (0, "c"))

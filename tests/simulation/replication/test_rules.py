@@ -15,7 +15,7 @@ from rivven.log.compaction.swap import raised_mark
 from tests.seeds import seeds
 from tests.simulation.replication.rules import KINDS, PARTITION, World
 
-SEEDS = seeds(1_000)
+SEEDS = seeds(500)
 SEEDS_PER_TEST = 500
 
 

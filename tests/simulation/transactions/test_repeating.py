@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.effort import examples
 from tests.simulation.membership.machines import Loop
 from tests.simulation.transactions.world import World
 
@@ -40,8 +41,8 @@ def trace(seed):
     ]
 
 
-def digests():
-    return [hashlib.sha256(repr(trace(seed)).encode()).hexdigest() for seed in range(12)]
+def digests(count):
+    return [hashlib.sha256(repr(trace(seed)).encode()).hexdigest() for seed in range(count)]
 
 
 @pytest.mark.parametrize("seed", [3, 5])
@@ -53,8 +54,9 @@ def test_a_seed_gives_the_same_trace_again(seed):
 
 @pytest.mark.slow
 def test_processes_with_other_hash_seeds_give_the_same_traces():
-    code = "from tests.simulation.transactions.test_repeating import digests; print(*digests())"
-    expected = digests()
+    count = examples(12)
+    code = f"from tests.simulation.transactions.test_repeating import digests; print(*digests({count}))"
+    expected = digests(count)
     assert len(set(expected)) == len(expected)
     for hash_seed in ("1", "2"):
         environment = os.environ | {"PYTHONHASHSEED": hash_seed}

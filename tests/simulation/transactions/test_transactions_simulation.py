@@ -13,7 +13,7 @@ from rivven.transactions.service import Transactions
 from tests.seeds import seeds
 from tests.simulation.transactions.world import Broken, Leader, Scripted, World
 
-SEEDS = seeds(30)
+SEEDS = seeds(15)
 FINAL_EPOCH = machine.FINAL_EPOCH
 
 

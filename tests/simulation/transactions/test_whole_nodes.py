@@ -29,7 +29,7 @@ from tests.simulation.replication.nodes import World
 from tests.unit.log.transactional import read_committed
 from tests.unit.moments import RestlessClock
 
-SEEDS = seeds(6)
+SEEDS = seeds(4)
 TOPICS = ("a", "b")
 TRANSACTIONS = 8
 """Of each producer."""

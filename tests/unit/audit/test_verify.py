@@ -11,6 +11,7 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.signing import Signer, new_secret, signer_of
 from rivven.audit.verify import NOTHING_SIGNED, UNSIGNED_MAX, AuditReport, Verifier
 from rivven.testing.files import CrashFiles
+from tests.effort import examples
 
 KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
 PUBLIC = KEY.public_key().public_bytes_raw()
@@ -181,7 +182,7 @@ def test_random_damage_is_always_found() -> None:
     dice = Random(7)
     made = lines(30)
     whole = b"\n".join(made) + b"\n"
-    for _ in range(400):
+    for _ in range(examples(400)):
         place = dice.randrange(len(whole) - len(made[-1]) - 1)
         damaged = bytearray(whole)
         damaged[place] ^= 1 << dice.randrange(8)

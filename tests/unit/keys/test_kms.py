@@ -22,6 +22,8 @@ from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 from tests.shipped.kms import ACCESS_KEY, ACCOUNT, REGION, ScriptedKms
 from tests.unit.keys.clock import HandClock
 
+pytestmark = pytest.mark.usefixtures("quick_sdk")
+
 UNKNOWN = f"arn:aws:kms:{REGION}:{ACCOUNT}:key/00000000-0000-4000-8000-000000000000"
 
 

@@ -250,6 +250,7 @@ def test_what_may_not_be_trimmed_is_not_called_destroyed(
 def test_a_trim_that_is_confirmed_and_not_done_is_noticed(
     server: TransitServer, provider: VaultProvider
 ) -> None:
+    provider._settling._patience_s = 0.2  # A short `timeout_secs` would limit each request too.
     provider.rotate("")
     server.fault("/trim", 204)
     with pytest.raises(KeyRefused, match="still there"):
@@ -257,6 +258,7 @@ def test_a_trim_that_is_confirmed_and_not_done_is_noticed(
 
 
 def test_a_rotation_is_sent_once(server: TransitServer, provider: VaultProvider) -> None:
+    provider._settling._patience_s = 0.2  # A short `timeout_secs` would limit each request too.
     provider.current_id("")
     server.fault("/rotate", close=True)
     with pytest.raises(ProviderUnavailable):

@@ -22,6 +22,7 @@ from rivven.log.retention import delete_records_before
 from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.effort import sample
 from tests.unit.log.harness import DIRECTORY, NOW, ROOT, Broker, batch_of, broker, checker_of, noted_up_to
 from tests.unit.log.offline.repairing import offsets_in, repaired, segments
 
@@ -146,7 +147,7 @@ def offline_reason(files: CrashFiles) -> str:
 @pytest.mark.parametrize("epochs", [(0,) * 8, RISING], ids=["no epoch file", "rising"])
 @pytest.mark.parametrize("field_end", [OFFSET_END, EPOCH_END], ids=["offset", "epoch"])
 def test_a_bit_outside_the_crc_costs_its_batch(field_end: int, epochs: Sequence[int], clean: bool) -> None:
-    for number in range(8):
+    for number in sample(range(8)):
         for bit in (0, 2, 31):
             files = written(epochs, clean=clean)
             path, position = flip(files, number, field_end, bit)

@@ -11,6 +11,7 @@ from rivven.log.checkpoint import END_ENTRY_BYTES, ENDS_NAME, UNKNOWN_END, Noted
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import DirectoryRefused, DirectoryTooNew
 from rivven.testing.files import Fault
+from tests.effort import examples
 from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, batch_of, broker
 
 PATH = f"{ROOT}/{ENDS_NAME}"
@@ -26,7 +27,7 @@ def test_a_killed_process_leaves_nothing_acknowledged_in_doubt() -> None:
 
 
 def test_after_a_power_failure_a_note_may_be_old_and_never_wrong() -> None:
-    for seed in range(40):
+    for seed in range(examples(40)):
         with broker() as b:
             others = [b.open(partition) for partition in range(1, 80)]
             for _ in range(3):

@@ -20,6 +20,7 @@ from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.testing.threads import StepThreads
+from tests.effort import examples
 from tests.unit.log.harness import LIMITS, TOPIC, batch_of, broker
 
 SEALED = TopicConfig(encryption_enabled=True)
@@ -222,7 +223,7 @@ def test_a_size_of_zero_turns_it_off(config):
 
 
 @BOTH
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(examples(3)))
 def test_the_cache_and_the_disk_give_the_same_answers(config, seed):
     chance, hits = random.Random(seed), 0
     limits = replace(LIMITS, hot_tail_bytes=100_000, thread_write_bytes=3000)

@@ -12,6 +12,7 @@ from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, open_frame, pars
 from rivven.log.offline.verify import verify
 from rivven.testing.files import CrashFiles, Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.effort import examples, sample
 from tests.unit.log.harness import DIRECTORY, NOW, ROOT, batch_of, broker, noted_up_to
 
 SEGMENT = f"{DIRECTORY}/00000000000000000000.log"
@@ -41,7 +42,7 @@ def test_cut_at_every_byte_of_the_last_batches() -> None:
     content = whole.content(SEGMENT)
     size = len(content) // 4
     assert len(content) == 4 * size
-    for length in range(2 * size, len(content) + 1):
+    for length in (*sample(range(2 * size, 3 * size)), *range(3 * size, len(content) + 1)):
         files = _written(4, checkpoint_after=2)
         files.put(SEGMENT, content[:length])
         with broker(files=files) as b:
@@ -328,7 +329,7 @@ def test_a_plausible_but_wrong_index_is_found_out_when_used() -> None:
             files = b.stop()
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(examples(4)))
 def test_the_power_goes_at_every_step_of_a_recovery(seed: int) -> None:
     """However often it begins again: what was durable is there, and a cut log is in a later epoch."""
     step = 1

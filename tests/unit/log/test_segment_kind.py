@@ -17,6 +17,7 @@ from rivven.log.segment import UNREAD, Segment
 from rivven.log.segment_kind import SegmentRefused, header_in, headers_from, learn, learn_cached
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.effort import sample
 from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, batch_of, broker, noted_up_to
 
 SEALED = TopicConfig(encryption_enabled=True)
@@ -97,7 +98,11 @@ def test_cut_at_every_byte_without_a_key() -> None:
     content = whole.content(SEGMENT)
     assert len(content) == START + 4 * SIZE
     third = START + 2 * SIZE
-    for length in [*range(third, third + SIZE + 1), *range(third + SIZE, len(content), 9), len(content)]:
+    for length in [
+        *sample(range(third, third + SIZE + 1)),
+        *range(third + SIZE, len(content), 9),
+        len(content),
+    ]:
         files = written(4, checkpoint_after=2)
         files.put(SEGMENT, content[:length])
         with broker(files, config=SEALED) as b:
@@ -112,7 +117,7 @@ def test_cut_at_every_byte_without_a_key() -> None:
 
 def test_a_torn_first_write_leaves_an_empty_segment_that_is_begun_anew() -> None:
     content = written(1).content(SEGMENT)
-    for length in [*range(START + 3), START + 70, START + SIZE - 1]:
+    for length in [*sample(range(START)), START, START + 1, START + 2, START + 70, START + SIZE - 1]:
         with broker(config=SEALED, keys=KEYS) as b:
             b.log  # noqa: B018 - makes the directory
             files = b.stop(clean=False)

@@ -15,6 +15,7 @@ from rivven.machine.journal import Entry, JournalCorrupt, JournalFailed
 from rivven.machine.journal_sealing import SEALED_HEADER_BYTES, JournalKey
 from rivven.machine.state_machine import JournalRecord
 from rivven.testing.files import Fault, PowerCut
+from tests.effort import examples
 from tests.unit.machine.journal_disk import KEY, PATH, Disk, records
 
 
@@ -53,7 +54,7 @@ async def test_appends_of_one_turn_share_a_sync(disk: Disk) -> None:
     assert disk.files.operations - before == 3  # one write, one sync, one mark
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(examples(40)))
 async def test_an_append_is_loaded_whole_or_not_at_all_after_a_crash(disk: Disk, seed: int) -> None:
     await disk.commit("kept")
     disk.files.cut_power_at = disk.files.operations + 1 + seed % 2
@@ -126,7 +127,7 @@ async def test_a_full_disk_fails_the_append_and_everything_that_rests_on_it_then
     assert await disk.reopen(crash=3) == records("a", "b")
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(examples(40)))
 async def test_what_a_full_disk_refused_does_not_come_back_after_a_power_failure(
     disk: Disk, seed: int
 ) -> None:

@@ -15,6 +15,7 @@ from rivven.rights.operations import VALID_OPERATIONS
 from rivven.rights.roles import RoleDirectory
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission
 from rivven_cli import acl, role
+from tests.effort import examples
 from tests.unit.rights.world import CLUSTER, PRODUCE, TOPIC, WRITE, World, rule, world_of_policies
 
 HERE, ELSEWHERE = "10.0.0.7", "10.0.0.8"
@@ -99,7 +100,7 @@ def test_every_operation_has_exact_advice(engines):
 
 
 @pytest.mark.slow
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300))
 @given(
     st.sampled_from([("acl", "rbac"), ("acl",), ("rbac",)]),
     st.sampled_from(["user:", "group:"]),

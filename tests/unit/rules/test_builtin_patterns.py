@@ -190,7 +190,7 @@ def test_ordinary_events_are_left_alone():
     assert alarming <= set(re.findall(r"^\| ([\w ]+) \| [\d.]+ % \|", FIGURES, re.MULTILINE))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_results_state_the_rate_of_false_alarms():
     counts = false_alarms(5_000)
     stated = dict(re.findall(r"^\| ([\w ]+) \| ([\d.]+) % \|", FIGURES, re.MULTILINE))

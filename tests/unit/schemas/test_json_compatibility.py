@@ -5,8 +5,10 @@ import re
 
 import pytest
 
+from rivven.schemas.json import comparison
 from rivven.schemas.json.format import incompatibilities
 from rivven.schemas.schema import InvalidSchema, SchemaSource
+from tests.effort import examples
 
 TEXT, NUMBER, INTEGER, NULL = ({"type": name} for name in ("string", "number", "integer", "null"))
 DRAFT_4 = {"$schema": "http://json-schema.org/draft-04/schema#"}
@@ -181,8 +183,9 @@ def test_definitions_that_are_shared_exponentially_often_are_compared_once():
 
 
 @pytest.mark.slow
-def test_a_comparison_of_too_many_alternatives_is_refused():
-    old, new = ({"anyOf": [{"const": sign * n} for n in range(1, 2_000)]} for sign in (1, -1))
+def test_a_comparison_of_too_many_alternatives_is_refused(monkeypatch):
+    monkeypatch.setattr(comparison, "STEPS_MAX", examples(comparison.STEPS_MAX))
+    old, new = ({"anyOf": [{"const": sign * n} for n in range(1, examples(2_000))]} for sign in (1, -1))
     assert rules(old, {"anyOf": [*old["anyOf"][::-1], NULL]}) == []
     with pytest.raises(InvalidSchema, match="too intricate"):
         rules(old, new)

@@ -38,6 +38,7 @@ from rivven.rights.quotas import (
 )
 from rivven.testing.files import Fault
 from rivven.types import Principal
+from tests.effort import sample
 from tests.unit.api.requests import context, fetch, produce
 from tests.unit.cluster.data_plane import NOW_MS, View, append, batch_of
 from tests.unit.server.prepared import (
@@ -59,7 +60,7 @@ def fetch_frame(version, offset, number=1, **arguments):
     return framed(ApiKey.FETCH, version, request, number)
 
 
-@pytest.mark.parametrize("version", range(5, 14))
+@pytest.mark.parametrize("version", sample(range(5, 14)))
 @pytest.mark.parametrize("configs", [{}, RELAXED | {"message.timestamp.type": "LogAppendTime"}])
 async def test_produce_requests_whole_and_damaged_end_alike(nodes, version, configs):
     chance = random.Random(version)

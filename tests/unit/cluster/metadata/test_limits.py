@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from types import ModuleType
 from typing import Any
 from uuid import UUID
 
@@ -48,29 +49,33 @@ def token(number: int) -> tokens.IssueToken:
     return issue(f"t{number}", owner=owner)
 
 
-FILLED: list[tuple[int, Callable[[int], Any], ErrorCode]] = [
-    (acls.ACLS_MAX, rule, ErrorCode.POLICY_VIOLATION),
+FILLED: list[tuple[ModuleType, str, Callable[[int], Any], ErrorCode]] = [
+    (acls, "ACLS_MAX", rule, ErrorCode.POLICY_VIOLATION),
     (
-        users.USERS_MAX,
+        users,
+        "USERS_MAX",
         lambda number: c.StoreScram(f"u{number}", (VERIFIER,)),
         ErrorCode.POLICY_VIOLATION,
     ),
-    (quotas.ENTITIES_MAX, quota, ErrorCode.INVALID_REQUEST),
-    (revocations.REVOCATIONS_MAX, revocation, ErrorCode.POLICY_VIOLATION),
+    (quotas, "ENTITIES_MAX", quota, ErrorCode.INVALID_REQUEST),
+    (revocations, "REVOCATIONS_MAX", revocation, ErrorCode.POLICY_VIOLATION),
     (
-        roles.ROLES_MAX,
+        roles,
+        "ROLES_MAX",
         lambda number: roles.PutRole(roles.DynamicRole(f"r{number}", ())),
         ErrorCode.POLICY_VIOLATION,
     ),
     (
-        roles.BINDINGS_MAX,
+        roles,
+        "BINDINGS_MAX",
         lambda number: roles.GrantRole("reader", (f"user:u{number}",)),
         ErrorCode.POLICY_VIOLATION,
     ),
-    (tokens.TOKENS_MAX, token, ErrorCode.POLICY_VIOLATION),
-    (tokens.TOKENS_PER_OWNER_MAX, lambda number: issue(f"t{number}"), ErrorCode.POLICY_VIOLATION),
+    (tokens, "TOKENS_MAX", token, ErrorCode.POLICY_VIOLATION),
+    (tokens, "TOKENS_PER_OWNER_MAX", lambda number: issue(f"t{number}"), ErrorCode.POLICY_VIOLATION),
     (
-        topics.PARTITIONS_TOTAL_MAX,
+        topics,
+        "PARTITIONS_TOTAL_MAX",
         lambda number: c.CreateTopic(f"t{number}", UUID(int=number + 1), 1),
         ErrorCode.POLICY_VIOLATION,
     ),
@@ -78,9 +83,12 @@ FILLED: list[tuple[int, Callable[[int], Any], ErrorCode]] = [
 IDS = ["rules", "users", "quotas", "revocations", "roles", "members", "tokens", "tokens-of-one", "partitions"]
 
 
-@pytest.mark.parametrize(("most", "command", "code"), FILLED, ids=IDS)
-@pytest.mark.slow_variants
-def test_one_more_is_refused(most: int, command: Callable[[int], Any], code: ErrorCode) -> None:
+@pytest.mark.parametrize(("module", "limit", "command", "code"), FILLED, ids=IDS)
+@pytest.mark.parametrize("lowered", [True, pytest.param(False, marks=pytest.mark.nightly)])
+def test_one_more_is_refused(module, limit, command, code, lowered, monkeypatch) -> None:
+    most = getattr(module, limit)
+    if lowered:
+        monkeypatch.setattr(module, limit, most := min(most, 300))
     machine = MetadataMachine(BrokerValues(1, broker_defaults()))
 
     def send(number: int) -> Any:

@@ -13,6 +13,7 @@ from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import DrainNode, ElectLeaders, Reassign, RemoveNode
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import RivvenError
+from tests.effort import examples
 from tests.unit.cluster.metadata.controller import Controller, finished
 
 
@@ -127,7 +128,7 @@ def test_a_machine_may_come_back_from_a_crash_with_other_topic_defaults():
 
 
 def test_no_history_counts_a_machine_twice():
-    for seed in range(60):
+    for seed in range(examples(60)):
         chance, cluster = random.Random(seed), machines(3)
         partition = cluster.partition(*range(1, 2 + seed % 3))
         for _ in range(80):

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from rivven.cluster.metadata import topics
 from rivven.cluster.metadata.commands import (
     AlterBrokerConfigs,
     ConfigChange,
@@ -62,19 +63,23 @@ def test_impossible_replicas_are_refused(replicas):
     assert refused.value.code is ErrorCode.INVALID_REPLICA_ASSIGNMENT
 
 
-def test_limits_of_nodes_copies_and_partitions():
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("smaller", [50, 1])
+def test_limits_of_nodes_copies_and_partitions(smaller, monkeypatch):
+    for limit in ("PARTITIONS_TOTAL_MAX", "CLUSTER_PARTITIONS_MAX"):
+        monkeypatch.setattr(topics, limit, getattr(topics, limit) // smaller)
     with pytest.raises(RivvenError, match="number of brokers, 3"):
         Controller().topic(factor=4)
     small = Controller()
-    small.topic(10_000), small.topic(10_000)
-    with pytest.raises(RivvenError, match="holds at most 20000"):
+    small.topic(10_000 // smaller), small.topic(10_000 // smaller)
+    with pytest.raises(RivvenError, match=f"holds at most {20_000 // smaller}"):
         small.topic()
     large = Controller(NODES_MAX)
     with pytest.raises(RivvenError, match="at most 100 nodes"):
         large.enrol(NODES_MAX + 1)
     for _ in range(10):
-        large.topic(10_000, 1)
-    with pytest.raises(RivvenError, match="cluster holds at most 100000"):
+        large.topic(10_000 // smaller, 1)
+    with pytest.raises(RivvenError, match=f"cluster holds at most {100_000 // smaller}"):
         large.topic()
 
 

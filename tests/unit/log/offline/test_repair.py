@@ -20,6 +20,7 @@ from rivven.log.rewriting import SourceSegment, Target
 from rivven.log.rewriting_keys import source_fields
 from rivven.log.scanning import BatchDamaged
 from rivven.testing.files import CrashFiles
+from tests.effort import examples
 from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, batch_of, broker
 from tests.unit.log.offline.repairing import KINDS, PLAIN, kinds, offsets_in, repaired, segments
 
@@ -147,7 +148,7 @@ def test_compaction_passes_over_what_is_given_up_and_lets_it_go() -> None:
 
 
 def test_random_damage_is_always_repaired() -> None:
-    for seed in range(150):
+    for seed in range(examples(150)):
         random_ = random.Random(seed)
         config, keys = random_.choice(KINDS)
         files = filled(config, keys)

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from rivven.rights.cedar import binding
 from rivven.rights.cedar.evaluation import Asker, Evaluator
 from rivven.types import Operation, ResourceType
+from tests.effort import examples
 from tests.unit.rights.cedar.policy_world import book
 
 PRINCIPALS = (
@@ -57,7 +58,7 @@ askers = st.builds(
 )
 
 
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None, max_examples=60)
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=examples(60))
 @given(
     chosen=st.lists(policies, max_size=6),
     asker=askers,

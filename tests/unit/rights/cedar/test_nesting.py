@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rivven.rights.authorizer import Verdict
@@ -18,6 +18,7 @@ from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
 from rivven.rights.cedar.validated_policies import PoliciesRefused, parse_policies
 from rivven.types import Operation, ResourceType
+from tests.effort import examples
 
 POLICY = '@id("x")\npermit(principal, action, resource)\nwhen {{ {} }};'
 ALICE = Asker("alice", (), (), None, {"client_id": "a"})
@@ -67,7 +68,7 @@ def test_what_the_engine_would_not_read_again_is_refused_too() -> None:
         answer("(true || true && 1 == 1 && " * 45 + "true" + ")" * 45)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_five_thousand_alternatives() -> None:
     others = " || ".join(f'context.client_id == "{number}"' for number in range(5000))
     assert answer(others) is Verdict.NO_OPINION
@@ -132,6 +133,7 @@ def _flat(node: object) -> object:
     return {name: members}
 
 
+@settings(max_examples=examples(100))
 @given(TERMS)
 def test_the_engine_reads_the_same_expression(condition: str) -> None:
     policy = POLICY.format(condition.replace("x ", "1 "))
