@@ -11,7 +11,7 @@ from tests.cluster.workload import SPREAD, Workload, roles, status, three_racks
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.file_systems import failing_ext4, fill, small_ext4
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(480)]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(480)]
 
 ROLES = ("controller", "leader", "follower")
 
@@ -88,7 +88,6 @@ def test_the_status_names_a_slow_disk_and_a_hanging_one(tmp_path):
         delay.unlink()
 
 
-@pytest.mark.nightly_variants
 @pytest.mark.parametrize("role", ROLES)
 def test_a_node_with_a_full_disk_steps_aside_and_returns_by_itself(tmp_path, java, role):
     with (
@@ -104,7 +103,6 @@ def test_a_node_with_a_full_disk_steps_aside_and_returns_by_itself(tmp_path, jav
         assert node.running
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("role", ROLES)
 def test_a_slow_disk_is_waited_for_and_a_hanging_one_is_left_out(tmp_path, role):
     cluster = three_racks(tmp_path)
@@ -127,7 +125,6 @@ def test_a_slow_disk_is_waited_for_and_a_hanging_one_is_left_out(tmp_path, role)
         assert node.running
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("role", ROLES)
 def test_the_others_go_on_without_a_node_whose_disk_has_died(tmp_path, role):
     with on_own_disks(tmp_path, failing_ext4) as cluster, under_load(cluster, role) as (load, node, others):

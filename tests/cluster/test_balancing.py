@@ -61,7 +61,7 @@ def places(cluster, topics):
     return Counter(node for topic in topics for node in cluster.partitions(topic)[0].replica_nodes)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_replicas_of_a_dead_controller_are_made_anew_on_a_new_node(tmp_path):
     cluster = three_racks(tmp_path, settings={"offsets.topic.num.partitions": 2}, protocol="sasl_ssl")
     for node in cluster.nodes:

@@ -8,7 +8,7 @@ from tests.cluster.served import coordinator, write
 from tests.shipped.clocks import DAY, OFTEN, WallClock, first_offset, typed
 from tests.shipped.cluster import ShippedCluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(300)]
 
 
 def problems(node):

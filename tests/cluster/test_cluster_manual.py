@@ -39,7 +39,7 @@ def test_every_section_with_commands_is_typed():
         assert f'section("{heading}")' in tests or not section(heading)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_node_is_admitted_and_another_is_drained_and_removed(site):
     site.configure("enrolment: approve")
     site.types(section("Found a cluster")[-1])
@@ -96,7 +96,7 @@ def test_a_lost_disk(site):
     site.check_records()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_lost_majority(site):
     site.found()
     site.types(f"{JOIN} # on 4\nrivven cluster status --wait\nrivven cluster rebalance --yes")

@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
     cluster = ShippedCluster(tmp_path_factory.mktemp("copies"), settings={"log.cleaner.backoff.ms": 100})
-    for node in cluster.nodes:  # Compaction waits for a checkpoint.
-        cluster.patch(node, "from rivven.log import checkpoint\ncheckpoint.CHECKPOINT_SECONDS = 0.2")
+    # Compaction waits for a checkpoint. The other nodes are restarted often, and a patch slows each start.
+    cluster.patch(1, "from rivven.log import checkpoint\ncheckpoint.CHECKPOINT_SECONDS = 0.2")
     with cluster:
         yield cluster
 

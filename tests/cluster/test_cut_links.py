@@ -21,7 +21,7 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.namespaces import address, private_network
 from tests.shipped.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.no_fork, pytest.mark.timeout(480)]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.no_fork, pytest.mark.timeout(480)]
 
 NODES = (1, 2, 3)
 PROTOCOL = "sasl_plaintext"  # The certificate of the tests names only localhost.
@@ -109,10 +109,6 @@ def write_to_all(load, enough):
     return nodes
 
 
-def nightly(*values):
-    return pytest.param(*values, marks=pytest.mark.nightly)
-
-
 def give_back(cluster, node, topics):
     """Let the node lead the first partition of each topic."""
     asked, order = m.AlterPartitionReassignmentsRequest, [node, *(other for other in NODES if other != node)]
@@ -138,12 +134,12 @@ def coordinated_by_first_partition(prefix):
     ("role", "links", "port", "processes"),
     [
         (1, "AM MA AB BA", None, 1),
-        nightly(0, "AM MA AB BA", None, 1),
-        nightly(1, "MA BA", None, 1),
-        nightly(1, "MA BA", PEER_PORT + 100, 1),
-        nightly(1, "AM AB", PEER_PORT + 100, 1),
-        nightly(1, "AM MA", None, 1),
-        nightly(1, "AM MA AB BA", None, 2),
+        (0, "AM MA AB BA", None, 1),
+        (1, "MA BA", None, 1),
+        (1, "MA BA", PEER_PORT + 100, 1),
+        (1, "AM AB", PEER_PORT + 100, 1),
+        (1, "AM MA", None, 1),
+        (1, "AM MA AB BA", None, 2),
     ],
 )
 def test_a_leader_that_is_cut_off_lets_its_clients_go(network, defaults, java, role, links, port, processes):
@@ -207,16 +203,16 @@ def test_a_leader_that_is_cut_off_lets_its_clients_go(network, defaults, java, r
     ("links", "port", "alone"),
     [
         ("MA AM MB BM", None, "M"),
-        nightly("AM AB", None, "A"),
-        nightly("AB BA", None, ""),
-        nightly("AM MA AB BA", None, "A"),
-        nightly("MA BA", None, "A"),
-        nightly("MA MB", None, "M"),
-        nightly("AM BM", None, "M"),
-        nightly("AM MA", None, ""),
-        nightly("AM", None, ""),
-        nightly("AB", None, ""),
-        *(nightly(links, PEER_PORT, "") for links in ("AM", "MA", "AB", "AM AB", "MA BA", "MA MB", "AM BM")),
+        ("AM AB", None, "A"),
+        ("AB BA", None, ""),
+        ("AM MA AB BA", None, "A"),
+        ("MA BA", None, "A"),
+        ("MA MB", None, "M"),
+        ("AM BM", None, "M"),
+        ("AM MA", None, ""),
+        ("AM", None, ""),
+        ("AB", None, ""),
+        *((links, PEER_PORT, "") for links in ("AM", "MA", "AB", "AM AB", "MA BA", "MA MB", "AM BM")),
     ],
 )
 def test_only_one_side_acknowledges(network, load, links, port, alone):
@@ -233,7 +229,6 @@ def test_only_one_side_acknowledges(network, load, links, port, alone):
     assert len(load.cluster.running) == 3
 
 
-@pytest.mark.nightly
 def test_nobody_acknowledges_when_all_links_are_cut(network, load):
     cluster, line = load.cluster, "cannot reach a majority of the voters"
     before = {node: cluster[node].logged().count(line) for node in NODES}

@@ -230,6 +230,7 @@ def test_commands_over_kafkas_protocol_find_the_majority_and_name_the_others(riv
     rivven(f"topic delete {topic} --yes")
 
 
+@pytest.mark.nightly
 def test_readings_hold_while_nodes_with_different_views_answer_at_once(site, rivven):
     """On a busy machine librdkafka connects to a second node by itself. Here it always does."""
     rivven(f"topic create {(topic := fresh())} --replication-factor 2 --partitions 1")
@@ -322,6 +323,7 @@ def test_the_trails_of_all_nodes_are_searched_and_verified(site, rivven):
     rivven("audit verify --remote --node 1")
 
 
+@pytest.mark.nightly
 def test_status_does_not_advise_a_recovery_while_most_voters_run(site, rivven):
     cluster = site.cluster
     with site.network.cut([(2, 3), (3, 2)]):

@@ -52,7 +52,7 @@ def running(directory):
             os.kill(pid, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_killed_node_comes_back(tmp_path):
     with running(tmp_path) as log:
         assert "voter" in "".join(types(tmp_path, line) for line in TRY.splitlines())

@@ -80,7 +80,7 @@ def test_no_disk_has_the_text_and_shredding_waits_for_a_node_that_is_away(tmp_pa
         assert_readable(cluster, "kept")
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_former_holder_signs_and_a_replaced_one_is_not_covered(tmp_path):
     with ShippedCluster(tmp_path, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[1])
@@ -119,7 +119,7 @@ def test_a_plaintext_history_survives_a_move_and_a_replaced_disk(tmp_path):
         assert "records that node 3 may have stored unencrypted" in last["does_not_cover"]
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_former_holder_that_missed_a_deletion_destroys_its_keys(tmp_path):
     with ShippedCluster(tmp_path, 2, extra=encrypted()) as cluster:
         deleted, kept = (written(cluster, name, [2]) for name in ("deleted", "kept"))
@@ -134,7 +134,7 @@ def test_a_former_holder_that_missed_a_deletion_destroys_its_keys(tmp_path):
         assert sum(path.is_file() for path in named(tmp_path, f"*{kept}*")) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_node_that_never_got_its_copy_destroys_no_kek_of_another_name(tmp_path):
     with ShippedCluster(tmp_path, 2, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[2])
@@ -155,7 +155,7 @@ def test_a_node_that_never_got_its_copy_destroys_no_kek_of_another_name(tmp_path
         assert all(kek.startswith("erased:") for kek in destroyed)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_node_whose_copy_moves_away_during_a_reencryption_drops_the_old_key(tmp_path):
     slow = encrypted(reencrypt_bytes_per_second=64 << 10)
     with ShippedCluster(tmp_path, 2, extra=lambda node: slow if node == 2 else encrypted()) as cluster:
@@ -240,7 +240,7 @@ def test_encryption_is_switched_on_node_by_node_and_never_off(tmp_path):
         assert found_in(tmp_path, b"shared-secret") == []
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_two_nodes_do_not_share_a_keyring(tmp_path):
     with ShippedCluster(tmp_path, 1, extra=encrypted(file={"path": str(tmp_path / "keyring")})) as cluster:
         with pytest.raises(BrokerDidNotStart, match="nodes 1 and 2 name the same KEK"):

@@ -21,6 +21,8 @@ from tests.seeds import seeds
 pytestmark = [pytest.mark.cluster, pytest.mark.durability]
 
 SEEDS = seeds(1)
+EACH_KIND = 5
+"""The first five faults differ in kind. The others repeat them with other victims."""
 ENCRYPTED = {"protocol": "sasl_ssl", "storage": {"encryption": {"enabled": True}}}
 
 
@@ -64,26 +66,24 @@ def faults(chance, controller, *others):
     """Every node leads a partition. `controller` leads the metadata too."""
     nodes = [controller, *others]
     return [
-        (kill, chance.choice(others)),
-        (kill, controller),
-        (kill, *chance.sample(nodes, 2)),
         (kill, *nodes),
         (kill_and_start_at_once, chance.choice(nodes)),
         (kill_with_a_follower_behind, *chance.sample(nodes, 2)),
-        (freeze, chance.choice(others)),
         (freeze, controller),
-        (stop, chance.choice(others)),
         (stop, controller),
+        (kill, chance.choice(others)),
+        (kill, controller),
+        (kill, *chance.sample(nodes, 2)),
+        (freeze, chance.choice(others)),
+        (stop, chance.choice(others)),
     ]
 
 
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("seed", SEEDS)
-def test_ten_faults_lose_nothing(tmp_path, java, seed):
+def suffer(directory, java, seed, numbers):
     chance = random.Random(seed)
-    cluster = three_racks(tmp_path, **(ENCRYPTED if seed % 2 else {}))
+    cluster = three_racks(directory, **(ENCRYPTED if seed % 2 else {}))
     with cluster, Workload(cluster, java, seed=seed) as load:
-        for number in chance.sample(range(10), 10):
+        for number in chance.sample(numbers, len(numbers)):
             load.prefer_leaders()
             fault, *victims = faults(chance, *roles(cluster))[number]
             load.burst()
@@ -94,6 +94,19 @@ def test_ten_faults_lose_nothing(tmp_path, java, seed):
             cluster.start()
             load.check()
             assert len(cluster.running) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(480)
+def test_each_kind_of_fault_loses_nothing(tmp_path):
+    suffer(tmp_path, None, 0, range(EACH_KIND))
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_ten_faults_lose_nothing(tmp_path, java, seed):
+    suffer(tmp_path, java, seed, range(10))
 
 
 @pytest.mark.nightly

@@ -83,7 +83,7 @@ async def test_aiokafka_finds_its_offset_after_the_coordinator_has_moved(cluster
         assert await consumer.committed(partition) == 7
 
 
-@pytest.mark.slow_variants
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize("end", ["kill", "stop"])
 def test_a_member_carries_on_without_a_rebalance(cluster, end):
     topic, group, assignments = cluster.create_topic(), fresh(), []

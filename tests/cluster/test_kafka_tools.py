@@ -10,7 +10,7 @@ from tests.cluster.served import coordinator, in_racks, throttles, write
 from tests.conformance.client import fresh
 from tests.shipped.trail import events
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 REASSIGN = "reassign.ReassignPartitionsCommand"
 
@@ -39,7 +39,6 @@ def changes(cluster, action):
     return [line for line in lines if (line["event_type"], line["action"]) == ("cluster_change", action)]
 
 
-@pytest.mark.nightly
 def test_a_partition_is_made_moved_and_given_to_its_first_replica(cluster, run, tmp_path):
     topic, file = fresh(), tmp_path / "plan.json"
     run("TopicCommand", f"--create --topic {topic} --replica-assignment 1:2")
@@ -75,7 +74,6 @@ def test_a_partition_is_made_moved_and_given_to_its_first_replica(cluster, run, 
     assert changes(cluster, "elect-leaders")[0]["details"]["unclean"] is False
 
 
-@pytest.mark.nightly
 def test_a_move_that_must_keep_the_replication_factor(cluster, run, tmp_path):
     move, file = {"topic": cluster.create_topic(), "partition": 0, "replicas": [1]}, tmp_path / "plan.json"
     file.write_text(json.dumps({"version": 1, "partitions": [move]}))

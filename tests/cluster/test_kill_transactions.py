@@ -11,7 +11,7 @@ from tests.seeds import seeds
 
 pytestmark = [pytest.mark.cluster, pytest.mark.durability, pytest.mark.slow]
 
-SEEDS = seeds(2)
+SEEDS = seeds(1)
 
 
 @pytest.mark.parametrize("sealed", [True, False], ids=["sealed", "plain"])

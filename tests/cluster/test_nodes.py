@@ -187,7 +187,7 @@ def test_a_snapshot_takes_away_what_was_deleted_while_a_node_slept(tmp_path):
         cluster.wait_whole()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_without_a_majority_nothing_changes_and_a_node_serves_or_stops_as_told(tmp_path):
     cluster = ShippedCluster(tmp_path, 5)
     cluster.change(5, isolated="stop")
@@ -214,7 +214,7 @@ def test_without_a_majority_nothing_changes_and_a_node_serves_or_stops_as_told(t
         assert not cluster.partitions(name)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_learner_replaces_a_voter_that_stays_away_and_leaderships_return(tmp_path):
     cluster = ShippedCluster(tmp_path, 4)
     for node_id in cluster.nodes:

@@ -74,6 +74,7 @@ def test_a_single_node_grows_to_three_processes_and_goes_back(tmp_path):
     assert "Traceback" not in broker.logged()
 
 
+@pytest.mark.slow
 def test_the_processes_are_one_service_and_crash_one_by_one(tmp_path, monkeypatch):
     machine = Machine(broker := ShippedBroker(tmp_path))
     broker.program = program(tmp_path, "os.setsid()")  # With a terminal, SIGHUP would stop it.
@@ -134,7 +135,6 @@ def test_a_refused_start_leaves_a_single_node(tmp_path):
         assert "peers" not in broker.ready
 
 
-@pytest.mark.slow
 def test_a_development_server_has_transactions_over_its_processes(tmp_path):
     server = DevBroker(tmp_path, port=free_ports(12))
     server.server_environment.pop("RIVVEN_LISTENERS__1__BIND", None)
@@ -211,7 +211,7 @@ def test_a_missing_directory_is_never_passed_over(tmp_path):
         machine.check()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_machine_of_a_cluster_has_one_copy_and_one_vote(tmp_path):
     cluster = ShippedCluster(tmp_path)
     first, second = Machine(cluster[1], alone=False), Machine(cluster[2], alone=False)
@@ -236,7 +236,7 @@ def test_a_machine_of_a_cluster_has_one_copy_and_one_vote(tmp_path):
     assert "several machines" in second.refusal(ExitCode.CLUSTER)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_process_that_crashes_after_a_rotation_returns_with_the_new_secret(tmp_path):
     cluster = ShippedCluster(tmp_path, 1)
     machine = Machine(cluster[1], alone=False)

@@ -41,7 +41,8 @@ def create(client, timeout_ms):
     return client.call(ApiKey.CREATE_TOPICS, 7, request, 120).topics[0].error_code
 
 
-@pytest.mark.parametrize("first", ["leader", pytest.param("followers", marks=pytest.mark.nightly)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("first", ["leader", "followers"])
 def test_nodes_that_stood_still_blame_nobody(cluster, first):
     """The stop outlasts the sessions and the allowed lag, and some nodes go on before the others."""
     topic = cluster.create_topic(replicas=SPREAD)

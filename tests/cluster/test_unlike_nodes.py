@@ -133,9 +133,15 @@ def finish(client, node, name):
 
 
 @pytest.mark.nightly_variants
-@pytest.mark.parametrize("commit", [RELEASED, THIRD_RELEASE, SECOND_RELEASE])
-def test_a_released_version_is_upgraded_node_by_node_under_load_and_goes_back(tmp_path, java, commit):
+@pytest.mark.parametrize(
+    ("commit", "with_java"),
+    [(RELEASED, False), (RELEASED, True), (THIRD_RELEASE, True), (SECOND_RELEASE, True)],
+)
+def test_a_released_version_is_upgraded_node_by_node_under_load_and_goes_back(
+    request, tmp_path, commit, with_java
+):
     """Until the level is raised, the released version reads what this one wrote. See upgrade.md."""
+    java = request.getfixturevalue("java") if with_java else None
     kinds = ("consumer", "share", "streams")
     patient = {f"group.{kind}.{end}session.timeout.ms": 600_000 for kind in kinds for end in ("", "max.")}
     settings = patient | {"group.streams.initial.rebalance.delay.ms": 0}
@@ -187,6 +193,7 @@ def test_a_single_node_goes_back_to_the_released_version(tmp_path):
         finish(client, node, "jobs")
 
 
+@pytest.mark.nightly
 def test_both_engines_of_tls_and_earlier_commits_copy_from_each_other(tmp_path):
     cluster = encrypted_nodes_of(SECOND_RELEASE, tmp_path, {})
     cluster[2].program, cluster[3].program = program_of(LAST_WITHOUT_RUSTLS, tmp_path), RIVVEN

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.conformance.client import Client
+from tests.conformance.fetch_promises import delete_records
 from tests.conformance.transactional import Transactional
 from tests.durability.transacting import SETTINGS, read_by_librdkafka
 from tests.shipped.broker import RIVVEN, ShippedBroker
@@ -29,7 +30,15 @@ def test_aborted_records_go_and_an_open_transaction_replaces_nothing(tmp_path):
             for value in (old, kept, aborted):
                 assert not producer.send(topic, value) and not producer.end(value != aborted)
             assert not producer.send(topic, pending) and not producer.send(topic, pending)
-            until(lambda: not {old, aborted} & set(client.values(topic)))
+            other = client.create_topic()
+
+            def compacted():
+                # Compaction waits for a checkpoint, and a deletion of records writes one at once.
+                client.produced(other, b"x")
+                delete_records(client, other, -1)
+                return not {old, aborted} & set(client.values(topic))
+
+            until(compacted)
         broker.kill()
         broker.start()
         assert read_by_librdkafka(broker.connection(), [topic]) == {topic: [kept]}

@@ -84,6 +84,7 @@ def test_a_byte_in_the_second_segment_costs_one_record_and_only_if_somebody_says
     assert len(found) == COUNT - 1 and found == sorted(found)
 
 
+@pytest.mark.nightly_variants
 @pytest.mark.parametrize("at", [-60, 7, 15], ids=["record", "base offset", "leader epoch"])
 def test_a_flipped_bit_is_found_while_the_broker_runs(broker: ShippedBroker, at: int) -> None:
     directory = fill(broker, "rotten")

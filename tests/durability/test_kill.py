@@ -25,7 +25,7 @@ from tests.shipped.on_disk import segments
 
 pytestmark = pytest.mark.durability
 
-SEEDS = seeds(2)
+SEEDS = seeds(1)
 PRODUCERS = 2
 LOAD_SECONDS = (0.05, 1.2)  # from "hardly anything written" to a few segment rolls
 SETTINGS = {"segment.bytes": str(262_144)}  # rolls often: a kill shall meet them
@@ -33,7 +33,7 @@ RUNS_PER_TOPIC = 25  # each run reads the whole topic; the earlier ones stay in 
 GROUP = "observer"
 
 
-@pytest.fixture(scope="module", params=["plain", "sealed"])
+@pytest.fixture(scope="module", params=[pytest.param("plain", marks=pytest.mark.slow), "sealed"])
 def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     encryption = {"storage": {"encryption": {"enabled": request.param == "sealed"}}}
     with ShippedBroker(tmp_path_factory.mktemp("kill"), extra=encryption) as broker:

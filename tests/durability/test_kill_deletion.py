@@ -154,6 +154,7 @@ def test_a_filling_disk_gives_up_what_matters_and_time_the_rest(tmp_path):
 
 
 @pytest.mark.cluster
+@pytest.mark.nightly
 def test_a_filling_disk_in_a_cluster_gives_up_only_its_own_replica(tmp_path):
     cluster = ShippedCluster(tmp_path, settings=GRACE, extra=ENCRYPTED)
     cluster.patch(2, SCARCE)

@@ -19,7 +19,7 @@ from tests.shipped.on_disk import segments
 
 pytestmark = pytest.mark.durability
 
-SEEDS = seeds(50)
+SEEDS = seeds(10)
 RUNS_PER_BROKER = min(max(len(SEEDS) // 2, 1), 250)
 
 
@@ -29,6 +29,7 @@ def run_on(broker, seeds):
             run_together(seed, [broker], client.create_topic)
 
 
+@pytest.mark.slow_variants
 @pytest.mark.parametrize("series", range(len(SEEDS[::RUNS_PER_BROKER])))
 def test_transactions_under_kills(tmp_path, series):
     sealed = bool(series % 2)

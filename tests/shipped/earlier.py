@@ -1,5 +1,6 @@
 """Brokers that run the code of an earlier commit, from this checkout's history and with its packages."""
 
+import re
 import shlex
 import subprocess
 import sys
@@ -35,7 +36,17 @@ def write_program(path, first, python=sys.executable, entry=("-m", "rivven"), **
 
 
 def program_of(commit, directory):
-    """The `rivven` command of that commit. The test is skipped where there is no history."""
-    if not export(commit, directory / commit):
-        pytest.skip(f"this checkout lacks the history with commit {commit}")
-    return write_program(directory / f"rivven-{commit}", directory / commit)
+    """The `rivven` command of that commit. The test is skipped where there is no history.
+
+    All tests of one run share the files, so that Python compiles them only once.
+    """
+    run = next((each for each in directory.parents if re.fullmatch(r"pytest-\d+", each.name)), directory)
+    source = run / f"source-{commit}"
+    if not source.exists():
+        if not export(commit, directory / commit):
+            pytest.skip(f"this checkout lacks the history with commit {commit}")
+        try:
+            (directory / commit).rename(source)
+        except OSError:
+            assert source.exists()  # Another worker was faster.
+    return write_program(directory / f"rivven-{commit}", source)

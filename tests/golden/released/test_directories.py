@@ -54,31 +54,35 @@ def broker(
         yield made
 
 
-def stored(connection: Connection, topic: str, partition: int) -> list[Any]:
-    """Every record of a partition: offset, time, key, value, headers."""
+def stored(connection: Connection, *partitions: tuple[str, int]) -> list[list[Any]]:
+    """Every record of each partition: offset, time, key, value, headers."""
     consumer = Consumer(connection.librdkafka(group_id="reader", enable_partition_eof=True))
-    consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING)])
-    found = []
-    while (message := consumer.poll(SECONDS_MAX)) is not None and message.error() is None:
-        found.append(
-            (message.offset(), message.timestamp()[1], message.key(), message.value(), message.headers())
-        )
-    assert message is not None and message.error().name() == "_PARTITION_EOF", message
+    consumer.assign([TopicPartition(*each, OFFSET_BEGINNING) for each in partitions])
+    found, unread = {each: [] for each in partitions}, set(partitions)
+    while unread:
+        message = consumer.poll(SECONDS_MAX)
+        assert message is not None, unread
+        if message.error() is None:
+            found[message.topic(), message.partition()].append(
+                (message.offset(), message.timestamp()[1], message.key(), message.value(), message.headers())
+            )
+        else:
+            assert message.error().name() == "_PARTITION_EOF", message
+            unread.discard((message.topic(), message.partition()))
     consumer.close()
-    return found
+    return list(found.values())
 
 
 def test_users_read_every_record_they_might_read(broker: ShippedBroker) -> None:
     """Alice may read `orders` by a rule and `latest` by a role."""
     alice = broker.connection(account=Account("alice", PASSWORD))
+    *orders, latest = stored(alice, ("orders", 0), ("orders", 1), ("latest", 0))
     for partition in (0, 1):
-        assert stored(alice, "orders", partition) == [
+        assert orders[partition] == [
             (n // 2, FIRST_MS + n, b"key-%d" % n, b"value %d " % n * 20, [("n", b"%d" % n)])
             for n in range(partition, 400, 2)
         ]
-    assert stored(alice, "latest", 0) == [
-        (n, FIRST_MS + n, b"key-%d" % n, b"value %d" % n, None) for n in range(20)
-    ]
+    assert latest == [(n, FIRST_MS + n, b"key-%d" % n, b"value %d" % n, None) for n in range(20)]
 
 
 def test_groups_go_on_where_they_were(broker: ShippedBroker) -> None:
@@ -97,7 +101,7 @@ def test_new_records_follow_the_old_ones_over_a_restart(broker: ShippedBroker) -
     assert producer.flush(SECONDS_MAX) == 0
     broker.restart()
     Client(broker.connection(account=Account(ADMIN, PASSWORD))).close()  # The old login still works.
-    records = stored(broker.connection(), "latest", 0)
+    [records] = stored(broker.connection(), ("latest", 0))
     assert [offset for offset, *_ in records] == list(range(21))
     assert records[-1][2:4] == (b"new", b"new")
 
