@@ -158,10 +158,12 @@ NAMESPACE_PARTS = 2
 
 NIGHTLY_PARTS = {
     "tests/cluster/test_bad_disks.py": 3,
-    "tests/cluster/test_cluster_manual.py": 4,
-    "tests/cluster/test_cut_links.py": 8,
+    "tests/cluster/test_cluster_manual.py": 5,
+    "tests/cluster/test_cut_links.py": 9,
+    "tests/cluster/test_encryption.py": 2,
     "tests/cluster/test_node_clients.py": 2,
-    "tests/cluster/test_unlike_nodes.py": 2,
+    "tests/cluster/test_processes.py": 2,
+    "tests/cluster/test_unlike_nodes.py": 3,
     "tests/deployment/test_chart_pods.py": 2,
     "tests/ecosystem/test_flink.py": 3,
     "tests/ecosystem/test_streams.py": 2,
