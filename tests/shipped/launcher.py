@@ -37,6 +37,7 @@ MODULES = (
     "rivven.features.registry.application",
     "rivven.tls.engines",
     "rivven_cli.applying.run",
+    "rivven_client.java_settings",
     "watchfiles",
 )
 
