@@ -181,6 +181,7 @@ def test_prune_takes_only_what_the_set_has_made(broker, admin):
     assert {each["set"] for each in api_of(broker).listing("/v1/marks")} == {"other"}
 
 
+@pytest.mark.nightly
 def test_an_export_changes_nothing_here_and_makes_the_same_elsewhere(broker, admin, tmp_path):
     odd = {
         "topics": [{"name": name, "config": {"retention.ms": "6.048e+08"}} for name in ("no", "010", "1e3")]

@@ -70,7 +70,8 @@ def test_a_user_of_strimzi_keeps_its_password_and_gets_only_its_rights(broker, a
     assert rivven_as(broker, till, "topic", "delete", "payments", "--yes").returncode == 12
 
 
-@pytest.mark.parametrize("tenant", ["", pytest.param("rounds", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("tenant", ["", "rounds"])
+@pytest.mark.nightly
 def test_a_service_gets_its_rounds_and_its_role_in_a_listed_set(broker, tmp_path, tenant):
     account = make_tenant(broker, tenant).account() if tenant else None
     (tmp_path / "password").write_text(PASSWORD)
@@ -96,6 +97,7 @@ def test_a_service_gets_its_rounds_and_its_role_in_a_listed_set(broker, tmp_path
     assert made == [{"kind": "role", "name": "shop"}, {"kind": "user", "name": "shop"}]
 
 
+@pytest.mark.nightly
 def test_a_retention_is_compared_with_the_brokers_default(broker):
     def warns(config):
         return "may lose" in run(broker, {"topics": [{"name": "kept", "config": config}]})

@@ -30,11 +30,12 @@ def bench(connection: Connection, directory: Path, *arguments: str) -> subproces
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["produce", "--seconds", "0.5", "--size", "50"], "values of 50 random letters"),
         (["fetch", "--records", "20000", "--partitions", "3"], "from the beginning"),
+        (["produce", "--seconds", "0.5", "--size", "50"], "values of 50 random letters"),
     ],
     ids=lambda value: value[0],
 )
+@pytest.mark.nightly_variants
 def test_throughput(reference: Reference, tmp_path: Path, arguments: list[str], words: str) -> None:
     done = bench(reference.connection, tmp_path, *arguments)
     assert done.returncode == 0, done.stderr
@@ -45,6 +46,7 @@ def test_throughput(reference: Reference, tmp_path: Path, arguments: list[str], 
     assert not [name for name in reference.admin.list_topics(timeout=10).topics if "bench" in name]
 
 
+@pytest.mark.nightly
 def test_latency_in_a_topic_of_ones_own(
     user: Connection, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
@@ -102,6 +104,7 @@ def test_an_error_after_good_answers_is_seen(user: Connection, reference: Refere
     ],
     ids=["connections", "idle", "latency"],
 )
+@pytest.mark.nightly_variants
 def test_one_request_after_another(
     reference: Reference, tmp_path: Path, arguments: list[str], figure: str, words: str
 ) -> None:
@@ -113,7 +116,8 @@ def test_one_request_after_another(
     assert words in found["method"]
 
 
-@pytest.mark.parametrize("command", [["produce"], ["latency", "--rate", "0"]], ids=["produce", "latency"])
+@pytest.mark.parametrize("command", [["latency", "--rate", "0"], ["produce"]], ids=["latency", "produce"])
+@pytest.mark.nightly_variants
 def test_refused_records_are_not_counted(
     user: Connection, topic: str, tmp_path: Path, command: list[str]
 ) -> None:

@@ -24,6 +24,7 @@ from rivven.types import ResourceType as ResourceKind
 from tests.cli.typing_user import COMMAND_SECONDS_MAX, Cli
 from tests.conformance.client import Client
 from tests.interop.logs import assert_logs
+from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Connection
@@ -46,10 +47,8 @@ def cli(broker: ShippedBroker, make_cli: Callable[[Connection], Cli]) -> Cli:
 
 
 @pytest.fixture
-def topic(cli: Cli) -> str:
-    name = f"cli-{uuid.uuid4().hex[:8]}"
-    cli.ok("topic", "create", name, "--partitions", "2")
-    return name
+def topic(reference: Reference) -> str:
+    return reference.create_topic(f"cli-{uuid.uuid4().hex[:8]}", 2)
 
 
 def test_topics_from_creation_to_deletion(cli: Cli) -> None:
@@ -119,6 +118,7 @@ def test_records_from_arguments_and_lines_come_back(cli: Cli, topic: str) -> Non
     assert "value: '1'" in cli.ok("consume", topic, "--from-beginning", "--exit-at-end", "-o", "yaml")
 
 
+@pytest.mark.nightly
 def test_places_in_time_and_the_end_of_an_empty_topic(cli: Cli, topic: str) -> None:
     assert cli.records(topic, "--from-beginning", "--exit-at-end") == []
     cli.ok("produce", topic, "now")
@@ -185,8 +185,10 @@ def test_the_cluster_is_described(cli: Cli, broker: ShippedBroker) -> None:
     assert "controller:" in cli.ok("cluster", "info")
 
 
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("rounds", ["4096", None])
 def test_users_log_in_with_what_they_were_given_and_not_after_deletion(
-    cli: Cli, broker: ShippedBroker, make_cli: Callable[[Connection], Cli], tmp_path: Path
+    cli: Cli, broker: ShippedBroker, make_cli: Callable[[Connection], Cli], tmp_path: Path, rounds: str | None
 ) -> None:
     from tests.shipped.connection import Account
 
@@ -196,12 +198,15 @@ def test_users_log_in_with_what_they_were_given_and_not_after_deletion(
     assert make_cli(bob).json("topic", "list") == []
     cli.refused(14, "user", "create", "cli-bob", "--generate")
     (tmp_path / "password").write_text("Wonder-land 42!\n")
-    cli.ok("user", "create", "cli-bob", "--replace", "--password-file", str(tmp_path / "password"))
+    replace = "user", "create", "cli-bob", "--replace", "--password-file", str(tmp_path / "password")
+    cli.ok(*replace)
+    users = {item["user"]: item["iterations"] for item in cli.json("user", "list")}
+    assert users["cli-bob"] == {"SCRAM-SHA-256": 600000, "SCRAM-SHA-512": 600000}
+    if rounds:  # With the default, librdkafka computes for a second at each connection.
+        cli.ok(*replace, "--iterations", rounds)
     assert "invalid credentials" in make_cli(bob).refused(11, "topic", "list")
     new = broker.connection(account=Account("cli-bob", "Wonder-land 42!"))
     assert make_cli(new).json("topic", "list") == []
-    users = {item["user"]: item["iterations"] for item in cli.json("user", "list")}
-    assert users["cli-bob"] == {"SCRAM-SHA-256": 600000, "SCRAM-SHA-512": 600000}
     cli.ok("user", "create", "cli-one", "--generate", "--mechanism", "scram-sha-512")
     assert {item["user"]: item["mechanisms"] for item in cli.json("user", "list")}["cli-one"] == [
         "SCRAM-SHA-512"

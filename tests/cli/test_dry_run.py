@@ -25,6 +25,7 @@ def alice(user: Connection, broker: ShippedBroker, tmp_path: Path) -> Cli:
     return Cli(user, broker.admin_url(), tmp_path / "alice")
 
 
+@pytest.mark.nightly
 def test_topics(admin: Cli, alice: Cli, topic: str, secret_topic: str) -> None:
     alice("produce", topic, "1", "2", "3")
     planned = alice.json("topic", "delete", topic, "--dry-run")
@@ -65,6 +66,7 @@ def test_groups(alice: Cli, topic: str) -> None:
     assert alice("group", "delete", f"{topic}-missing", "--dry-run").returncode == 13
 
 
+@pytest.mark.nightly
 def test_rules_users_roles_tokens_and_sessions(
     admin: Cli, alice: Cli, reference: Reference, broker: ShippedBroker
 ) -> None:

@@ -64,6 +64,7 @@ def issuer():
         yield f"https://127.0.0.1:{unused.getsockname()[1]}"
 
 
+@pytest.mark.nightly
 def test_a_tenant_and_a_subject(rehearse):
     rehearse("tenant create gone", "tenant delete gone --yes", "tenant list")
     rehearse("schema create s s.avsc", "schema delete s --permanent --yes", "schema list")

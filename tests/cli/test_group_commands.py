@@ -193,6 +193,7 @@ def test_letters_are_not_trusted(queue):
     assert (queue.values(4), queue.kafka.values(other)) == ([b"a", b"c"], [b"secret"])
 
 
+@pytest.mark.nightly
 def test_a_letter_without_its_headers_stays(queue):
     queue.kafka.produced(queue.dead, b"no headers")
     assert queue.redrive(code=16) == queue.redrive("--force", code=16) == {"invalid": 1}
@@ -217,7 +218,8 @@ def test_a_tombstone_counts_also_if_it_comes_during_the_run(queue):
     assert (queue.redrive("--force"), queue.values(4)) == ({"sent": 1}, [b"a", b"b"])
 
 
-@pytest.mark.parametrize("erasure", ["", "trim", "trim after the expiry", "new topic"])
+@pytest.mark.parametrize("erasure", ["trim", "", "trim after the expiry", "new topic"])
+@pytest.mark.nightly_variants
 def test_a_copy_is_sent_only_if_retention_alone_has_removed_its_record(queue, erasure):
     name, kafka = queue.name, queue.kafka
     assert send_dead_letters(kafka, name, queue.dead) == 0
@@ -238,6 +240,7 @@ def test_a_copy_is_sent_only_if_retention_alone_has_removed_its_record(queue, er
     assert (queue.redrive(*["--force"] * bool(erasure)), queue.values(1)) == ({"sent": 1}, [b"job"])
 
 
+@pytest.mark.nightly
 def test_a_run_goes_on_where_the_last_one_stopped(queue, monkeypatch):
     monkeypatch.setattr("rivven_client.redrive.LETTERS_AT_ONCE", 2)
     values = [b"a", b"b", b"c", b"d", bytes(range(256)), b"f"]

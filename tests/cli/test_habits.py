@@ -82,6 +82,7 @@ def test_a_compacted_topic_is_not_trimmed(rivven, make_topic):
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.nightly_variants
 def test_a_deletion_warns_of_a_group_that_is_reading(rivven, user, make_topic, name, protocol):
     read, unread = make_topic(), make_topic(suffix="-unread")
     consumer = Consumer(user.librdkafka() | {"group.id": name, "group.protocol": protocol})

@@ -137,7 +137,10 @@ STORES = {
 }
 
 
-@pytest.mark.parametrize("kind", STORES)
+@pytest.mark.parametrize(
+    "kind",
+    [pytest.param(kind, marks=() if kind in ("PEM", "PKCS#12") else pytest.mark.nightly) for kind in STORES],
+)
 def test_a_certificate_logs_in_from_every_store(rivven, kind):
     logs_in(rivven, STORES[kind])
 
@@ -156,7 +159,8 @@ def test_pem_may_stand_in_the_file(rivven, stores):
     )
 
 
-@pytest.mark.parametrize("kind", ["PKCS12", "JKS", pytest.param("old PKCS12", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("kind", ["JKS", "PKCS12", "old PKCS12"])
+@pytest.mark.nightly_variants
 def test_the_stores_that_keytool_writes(rivven, stores, tmp_path, kind):
     if shutil.which("keytool") is None:
         pytest.skip("keytool is not installed")

@@ -98,6 +98,7 @@ def test_joins_and_names_from_with(site):
     assert site.rows("WITH RECURSIVE t(n) AS (SELECT 1 UNION SELECT 2 FROM t) SELECT max(n) FROM t") == [(2,)]
 
 
+@pytest.mark.nightly
 def test_pandas_and_polars_take_the_result(site, tmp_path):
     """In a process of its own, which ends with a query that is half read."""
     program = """if True:
@@ -116,6 +117,7 @@ def test_pandas_and_polars_take_the_result(site, tmp_path):
     assert not list(tmp_path.glob("rivven-*"))
 
 
+@pytest.mark.nightly
 def test_the_last_record_still_adds_fields_and_widens_types(site):
     early = {"a": 1, "b": 1, "c": {"x": 1}, "d": [1], "e": 1, "f": []}
     late = {"a": 1.5, "b": "x", "c": {"y": [{}]}, "d": 2, "e": 2**70, "f": [None, True], "late": True}

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from rivven_cli.main import run
+from rivven_client import bulk
 from tests.interop.reference import Reference
 from tests.interop.samples import samples
 from tests.shipped.broker import RIVVEN
@@ -126,7 +128,9 @@ def test_files_as_people_write_them_give_the_right_records_or_a_word(
     assert written == [(b"k", b'{"id":1}'), (None, b"a"), (None, b"b"), (None, b"c"), (None, b"")]
 
 
-def test_records_too_large_and_missing_topics_are_said(cli: Cli, make_topic: Callable[..., str]) -> None:
+def test_records_too_large_and_missing_topics_are_said(
+    cli: Cli, make_topic: Callable[..., str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     topic = make_topic(1, "-small", max_message_bytes="1000")
     done = cli("produce", topic, content=b"x" * 5000)
     assert (done.returncode, b"too large" in done.stderr) == (16, True)
@@ -135,7 +139,8 @@ def test_records_too_large_and_missing_topics_are_said(cli: Cli, make_topic: Cal
     assert (done.returncode, b"too large" in done.stderr) == (16, True), "no silence about many either"
     large = make_topic(1, "-large", max_message_bytes="4000000")
     cli.ok("produce", large, content=b"x" * 3_000_000)
-    assert cli("produce", f"{topic}-missing", "x").returncode == 13
+    monkeypatch.setitem(bulk.SETTINGS, "topic.metadata.propagation.max.ms", 100)
+    assert run(["--command-config", str(cli.file), "produce", f"{topic}-missing", "x"]) == 13
 
 
 def test_formats_print_what_kcat_prints(cli: Cli, kcat: str, topic: str) -> None:
@@ -146,7 +151,9 @@ def test_formats_print_what_kcat_prints(cli: Cli, kcat: str, topic: str) -> None
     form = r"%t|%p|%o|%k|%K|%s|%S|%T|%h|%R|%%|\x4g\65\q\n\\" + "\\"
     ours = cli.ok("consume", topic, "--from-beginning", "--exit-at-end", "-f", form)
     theirs = execute(
-        [kcat, "-F", cli.file, "-C", "-t", topic, "-e", "-q", "-f", form], check=True, text=False
+        [kcat, "-F", cli.file, "-X", "fetch.wait.max.ms=20", "-C", "-t", topic, "-e", "-q", "-f", form],
+        check=True,
+        text=False,
     )
     assert ours == theirs.stdout
     assert ours.count(b"\n") == 3

@@ -239,6 +239,7 @@ def test_records_that_are_left_at_the_end_are_sent(broker):
     assert len(broker.records("left")) == 210
 
 
+@pytest.mark.nightly
 def test_records_that_cannot_be_sent_at_the_end_are_counted(nobody):
     said = run("login['unreachable_after_s'] = 0.5" + FORGETFUL, nobody).stderr
     counts = re.findall(r"(\d+) records were not acknowledged when the program ended.*refused", said)

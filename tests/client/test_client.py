@@ -254,6 +254,7 @@ def unused_port_text():
         yield f"127.0.0.1:{held.getsockname()[1]}"
 
 
+@pytest.mark.nightly
 async def test_a_new_certificate_is_taken_up(tmp_path):
     """The producer goes on in order, and the consumer keeps its place, long after the first one has ended."""
     authority = ClientAuthority(tmp_path / "authority")

@@ -56,6 +56,7 @@ def run(broker: Broker, tmp_path: Path):
     return start
 
 
+@pytest.mark.nightly
 def test_orders_billing_and_invoices(run, broker: Broker) -> None:
     assert len(run("orders.py", "10")) == 10
     assert run("report.py", "24") == ["tea: 10"]

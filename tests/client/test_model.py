@@ -242,7 +242,8 @@ def broker(tmp_path_factory):
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("program", [AsyncProgram, SyncProgram])
+@pytest.mark.parametrize("program", [SyncProgram, AsyncProgram])
+@pytest.mark.nightly_variants
 def test_every_input_has_one_committed_output(broker, program, seed, monkeypatch):
     print(f"seed {seed}")
     monkeypatch.setattr(transactions, "TRANSACTION_S_MAX", 0.5)  # So that a pause outlasts a commit.

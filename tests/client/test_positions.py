@@ -132,6 +132,7 @@ def test_a_rebalance_repeats_and_skips_nothing(broker, login, topic):
 
 
 @pytest.mark.parametrize("group", [None, "renewing"])
+@pytest.mark.slow_variants
 async def test_place_and_pause_outlive_a_change_of_certificates(login, topic, group, tmp_path, monkeypatch):
     monkeypatch.setattr(reading, "LOOK_EVERY_S", 0)
     write(login, topic)
@@ -216,6 +217,7 @@ async def test_a_cancelled_close_answers_every_record(login, topic):
     assert isinstance(sent.exception(), OutcomeUnknown)
 
 
+@pytest.mark.slow
 def test_administration_forgets_an_outage_that_is_over(broker, login, topic, monkeypatch):
     with sync.Admin(**login) as admin:
         admin.topic(topic)
@@ -236,7 +238,7 @@ def test_an_error_among_the_records_is_raised_and_is_no_record(login):
         next(iter(consumer))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_broker_that_always_takes_over_a_second_is_waited_for(broker, topic):
     asking = connection.Connection(Profile("slow", broker.settings_for("confluent")), 60)
     assert topic in asking.call(asking.admin().list_topics).topics

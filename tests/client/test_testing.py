@@ -122,6 +122,7 @@ async def test_in_either_loop(rivven_broker, anyio_backend):
 PAGE = (ROOT / "docs" / "use/testing.md").read_text(encoding="utf-8")
 
 
+@pytest.mark.nightly
 def test_the_manual(tmp_path: Path) -> None:
     *tests, script = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
     run_tests(tmp_path, {f"test_{number}.py": text for number, text in enumerate(tests)}, "0")
@@ -131,6 +132,7 @@ def test_the_manual(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("workers", ["0", "2"])
+@pytest.mark.nightly_variants
 def test_a_project_tests_with_it(tmp_path: Path, workers: str) -> None:
     run_tests(tmp_path, {"test_shop.py": PROJECT}, workers)
 
@@ -152,6 +154,7 @@ def test_imports_begin_once_a_test_with_a_broker_is_collected(tmp_path, fixture,
     run_tests(tmp_path, {"test_shop.py": AHEAD.format(fixture=fixture, launchers=launchers)}, "0")
 
 
+@pytest.mark.nightly
 def test_a_project_tests_asynchronously_with_it(tmp_path: Path) -> None:
     run_tests(tmp_path, {"test_shop.py": ASYNCHRONOUS}, "0")
 
@@ -249,6 +252,7 @@ def leave_nothing() -> None:
         time.sleep(0.02)
 
 
+@pytest.mark.nightly
 def test_brokers_share_a_launcher_and_nothing_else_and_it_ends_with_the_last() -> None:
     code = """
 import os

@@ -27,7 +27,7 @@ WAIT_S = 30.0
 pytestmark = pytest.mark.timeout(120)
 
 
-@pytest.fixture(scope="module", params=[{}, SECURE], ids=["open", "secure"])
+@pytest.fixture(scope="module", params=[SECURE, {}], ids=["secure", "open"])
 def running(request: pytest.FixtureRequest) -> Iterator[Broker]:
     with Broker(topics=["t"], **request.param) as broker:
         yield broker
@@ -59,6 +59,7 @@ def until(seen: Callable[[], Any]) -> Any:
     return found
 
 
+@pytest.mark.nightly_variants
 def test_an_error_is_met_as_often_as_was_said(broker: Broker) -> None:
     with broker.fails("Produce", "NOT_LEADER_OR_FOLLOWER", times=3) as fault:
         assert produced(broker) is None
@@ -108,6 +109,7 @@ OF_A_GROUP = {
 }
 
 
+@pytest.mark.nightly_variants
 def test_a_group_gets_over_one_error_of_each_request(broker: Broker) -> None:
     assert produced(broker) is None
     faults = {api: broker.fails(api, error, times=1) for api, error in OF_A_GROUP.items()}
@@ -163,7 +165,7 @@ def test_kafka_python_consumes_in_a_session_that_has_errors(broker: Broker) -> N
     consumer.close()
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_java_gets_over_errors(java: JavaPrograms, broker: Broker, tmp_path: Path) -> None:
     file = tmp_path / "client.properties"
     file.write_text("".join(f"{key}={value}\n" for key, value in broker.settings_for("java").items()))
@@ -181,6 +183,7 @@ def test_java_gets_over_errors(java: JavaPrograms, broker: Broker, tmp_path: Pat
         assert (producing.met, fetching.met) == (2, 2)
 
 
+@pytest.mark.nightly_variants
 def test_answers_are_late(broker: Broker) -> None:
     with broker.slow(0.05) as fault:
         assert produced(broker) is None
@@ -204,6 +207,7 @@ def test_clients_are_throttled(broker: Broker) -> None:
     assert throttled[0].throttle_time == 0.25
 
 
+@pytest.mark.nightly_variants
 def test_connections_are_cut(broker: Broker) -> None:
     producer = Producer({**broker.settings_for("confluent"), **QUICK})
     assert written(producer) is None
@@ -227,6 +231,7 @@ def test_aiokafka_finds_its_way_back(broker: Broker) -> None:
     assert asyncio.run(there_and_back()) == [b"one", b"two"]
 
 
+@pytest.mark.nightly_variants
 def test_nobody_can_connect(broker: Broker) -> None:
     producer = Producer({**broker.settings_for("confluent"), **QUICK})
     assert written(producer) is None
@@ -241,6 +246,7 @@ def test_nobody_can_connect(broker: Broker) -> None:
     assert produced(broker) is None
 
 
+@pytest.mark.nightly_variants
 def test_the_other_side_says_nothing(broker: Broker) -> None:
     """Neither on a connection that is open nor on one that comes; afterwards both are gone."""
     settings = {**broker.settings_for("confluent"), **QUICK, "socket.timeout.ms": 60_000}

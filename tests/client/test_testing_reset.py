@@ -239,6 +239,7 @@ def test_others(rivven_broker, rivven_broker_module, rivven_broker_factory):
 """
 
 
+@pytest.mark.nightly
 def test_brokers_of_wider_scopes_are_shared_and_end_with_them(tmp_path):
     run_tests(tmp_path, {"test_shop.py": SCOPES}, "0")
 

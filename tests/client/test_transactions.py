@@ -250,6 +250,7 @@ async def test_an_unknown_commit_that_was_not_made_brings_its_input_again(
     assert output() == b""
 
 
+@pytest.mark.nightly
 async def test_a_cancellation_anywhere_leaves_a_producer_that_works(producer, consumer, name, output):
     """Each try gets one more turn of the event loop, or half as much time again, before it is cancelled."""
     waits = [0.0] * 3 + [0.0002 * 1.5**step for step in range(30)]

@@ -11,7 +11,7 @@ from rivven_client import TEXT, Admin, Consumer, Producer, Unavailable, sync
 from tests.shipped.apache_kafka import ApacheKafka
 
 
-@pytest.fixture(scope="module", params=["rivven", pytest.param("kafka", marks=pytest.mark.slow)])
+@pytest.fixture(scope="module", params=["rivven", pytest.param("kafka", marks=pytest.mark.nightly)])
 def login(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory):
     if request.param == "rivven":
         with Broker() as broker:

@@ -147,6 +147,7 @@ def test_every_outcome(queue, kind, caplog):
 
 
 @both
+@pytest.mark.nightly_variants
 def test_slow_and_pausing_jobs_hold_up_no_others_and_a_stop_settles_them(queue, kind, gate):
     deliveries = []
 
@@ -168,6 +169,7 @@ def test_slow_and_pausing_jobs_hold_up_no_others_and_a_stop_settles_them(queue, 
 
 
 @both
+@pytest.mark.nightly_variants
 def test_it_takes_only_what_can_start_and_releases_what_does_not_end(queue, kind, gate):
     started = []
     queue.put(b"x")
@@ -309,6 +311,7 @@ run()
 
 
 @pytest.mark.parametrize(("asynchronous", "twice"), [(False, False), (True, False), (False, True)])
+@pytest.mark.nightly_variants
 def test_forks_and_signals(queue, asynchronous, twice):
     queue.put(b"x")
     code = PROGRAM.format(asynchronous=asynchronous, name=queue.name, login=queue.login)

@@ -144,7 +144,7 @@ def test_without_any_profile_it_says_how_to_get_one(capsys: pytest.CaptureFixtur
 
 def test_a_server_that_is_not_there_is_told_within_seconds(capsys: pytest.CaptureFixture[str]) -> None:
     started = time.monotonic()
-    code, lines = failure(["--bootstrap-server", "127.0.0.1:1", "--timeout", "3", "topic", "list"], capsys)
+    code, lines = failure(["--bootstrap-server", "127.0.0.1:1", "--timeout", "1", "topic", "list"], capsys)
     assert code == Exit.UNREACHABLE
     assert "cannot connect to 127.0.0.1:1" in lines[0]
     assert "is the server running" in lines[1]
