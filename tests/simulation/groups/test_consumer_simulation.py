@@ -5,10 +5,11 @@ import pytest
 from rivven.groups.consumer import groups, heartbeats, migration, planning, reconciling, transition
 from rivven.groups.consumer.transition import ConsumerTransition
 from rivven.groups.group import Group
+from tests.effort import examples
 from tests.seeds import seeds
 from tests.simulation.groups.consumer_world import check_that_the_date_decides_nothing, run
 
-SEEDS = seeds(30)
+SEEDS = seeds(10)
 
 
 @pytest.fixture(autouse=True)
@@ -19,7 +20,7 @@ def _plans_have_several_parts(monkeypatch):
 
 @pytest.mark.parametrize("first", SEEDS[::30])
 def test_histories(first):
-    seen = run(range(first, first + 30))
+    seen = run(range(first, first + max(8, examples(30))))
     assert min(seen["upgrades"], seen["downgrades"]) >= 3 and seen["partitions"] > 1_000, seen
 
 

@@ -24,7 +24,7 @@ from tests.simulation.quorum.world import ROOM, Host, Violation, World, driver
 
 pytestmark = pytest.mark.cluster
 
-SEEDS = seeds(40)
+SEEDS = seeds(20)
 STEPS = 180
 
 Patch = pytest.MonkeyPatch

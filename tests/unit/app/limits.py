@@ -15,7 +15,10 @@ def limits_of_the_code() -> set[str]:
     found = set()
     for path in (ROOT / "rivven").rglob("*.py"):
         module = ".".join(path.relative_to(ROOT / "rivven").with_suffix("").parts)
-        for node in ast.parse(path.read_text(encoding="utf-8")).body:
+        text = path.read_text(encoding="utf-8")
+        if not re.search(r"^(?=\S).*MAX", text, re.MULTILINE):
+            continue  # Parsing is what takes the time.
+        for node in ast.parse(text).body:
             targets = node.targets if isinstance(node, ast.Assign) else [getattr(node, "target", None)]
             names = [target.id for target in targets if isinstance(target, ast.Name)]
             found |= {f"{module}:{name}" for name in names if re.search(r"_MAX\b|_MAX_|\bMAX_", name)}
