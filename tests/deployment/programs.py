@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "rivven-tests"
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 # The package at conda-forge, and the Go module for machines without micromamba.
 SOURCES = {
@@ -75,7 +76,7 @@ def _install(folder):
 
 def by_name(text):
     """Manifests by `Kind/name`."""
-    return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text)}
+    return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.load_all(text, _LOADER)}
 
 
 def kustomize(folder):

@@ -62,15 +62,24 @@ CAUSES = [
 
 
 def case(series, *firing, nodes=("",)):
-    expected = [{"labels": f'{{alertname="Rivven{name}"}}', "value": 1} for name in firing]
-    query = 'count by (alertname) (ALERTS{alertstate="firing"})'
-    return {
-        "interval": "1m",
-        "input_series": [
-            {"series": f'{name}{{job="rivven",node_id="{node}"}}', "values": f"{values}x20"}
+    return series, firing, nodes
+
+
+def together(*cases):
+    """One test for promtool, whose time goes into each test's evaluations. Each case has its own topic."""
+    given, expected = [], []
+    for number, (series, firing, nodes) in enumerate(cases):
+        own = f'topic="{number}"' if series else ""
+        given += [
+            {"series": f'{name}{{job="rivven",node_id="{node}",{own}}}', "values": f"{values}x20"}
             for name, values in series.items()
             for node in nodes
-        ],
+        ]
+        expected += [{"labels": f'{{alertname="Rivven{name}",{own}}}', "value": 1} for name in firing]
+    query = 'count by (alertname, topic) (ALERTS{alertstate="firing"})'
+    return {
+        "interval": "1m",
+        "input_series": given,
         "promql_expr_test": [{"expr": query, "eval_time": "20m", "exp_samples": expected}],
     }
 
@@ -80,14 +89,15 @@ def case(series, *firing, nodes=("",)):
 def test_each_cause_fires_its_alert_and_no_other(tmp_path):
     assert {f"Rivven{name}" for name, *_ in CAUSES} == set(RULES)
     healthy = {metric: values for _, metric, values, _ in CAUSES}
-    cases = [case(healthy), case({}, "Down")]
+    cases = [case(healthy)]
     cases += [case(healthy | {metric: alarming}, name) for name, metric, _, alarming in CAUSES]
     cases += [
         case(healthy | {metric: values}) for _, metric, values, _ in CAUSES if values != healthy[metric]
     ]
     cases.append(case(healthy | {"rivven_log_bytes": "3e9+0"}, "DiskFilling", nodes=(1, 1001)))
+    tests = [together(*cases), together(case({}, "Down"))]
     (tmp_path / "rules.json").write_text(json.dumps(SPEC))
-    (tmp_path / "cases.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": cases}))
+    (tmp_path / "cases.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": tests}))
     run(program("promtool"), "check", "rules", tmp_path / "rules.json")
     run(program("promtool"), "test", "rules", tmp_path / "cases.json")
 

@@ -40,6 +40,7 @@ EVERYTHING = {
 
 def render(*arguments, release="rivven", environment=None, **values):
     command = [program("helm"), "template", release, CHART, "-n=default", "--kube-version=1.35", "--values=-"]
+    environment = (environment or os.environ) | {"GOGC": "off"}  # It saves a third of Helm's time.
     return by_name(run(*command, *arguments, input=json.dumps(values), env=environment))
 
 
@@ -227,6 +228,7 @@ def test_the_jobs_have_no_more_than_they_need():
         assert [item["key"] for item in volumes["tls"]["secret"]["items"]] == ["ca.crt"]
 
 
+@pytest.mark.slow
 def test_apply_deletes_only_what_the_values_allow():
     def options(**more):
         return container(render(replicaCount=3, apply=EVERYTHING["apply"] | more), "Job/rivven-apply")[
@@ -245,6 +247,7 @@ def test_apply_deletes_only_what_the_values_allow():
     "name",
     ["LD_PRELOAD", "LD_AUDIT", "DYLD_INSERT_LIBRARIES", "PYTHONPATH", "GCONV_PATH", "OPENSSL_CONF", "PATH"],
 )
+@pytest.mark.slow_variants
 def test_loader_variables_are_refused(name):
     for source in ({"value": "/tmp/a"}, {"valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}):
         with refused(f"{name} is refused"):
@@ -269,11 +272,13 @@ def test_loader_variables_are_refused(name):
         ({"apply": EVERYTHING["apply"]}, "admin.existingSecret"),
     ],
 )
+@pytest.mark.slow_variants
 def test_values_that_cannot_work_are_refused(values, reason):
     with refused(reason):
         render(**values)
 
 
+@pytest.mark.slow
 def test_zones_are_racks_where_kubernetes_tells_them():
     assert "RIVVEN_NODE__RACK" in json.dumps(container(render("--kube-version=1.31", replicaCount=3)))
     assert "RIVVEN_NODE__RACK" not in json.dumps(container(render(replicaCount=3, rack={"enabled": False})))
@@ -302,6 +307,7 @@ def test_text_stays_text_and_a_long_name_fits():
     assert applied["roles"][0]["description"] == text
 
 
+@pytest.mark.slow
 def test_a_tool_that_only_renders_replaces_no_secret():
     generated = of_kind(render(**EVERYTHING), "Secret")
     assert len(generated) == 5 and all(secret["immutable"] for secret in generated)
@@ -338,6 +344,7 @@ def test_growing_keeps_the_secrets_and_restarts_no_pod(namespace):
     verify(five, x509.DNSName(f"rivven-4.{NODES}"))
 
 
+@pytest.mark.slow
 def test_a_new_address_gets_a_certificate_of_the_same_authority(namespace):
     before = secrets(namespace.install())
     made = namespace.install(listeners={"external": {"type": "LoadBalancer", "domain": "example.com"}})
@@ -347,6 +354,7 @@ def test_a_new_address_gets_a_certificate_of_the_same_authority(namespace):
 
 
 @pytest.mark.parametrize("name", ["rivven-cluster", "rivven-authority"])
+@pytest.mark.slow
 def test_a_secret_that_is_gone_is_not_drawn_anew(namespace, name):
     namespace.install()
     del namespace[f"Secret/{name}"]
@@ -354,6 +362,7 @@ def test_a_secret_that_is_gone_is_not_drawn_anew(namespace, name):
         namespace.install()
 
 
+@pytest.mark.slow
 def test_only_shrinking_drains_and_growing_takes_no_old_claim(namespace):
     def hooks(**values):
         job = namespace.install(**values)["Job/rivven-drain"]
@@ -373,6 +382,7 @@ def test_only_shrinking_drains_and_growing_takes_no_old_claim(namespace):
     assert hooks() == "pre-upgrade,pre-rollback"
 
 
+@pytest.mark.slow
 def test_a_reinstall_finds_its_volumes_and_secrets(namespace):
     before = namespace.install(replicaCount=3)
     with refused("would start on empty ones"):
@@ -396,6 +406,7 @@ def test_secrets_that_were_made_for_one_broker_are_used(namespace):
     assert configurations(made)[0]["listeners"][0]["advertised"] == "rivven:9092"
 
 
+@pytest.mark.slow
 def test_a_release_of_the_first_chart_stays_as_it_is(first_chart):
     plain = render()
     for _ in ("upgrade", "reinstall"):
@@ -416,6 +427,7 @@ def test_a_release_of_the_first_chart_stays_as_it_is(first_chart):
     ],
     ids=lambda values: next(iter(values)),
 )
+@pytest.mark.slow
 def test_a_value_that_the_first_chart_ignored_changes_nothing_unasked(first_chart, values):
     [name] = values
     with refused(name):
@@ -424,6 +436,7 @@ def test_a_value_that_the_first_chart_ignored_changes_nothing_unasked(first_char
         render("--is-upgrade", **values)
 
 
+@pytest.mark.slow
 def test_a_standalone_release_takes_a_volume_for_keys_and_grows_step_by_step(first_chart):
     values = {"layout": "standalone", "keys": {"enabled": True}}
     with refused("cascade=orphan"):

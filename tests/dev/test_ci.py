@@ -1,5 +1,6 @@
 """The stages of `.ci/run`, with programs that only write down how they were called."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -82,7 +83,8 @@ def test_durations_are_recorded_before_the_summary(tmp_path):
     (tmp_path / "test_one.py").write_text("def test_a(): pass\ndef test_b(): pass\n")
     record = tmp_path / "reports/durations.txt"
     options = ["-n", "1", "-p", "tools.durations", f"--file-durations={record}", f"--rootdir={tmp_path}"]
-    command = [sys.executable, "-m", "pytest", *options, tmp_path]
-    lines = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", *options, tmp_path]
+    plain = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}  # The other plugins take seconds to import.
+    lines = subprocess.check_output(command, cwd=ROOT, env=plain, text=True).splitlines()
     assert re.fullmatch(r" +\d+\.\d test_one\.py\n", record.read_text())
     assert record.read_text().rstrip() in lines and "2 passed" in lines[-1]

@@ -37,6 +37,10 @@ _FLAGS = (
     "--disable-component-update",
     "--disable-extensions",
     "--disable-sync",
+    # The window's own pages would take more than half of the time of a start.
+    "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,"
+    "WebUIReloadButton,PreloadTopChromeWebUI,SpareRendererForSitePerProcess,"
+    "Translate,OptimizationHints,MediaRouter",
     "--host-resolver-rules=MAP localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 )
 _KEY_CODES = {"Enter": 13, "Tab": 9, "Escape": 27, "Home": 36, "ArrowLeft": 37, "/": 191}
