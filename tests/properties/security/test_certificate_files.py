@@ -11,7 +11,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.utils import CryptographyDeprecationWarning
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from rivven.tls import pki
@@ -23,6 +23,7 @@ from rivven.tls.inspection import (
     revocation_list_facts,
 )
 from rivven.tls.trust import ClientTrust
+from tests.effort import examples
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 NOW_MS = int(NOW.timestamp() * 1000)
@@ -83,6 +84,7 @@ def as_list(der: bytes) -> bytes:
     return ssl.DER_cert_to_PEM_cert(der).replace("CERTIFICATE", "X509 CRL").encode()
 
 
+@settings(max_examples=examples(100))
 @given(st.integers(0, 5000), st.integers(0, 255))
 @example(LEAF.index(bytes.fromhex("a003020102")) + 4, 19)  # a version nobody knows
 @example(LIST.index(bytes.fromhex("020101")) + 2, 19)
@@ -96,18 +98,21 @@ def test_one_byte_changed(position: int, value: int) -> None:
         judge_list(revoked)
 
 
+@settings(max_examples=examples(100))
 @given(st.integers(0, 5000))
 def test_cut_off(length: int) -> None:
     read_all(ssl.DER_cert_to_PEM_cert(LEAF[: length % len(LEAF)]).encode())
     read_all(as_list(LIST[: length % len(LIST)]))
 
 
+@settings(max_examples=examples(100))
 @given(st.binary(max_size=300))
 def test_anything(content: bytes) -> None:
     read_all(content)
     read_all(b"-----BEGIN CERTIFICATE-----\n" + content + b"\n-----END CERTIFICATE-----\n")
 
 
+@settings(max_examples=examples(100))
 @given(st.text(max_size=80))
 def test_names_are_taken_or_refused(text: str) -> None:
     for take in (pki.alternative_name, pki.permitted_name, pki.subject_name):
@@ -117,6 +122,7 @@ def test_names_are_taken_or_refused(text: str) -> None:
             continue
 
 
+@settings(max_examples=examples(100))
 @given(
     st.lists(st.from_regex(r"[a-z][a-z0-9-]{0,20}[a-z0-9]\.example", fullmatch=True), min_size=1, max_size=5)
 )

@@ -120,8 +120,14 @@ async def test_a_repeated_creation_does_not_bring_back_the_id_of_a_deleted_topic
     assert len(decided) == 3
 
 
-@pytest.mark.parametrize("order", [(0, 1, 2), (1, 2, 0), (1, 0, 2)])
-@pytest.mark.parametrize("seconds", [0.8, 4.5, 20])
+@pytest.mark.parametrize(
+    ("order", "seconds"),
+    [
+        pytest.param(order, seconds, marks=() if row == column else pytest.mark.nightly)
+        for row, order in enumerate([(1, 2, 0), (1, 0, 2), (0, 1, 2)])
+        for column, seconds in enumerate([0.8, 4.5, 20])
+    ],
+)
 def test_a_stall_of_all_nodes_changes_no_leader_and_fences_nobody(order, seconds):
     async def scenario(world):
         hosts = await world.grow(3)
