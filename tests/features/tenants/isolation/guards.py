@@ -122,6 +122,6 @@ def unlisted():
     """The lines of the source that ask about an owner and are in neither table."""
     for path in SOURCE.rglob("*.py"):
         checks = [guard.check for guard, _ in GUARDS.values() if guard.path == path] + list(NO_GUARDS)
-        for line in re.findall(r".*(?:\.|def )(?:owns|coverable)\b.*", path.read_text()):
+        for line in re.findall(r"(?m)^.*(?:\.|def )(?:owns|coverable)\b.*", path.read_text()):
             if not any(check in line for check in checks):
                 yield f"{path.relative_to(SOURCE)}: {line.strip()}"

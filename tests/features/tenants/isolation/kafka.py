@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from functools import cache
 from uuid import UUID
 
 from rivven.errors import ErrorCode
@@ -124,6 +125,7 @@ def request_for(key, aim, version=None):
     return _Builder(message, APIS[key].max if version is None else version, aim).struct(message)
 
 
+@cache
 def _group_of(key):
     return next((group for words, group in _GROUP_OF_API.items() if re.search(words, key.name)), "")
 

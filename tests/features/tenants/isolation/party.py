@@ -27,13 +27,8 @@ _OF_TOPICS = ("GET /v1/topics", "GET /v1/topics/{topic}")
 """These reach a tenant's own audit topic, whose size depends on the moment."""
 _SIZES = (*_OF_TOPICS, "LIST_OFFSETS", "OFFSET_FOR_LEADER_EPOCH", "DESCRIBE_LOG_DIRS")
 _SIZES += tuple(f"GET {routes.CONSOLE}/{page}" for page in ("topics", "partitions"))
-_FURNISHING_ROUTES = ("POST /v1/users", "POST /v1/roles", "POST /v1/roles/{name}/members")
-_TENANTS_ROUTES = (
-    "POST /v1/tenants/{tenant}/idp-issuers",
-    "POST /v1/exports",
-    "POST /v1/bridge-consents",
-    "POST /v1/tenants/{tenant}/rbac/policies",
-)
+KINDS = "data transactions groups rights issuer sharing tokens subject transform source session"
+"""The kinds of things that a party makes, in their order."""
 
 
 class Party:
@@ -106,22 +101,19 @@ class Party:
         url, usual = route.request(route.row.path, aim, self.realm, self.sister, self.url)
         return self.fetch(route.row.method, url, body or usual)
 
-    def furnish(self, name):
-        """Make things of every kind with this name, or make them whole again."""
+    def furnish(self, name, kinds=KINDS):
+        """Make things of these kinds with this name, or make them whole again."""
         first, ids = name not in self.ids, self.ids.setdefault(name, Ids())
         aim = Aim("own", name, ids)
         if first:  # No request takes this version away.
             self.visit("POST /v1/wasm/vendors", aim, {"pem": VENDOR_PEM})
             made = self.visit("POST /v1/wasm/modules", aim, module(name, 1, self.note))
             assert made.status == 201, made.text
-        self._furnish_data(aim)
-        self._furnish_transactions(aim)
-        self._furnish_groups(aim)
-        self._furnish_rules(aim)
-        self._furnish_subject(aim)
-        self._furnish_transform(aim)
+        for kind in kinds.split():
+            getattr(self, f"_furnish_{kind}")(aim)
+
+    def _furnish_source(self, aim):
         self.visit("POST /v1/sources/{name}/reports", aim)
-        self._furnish_session(aim)
 
     def _furnish_transform(self, aim):
         found = [
@@ -145,16 +137,28 @@ class Party:
             self._spare[aim.name] = Client(self._connection)
             [aim.ids.session] = sessions().keys() - before.keys()
 
-    def _furnish_rules(self, aim):
-        ids = aim.ids
-        for key in _FURNISHING_ROUTES + (_TENANTS_ROUTES if self.realm else ()):
+    def _furnish_issuer(self, aim):
+        if self.realm:
+            self.visit("POST /v1/tenants/{tenant}/idp-issuers", aim)
+
+    def _furnish_sharing(self, aim):
+        for key in ("POST /v1/exports", "POST /v1/bridge-consents") if self.realm else ():
             self.visit(key, aim)
         self.visit(
             "POST /v1/imports", aim, {"source": f"{self.sister}/{aim.name}", "alias": f"{aim.name}-imported"}
         )
+
+    def _furnish_rights(self, aim):
+        for key in ("POST /v1/users", "POST /v1/roles", "POST /v1/roles/{name}/members"):
+            self.visit(key, aim)
+        if self.realm:
+            self.visit("POST /v1/tenants/{tenant}/rbac/policies", aim)
         for key in (K.CREATE_ACLS, K.ALTER_CLIENT_QUOTAS):
             self._must(key, aim)
         self.ask(K.ALTER_USER_SCRAM_CREDENTIALS, aim)
+
+    def _furnish_tokens(self, aim):
+        ids = aim.ids
         if (token := self.visit("GET /v1/tokens/{id}", aim).json).get("state") != "active" or token[
             "version"
         ] > 1:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from dataclasses import dataclass, replace
 
 from rivven.api.rules import Reach
@@ -12,6 +13,7 @@ from rivven.protocol.api import ApiKey as K
 from tests.conformance.answers import error_codes
 from tests.features.tenants.isolation import kafka, routes
 from tests.features.tenants.isolation.aims import CANARY, GUESSED, SHARED, Aim, Ids
+from tests.features.tenants.isolation.party import KINDS
 from tests.features.tenants.isolation.route_cases import DELETES_A_NAMESPACE
 
 _IMPORTED = "imported topic"
@@ -21,6 +23,19 @@ _OWNERS_APIS = (
 )
 """These change a topic, so an import gives no right to them."""
 _LOGINS = (K.SASL_HANDSHAKE, K.SASL_AUTHENTICATE)
+_IN_USE = "data transactions groups"
+_SPOILS = {
+    "/transform|/wasm/": "transform",
+    "/users|/roles|/rbac/|/acls|/quotas|_ACLS|_QUOTAS|_SCRAM": "rights",
+    "/tokens|/revocations|_TOKEN": "tokens",
+    "/exports|/imports|/bridge-consents": "sharing",
+    "/idp-issuers": "issuer",
+    "/sources": "source",
+    "/subject": "subject",
+    "/rules|/marks|/search|TELEMETRY": "",
+    "/group|/transaction|/caches|/messages|GROUP|HEARTBEAT|OFFSET|SHARE|TXN|PRODUCE": _IN_USE,
+}
+"""The kinds of its sender's own things that an API or route may spoil. Any other may spoil all of them."""
 
 
 @dataclass(frozen=True)
@@ -66,21 +81,22 @@ class Sweep:
         for key in keys:
             if key not in readers:
                 yield from self._api(key)
-                self._tidy()
+                self._tidy(key.name)
         for route in listed:
             if not route.reads:
                 yield from self._route(route)
                 if not route.operators:
-                    self._tidy()
+                    self._tidy(route.key)
         for place, answer in self.party.view(self.keeper.ids).items():
             yield Seen(
                 "the view at the end", str(place), self.party.steady(answer, place[0]), repr(answer), False
             )
 
-    def _tidy(self):
+    def _tidy(self, after):
         for name in (GUESSED, f"{GUESSED}-changelog"):
             self.keeper.client.delete_topic(name)
-        self.keeper.furnish(SHARED)
+        spoiled = (kinds for words, kinds in _SPOILS.items() if re.search(words, after))
+        self.keeper.furnish(SHARED, next(spoiled, KINDS))
 
     def _aims(self):
         own, theirs = self.keeper.ids[SHARED], self.neighbour.ids
