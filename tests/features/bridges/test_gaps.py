@@ -61,6 +61,7 @@ def compact_away(site, topic, offset):
     site.until(is_gone)
 
 
+@pytest.mark.nightly
 def test_only_purged_records_and_accepted_gaps_are_passed_and_promote_names_the_rest(
     source, target, tmp_path
 ):

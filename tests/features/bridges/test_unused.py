@@ -60,6 +60,7 @@ def test_on_a_single_node(tmp_path):
 
 
 @pytest.mark.cluster
+@pytest.mark.nightly
 def test_in_a_cluster(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     nodes = [noting_imports(node) for node in cluster.nodes.values()]

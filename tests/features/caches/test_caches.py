@@ -25,7 +25,8 @@ HOUR = timedelta(hours=1)
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("caches")).unharmed() as made:
+    extra = {"auth": {"scram": {"iterations": 4096}}}
+    with ShippedBroker(tmp_path_factory.mktemp("caches"), extra=extra).unharmed() as made:
         yield made
 
 

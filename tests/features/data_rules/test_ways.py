@@ -51,6 +51,10 @@ KINDS = (NO_RULE, *SAMPLES)
 UNSEEN = ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 LAST = b"the last record"
 TIERED = tiered.TIERED | {"encryption_enabled": "false"}
+SETTINGS = backups.FEW_PARTITIONS | {
+    "delete.topic.grace.ms": 3_600_000,
+    "connection.failed.authentication.delay.ms": 0,
+}
 
 
 class Place:
@@ -173,9 +177,9 @@ class World:
         self._stack, self._directory, self._request = stack, directory, request
         self.places = {}
 
-    def _place(self, name, **extra):
+    def _place(self, name, settings=(), **extra):
         if name not in self.places:
-            settings = backups.FEW_PARTITIONS | tiered.QUICK | {"delete.topic.grace.ms": 3_600_000}
+            settings = SETTINGS | dict(settings)
             broker = ShippedBroker(self._directory.mktemp(name), settings=settings, extra=extra)
             self.places[name] = Place(self._stack.enter_context(broker.unharmed()))
         return self.places[name]
@@ -189,6 +193,10 @@ class World:
         return self._place("away")
 
     @property
+    def encrypted(self):
+        return self._place("encrypted", storage={"encryption": {"enabled": True}})
+
+    @property
     def seaweed(self):
         return self._request.getfixturevalue("seaweed")
 
@@ -196,7 +204,7 @@ class World:
     def backed_up(self):
         if "backed-up" not in self.places:
             self.remote = self.seaweed.settings(backup=True, backup_interval=0.5)
-        return self._place("backed-up", **backups.backed_up(self.remote))
+        return self._place("backed-up", tiered.QUICK, **backups.backed_up(self.remote))
 
 
 def named(pattern):
@@ -537,9 +545,8 @@ def undo(place, guarded, *, renaming=False):
         for each in guarded:
             admin.delete_topic(each.topic)
             each.names.append(f"free-{each.topic}")
-        kept = [
-            (each, one) for each in guarded for one in admin.deleted_topics() if one["topic"] == each.topic
-        ]
+        deleted = admin.deleted_topics()
+    kept = [(each, one) for each in guarded for one in deleted if one["topic"] == each.topic]
     with admin_of(place.broker, place.analyst) as analyst:
         for each, one in kept:
             with suppress(
@@ -599,7 +606,7 @@ def test_each_rule_holds_or_the_operator_is_told(world, way):
 
 @pytest.mark.parametrize("way", WAYS_BACK)
 def test_after_a_way_back_nobody_reads_more_and_nothing_erased_is_back(world, way):
-    place = world.backed_up
+    place = world.backed_up if "bucket" in way else world.encrypted
     guarded = {kind: Guarded(place, f"back {way} {kind}".replace(" ", "-")) for kind in (NO_RULE, *GUARDS)}
     if way == "redrive":
         topics = [each.topic for each in guarded.values()]

@@ -225,8 +225,8 @@ def test_an_idempotent_producer_goes_on_after_a_refusal(broker, kafka, topic):
     assert kafka.values(topic) == [value for value in values if value != b"{"]
 
 
-@pytest.mark.nightly_variants
-@pytest.mark.parametrize("codec", CODECS[::-1])
+@pytest.mark.nightly
+@pytest.mark.parametrize("codec", CODECS)
 def test_java_with_a_codec(broker, kafka, topic, java, tmp_path, codec):
     mask_cards(broker, topic)
     rows = [Sample(None, order(number), (), 1_700_000_000_000).to_json() for number in range(200)]

@@ -85,8 +85,23 @@ def pair(kind, registry, options, conf):
     return value, Protobuf(made, **options), ProtobufSerializer(made, registry, conf), reader
 
 
-@pytest.mark.parametrize("place", ["prefix", "header"])
-@pytest.mark.parametrize("kind", ["avro", "bytes", "json", "protobuf", "nested"])
+PLACE_IN_CI = {
+    "avro": "prefix",
+    "bytes": "header",
+    "json": "header",
+    "protobuf": "header",
+    "nested": "prefix",
+}
+
+
+@pytest.mark.parametrize(
+    ("kind", "place"),
+    [
+        pytest.param(kind, place, marks=[pytest.mark.nightly] * (place != PLACE_IN_CI[kind]))
+        for kind in PLACE_IN_CI
+        for place in ("prefix", "header")
+    ],
+)
 def test_each_reads_what_the_other_wrote(broker, login, theirs, topic, kind, place):
     conf = {"schema.id.serializer": header_schema_id_serializer} if place == "header" else {}
     value, ours, serialize, deserialize = pair(kind, theirs, {"id_in": place}, conf)

@@ -50,7 +50,8 @@ def produce(kafka, topic, *messages):
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("console")).unharmed() as broker:
+    extra = {"auth": {"scram": {"iterations": 4096}}}
+    with ShippedBroker(tmp_path_factory.mktemp("console"), extra=extra).unharmed() as broker:
         yield broker
 
 

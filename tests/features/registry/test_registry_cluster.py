@@ -129,6 +129,7 @@ def test_franz_go(cluster):
     }
 
 
+@pytest.mark.nightly
 def test_the_node_client(cluster, node):
     seen = run([node._node, "registry.mjs"], cluster, CLIENTS / "node")
     assert seen == {kind: {"value": 7, "latest": True} for kind in ("AVRO", "JSON", "PROTOBUF")}

@@ -154,6 +154,7 @@ def test_a_reader_of_the_root_sees_no_tenant(broker, acme):
 
 @pytest.mark.interop
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
+@pytest.mark.nightly
 def test_in_a_browser(broker, acme, tmp_path):
     with Console(tmp_path, broker.pki.certificate) as console:
         console.open(f"{broker.admin_url()}/console")

@@ -249,9 +249,8 @@ def patched(broker, module, name, value):
     return program
 
 
-@pytest.mark.parametrize(
-    "step", [step if step == "rewrapped" else pytest.param(step, marks=pytest.mark.nightly) for step in STEPS]
-)
+@pytest.mark.nightly
+@pytest.mark.parametrize("step", STEPS)
 def test_an_erasure_goes_on_after_a_kill(tmp_path, step):
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     whole, broker.program = broker.program, dies_in(broker, step)

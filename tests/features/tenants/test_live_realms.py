@@ -72,17 +72,19 @@ async def connect(s, user):
     return await asyncio.to_thread(Client, Connection(address, None, Account(user, "secret")))
 
 
-async def test_a_thousand_idle_tenants_build_nothing_and_take_little_memory(tmp_path):
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("count", [100, 1000])
+async def test_idle_tenants_build_nothing_and_take_little_memory(tmp_path, count):
     async with running(tmp_path) as s:
         await create(s, "first")
         tracemalloc.start()
         try:
-            await s.metadata.submit_all([tenant(f"t{number}") for number in range(999)])
+            await s.metadata.submit_all([tenant(f"t{number}") for number in range(count - 1)])
             gc.collect()
             grown = tracemalloc.get_traced_memory()[0]
         finally:
             tracemalloc.stop()
-        assert len(s.metadata.image.realms.tenants) == 1000 and grown < 50_000_000
+        assert len(s.metadata.image.realms.tenants) == count and grown < count * 50_000
         assert not isinstance(await s.realms.logins().passwords.verify("alice@t7", "no", HOST), Authenticated)
         assert not s.realms.built
         with await connect(s, "alice@t7"):

@@ -8,6 +8,7 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.security import Rule
 from tests.conformance.client import Client
 from tests.conformance.web import web_of
+from tests.features.caches.web import web as kept_open
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.tenants import admin_of, make_tenant
@@ -109,17 +110,20 @@ def filled(path, tenant):
     return named.replace("{", "").replace("}", "")
 
 
-def test_every_route_refuses_those_for_whom_it_is_not(broker, alice, zeta):
-    operator = web_of(broker)
-    for method, path, about in operations(broker):
-        if not about["x-rivven-tenants"]:
-            assert alice.ask(method, filled(path, "acme")).status == 403, path
-            continue
-        for named in about.get("x-rivven-other-paths", [path] if "{tenant}" in path else []):
-            foreign, unknown = (alice.ask(method, filled(named, name)) for name in ("zeta", "nobody"))
-            assert (foreign.status, foreign.text) == (403, unknown.text), named
-            if "x-rivven-operator" not in about:
-                assert operator.ask(method, filled(named, "zeta")).status == 403, named
+def test_every_route_refuses_those_for_whom_it_is_not(broker, acme, zeta):
+    def ask(caller, method, path):
+        return caller.request(method, path, json=None if method == "GET" else {})
+
+    with kept_open(broker) as operator, kept_open(broker, acme.account()) as alice:
+        for method, path, about in operations(broker):
+            if not about["x-rivven-tenants"]:
+                assert ask(alice, method, filled(path, "acme")).status_code == 403, path
+                continue
+            for named in about.get("x-rivven-other-paths", [path] if "{tenant}" in path else []):
+                foreign, unknown = (ask(alice, method, filled(named, name)) for name in ("zeta", "nobody"))
+                assert (foreign.status_code, foreign.text) == (403, unknown.text), named
+                if "x-rivven-operator" not in about:
+                    assert ask(operator, method, filled(named, "zeta")).status_code == 403, named
 
 
 @pytest.mark.parametrize(("name", "text", "in_dev"), [("nora", "acme/prod", 403), ("nick", "acme/*", 200)])

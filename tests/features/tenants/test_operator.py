@@ -22,7 +22,11 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with ShippedBroker(tmp_path_factory.mktemp("operator")).unharmed() as broker:
+    extra = {"auth": {"scram": {"iterations": 4096}}}
+    settings = {"connection.failed.authentication.delay.ms": 0}
+    with ShippedBroker(
+        tmp_path_factory.mktemp("operator"), settings=settings, extra=extra
+    ).unharmed() as broker:
         yield broker
 
 

@@ -57,6 +57,7 @@ def write(cluster, account, node, size):
     return answer.responses[0].partition_responses[0].error_code, answer.throttle_time_ms
 
 
+@pytest.mark.nightly
 def test_a_node_begins_with_a_third_of_a_rate_and_gets_the_rest_that_nobody_uses(cluster):
     account = spread(cluster, "rated", producer_byte_rate=100_000)
     assert write(cluster, account, 2, 80_000)[1] > 0, "one node took the whole rate for its own"

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.slow
 def acme(tmp_path_factory):
     listener = {"name": "sasl_ssl", "bind": "127.0.0.1:0", "protocol": "sasl_ssl"}
     extra = {"listeners": [{**listener, "sasl": ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER"]}]}
+    extra["auth"] = {"scram": {"iterations": 4096}}
     with ShippedBroker(tmp_path_factory.mktemp("commands"), extra=extra).unharmed() as broker:
         yield make_tenant(broker, "acme", ("prod", "dev"))
 

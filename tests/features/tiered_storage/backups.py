@@ -129,7 +129,7 @@ class Site:
             admin.create_topic("stock", partitions=1, settings={"cleanup.policy": "compact"})
             admin.apply_data_rules([CARDS])
             self.reader = make_reader(client, admin)
-            admin.put_user("guest", "a password for the guest")
+            client.create_user("guest", "a password for the guest")
             admin.add_rules(Rule("User:guest", "*", "topic", "stock", "literal", "read", "allow"))
             admin.set_quota({"user": "guest"}, consumer_byte_rate=1e6)
             self.schema_id = admin.register_schema("invoices-value", SCHEMA)

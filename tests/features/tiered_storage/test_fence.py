@@ -73,7 +73,7 @@ def delete_topic(node, name):
         admin.delete_topic(name)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_an_old_disk_leaves_the_newer_backup_whole(seaweed, remote, tmp_path):
     with ShippedBroker(tmp_path / "node", settings=FEW_PARTITIONS, extra=backed_up(remote)) as node:
         add_topic(node, "orders")

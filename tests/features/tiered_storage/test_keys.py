@@ -271,6 +271,7 @@ def test_a_head_that_is_plain_or_altered_is_refused_and_a_reencryption_survives_
         assert place.read(topic) == ROWS
 
 
+@pytest.mark.nightly
 def test_replicas_share_the_key_and_a_cluster_reencrypts_and_shreds(tmp_path, seaweed):
     remote = seaweed.settings()
     extra = {"storage": {"encryption": {"enabled": True}, "remote": remote}}

@@ -122,7 +122,9 @@ def broker(tmp_path_factory):
     directory = tmp_path_factory.mktemp("deployments")
     (roles := directory / "roles.yaml").write_text("roles: {}")
     authorization = {"super_users": ["User:admin"], "rbac": {"file": str(roles)}}
-    with ShippedBroker(directory / "broker", extra={"authorization": authorization}).unharmed() as started:
+    settings = {"connection.failed.authentication.delay.ms": 0}
+    made = ShippedBroker(directory / "broker", settings=settings, extra={"authorization": authorization})
+    with made.unharmed() as started:
         yield started
 
 

@@ -54,7 +54,8 @@ def test_the_go_example_runs_on_the_defaults(redact):
             guest.transform([Input(None, b"no JSON")])
 
 
-@pytest.mark.parametrize("in_go", [False, pytest.param(True, marks=pytest.mark.nightly)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("in_go", [False, True])
 def test_the_guide_leads_to_a_running_module(tmp_path, request, in_go):
     runner_dir = tmp_path / "runner"
     with ShippedBroker(tmp_path / "broker") as broker:

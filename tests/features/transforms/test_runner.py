@@ -198,11 +198,8 @@ def test_a_bad_record_stops_the_transform_and_then_becomes_a_dead_letter(runner,
     assert letters[0][1]["rivven.topic"].decode() == pipe.input
 
 
-@pytest.mark.parametrize(
-    "code",
-    [guests.trap_on(b""), pytest.param(guests.never_asks(), marks=nightly)],
-    ids=["transaction", "start"],
-)
+@nightly
+@pytest.mark.parametrize("code", [guests.trap_on(b""), guests.never_asks()], ids=["transaction", "start"])
 def test_a_deployment_that_fails_at_first_is_rolled_back_but_not_to_a_revoked_module(runner, pipe, code):
     pipe.deploy(guests.copy())
     pipe.send(b"one")
@@ -374,6 +371,7 @@ def test_a_runner_refuses_what_its_file_does_not_allow(tenant_pipe, tmp_path, pi
     assert len(pipe.runner.children(pipe.name)) == (word == "start")
 
 
+@nightly
 def test_the_key_is_rotated_while_a_runner_goes_on_and_while_it_is_away(broker, tenant_pipe):
     def rotate_and_deploy():
         before = pipe.admin.wasm_key().pem
