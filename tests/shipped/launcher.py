@@ -6,6 +6,7 @@ standard streams. The answer is the id of the new process.
 
 from __future__ import annotations
 
+import atexit
 import gc
 import importlib
 import json
@@ -77,7 +78,18 @@ def fork_on_request() -> tuple[bytes, list[int]]:
             requests.send(b"adopted")
 
 
+def leave(codes: list[int]) -> None:
+    """Skip the interpreter's shutdown. Freeing the launcher's modules would double the time of a command."""
+    if codes:
+        with suppress(OSError, ValueError, AttributeError):  # The shutdown reports it.
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(codes[0])
+
+
 def main() -> None:
+    codes: list[int] = []
+    atexit.register(leave, codes)  # What is registered first runs last.
     import_rivven()
     request, streams = fork_on_request()
     for number, stream in enumerate(streams):
@@ -87,7 +99,12 @@ def main() -> None:
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
-    runpy.run_path(sys.argv[0], run_name="__main__")
+    try:
+        runpy.run_path(sys.argv[0], run_name="__main__")
+    except SystemExit as end:
+        if isinstance(end.code, int | None):
+            codes.append(end.code or 0)
+        raise
 
 
 if __name__ == "__main__":
