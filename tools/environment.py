@@ -212,11 +212,13 @@ class Environment(object):
 
     def install(self, target):
         """Install one target's locks and the project itself (editable, no resolver, no build isolation)."""
+        # Compiling every module takes longer than installing it, and tests and tools import few of them.
+        options = [] if target == "run" else ["--no-compile"]
         for name in REQUIRED[target]:
-            if self._install_lock(name):
+            if self._install_lock(name, *options):
                 fail("installing %s failed; the lines above say why" % name)
         for name in OPTIONAL[target]:
-            for package in self.install_wheels(name):
+            for package in self.install_wheels(name, *options):
                 print(
                     "rivven: found no wheel of %s for this Python; going on without it" % package, flush=True
                 )
@@ -226,11 +228,11 @@ class Environment(object):
         if self._pip("--quiet", "install", "--no-deps", "--no-build-isolation", "--editable", "."):
             fail("installing the project into %s failed; the lines above say why" % self.directory)
 
-    def install_wheels(self, name):
+    def install_wheels(self, name, *options):
         """Install the packages of a lock that have a wheel here. Returns the names of the others."""
 
         def fails(lock):
-            return self._install_lock(lock, "--only-binary=:all:", said=subprocess.DEVNULL)
+            return self._install_lock(lock, "--only-binary=:all:", *options, said=subprocess.DEVNULL)
 
         if not fails(name):
             return []
