@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+from tests.effort import SHARE
 from tests.heap import collect_garbage, freeze_heap
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
 from tests.shipped.client_certificates import ClientAuthority
@@ -90,8 +91,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """No test is about speed (benches/ is), and machines are shared. Hypothesis tries new examples only with
-    `--hypothesis-seed`, so that one commit always gets the same verdict from CI."""
-    settings.register_profile("shared", deadline=None, derandomize=config.option.hypothesis_seed is None)
+    `--hypothesis-seed`, so that one commit always gets the same verdict from CI. It then also tries more."""
+    fixed = config.option.hypothesis_seed is None
+    examples = 100 // SHARE if fixed else 100
+    settings.register_profile("shared", deadline=None, derandomize=fixed, max_examples=examples)
     settings.load_profile("shared")
 
 

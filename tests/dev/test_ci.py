@@ -60,6 +60,11 @@ def test_a_failed_test_fails_the_run(ci, failing, stage):
     assert ci(failing=failing)[0] == ci(stage, failing=failing)[0] == 1
 
 
+def test_the_image_is_built_in_a_stage_of_its_own(ci):
+    call = "test MARKS=nightly TESTS=tests/deployment/test_image.py -k prebuilt"
+    assert ci("image") == (0, [call]) and ci("image", failing="test*") == (1, [call])
+
+
 def test_an_unknown_stage_is_refused(ci):
     assert ci("uni") == ci("lint", "docs") == (2, [])
 
