@@ -26,7 +26,7 @@ from rivven.log.encryption import plain_history
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.epoch_file import load_epochs, save_epochs
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.files import File, FileCache, FileRef, Files
+from rivven.log.files import NO_SPACE, File, FileCache, FileRef, Files
 from rivven.log.index import SegmentIndex
 from rivven.log.partition_files import (
     OpenedPartition,
@@ -393,21 +393,28 @@ class _Recovery:
             self._files.sync_directory(self._directory)
 
     def _write_indexes(self, kept: list[Segment]) -> None:
-        """Save the rebuilt indexes of closed segments, and remove the active segment's stale ones."""
+        """Save the rebuilt indexes of closed segments, and remove the stale files of all others."""
         for segment in kept:
-            if segment.index is None:
+            if segment.index is None or (segment is not kept[-1] and self._index_saved(segment)):
                 continue
-            paths = index_paths(segment)
-            if segment is kept[-1]:
-                stale = [path for path in paths if self._files.exists(path)]
-                for path in stale:
-                    self._files.remove(path)
-                if stale:
-                    self._files.sync_directory(self._directory)
-            else:
-                segment.finish_index()
-                contents = (segment.index.encode_offsets(), segment.index.encode_times())
-                save_index(self._files, paths, contents)
+            stale = [path for path in index_paths(segment) if self._files.exists(path)]
+            for path in stale:
+                self._files.remove(path)
+            if stale:
+                self._files.sync_directory(self._directory)
+
+    def _index_saved(self, segment: Segment) -> bool:
+        """False on a full disk. The log stays online then, because a reader rebuilds a missing index."""
+        assert segment.index is not None
+        segment.finish_index()
+        contents = (segment.index.encode_offsets(), segment.index.encode_times())
+        try:
+            save_index(self._files, index_paths(segment), contents)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            return False
+        return True
 
     def _raise_epoch(self, kept: list[Segment], log_end: int) -> None:
         """Raise the epoch durably BEFORE cutting, so that no crash leaves a cut log in its old epoch."""

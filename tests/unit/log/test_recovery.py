@@ -414,6 +414,17 @@ def test_without_room_for_what_would_be_cut_nothing_is() -> None:
         assert b.log.online and len(b.read_all()) == 5, "with room it goes on"
 
 
+def test_a_disk_without_room_for_indexes_takes_no_log_offline() -> None:
+    files = _written(8, segment_bytes=300)
+    files.faults.append(Fault("write", errno.ENOSPC, "index", times=99, written=3))
+    with broker(files=files) as b:
+        assert b.log.online and len(b.read_all()) == 8
+        assert not [name for name in files.list(DIRECTORY) if name.endswith("index")]
+        b.stop(clean=False)
+    with broker(files=files) as b:
+        assert len(b.read_all()) == 8
+
+
 def test_what_is_cut_of_a_sealed_segment_opens_later() -> None:
     keys, config = StaticSegmentKeys(), TopicConfig(encryption_enabled=True)
     with broker(config=config, keys=keys) as b:
