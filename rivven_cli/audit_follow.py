@@ -99,7 +99,13 @@ def _begin(path: Path, last: int) -> BinaryIO:
     """Opens the file that holds sequence `last`, near its end. The log may rotate before or during this."""
     while True:
         before = [found for found in _rotated(path) if _first_of(found) <= last]
-        file = (before[-1] if before else path).open("rb")
+        try:
+            file = (before[-1] if before else path).open("rb")
+        except FileNotFoundError:
+            if before or not _rotated(path):
+                raise
+            time.sleep(FOLLOW_SECONDS)  # The file was just renamed, and its successor is not there yet.
+            continue
         if before or not any(_first_of(found) <= last for found in _rotated(path)):
             file.seek(max(0, file.seek(0, os.SEEK_END) - STEP_BACK_BYTES))
             return file

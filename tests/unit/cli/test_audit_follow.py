@@ -114,6 +114,24 @@ def test_a_file_that_is_not_there_yet_is_waited_for(log: Log, between: list[Call
     assert numbers(following(log.path, 0)) == [1]
 
 
+def test_a_rotation_at_the_very_beginning_loses_nothing(
+    log: Log, between: list[Callable[[], object]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log.add()
+    log.add()
+    listed = audit_follow._rotated
+
+    def rotating(path: Path) -> list[Path]:
+        found = listed(path)
+        if not found:
+            log.path.rename(f"{log.path}.{0:020d}")
+        return found
+
+    monkeypatch.setattr(audit_follow, "_rotated", rotating)
+    between.append(log.path.touch)
+    assert numbers(following(log.path, 0)) == [1]
+
+
 def test_nothing_is_lost_while_somebody_writes(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit_follow, "FOLLOW_SECONDS", 0.001)
     log.add()
