@@ -59,11 +59,12 @@ class Operation(IntEnum):
     RBAC_VIEW = 28
     RBAC_POLICY_MANAGE = 29
     RBAC_ASSIGNMENT_MANAGE = 30
+    ERASE = 31
 
 
 KAFKA_OPERATIONS = tuple(each for each in Operation if Operation.ALL < each < Operation.UNMASK)
-"""What ``ALL`` stands for. The later operations are reading without masks, and rights over a tenant's rules.
-No ACL holds those, and no message of Kafka carries them."""
+"""What ``ALL`` stands for. The later operations are reading without masks, rights over a tenant's rules, and
+erasing records. No ACL holds those, and no message of Kafka carries them."""
 
 
 class Permission(IntEnum):

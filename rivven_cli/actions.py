@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import click
 
-from rivven.core.actions import ACTIONS, CLUSTER, TYPE_WORDS, UNMASK, WordError, operation_of
+from rivven.core.actions import ACTIONS, CLUSTER, ERASE, TYPE_WORDS, UNMASK, WordError, operation_of
 from rivven.core.actions import operations_for as operations_of_words
 from rivven.core.actions import parse_resource as parse_words
 
@@ -16,7 +16,7 @@ ALL = "*"
 RESOURCE_TYPES = ("topic", "group", CLUSTER, "transactional-id")
 """The ACL resource types that librdkafka supports."""
 
-ACTION_WORDS = tuple(word for word in ACTIONS if word != UNMASK)
+ACTION_WORDS = tuple(word for word in ACTIONS if word not in (UNMASK, ERASE))
 
 PRINCIPAL_TYPES = {"user": "User", "group": "Group", "role": "Role"}
 
@@ -27,6 +27,8 @@ def operations_for(action: str, resource_type: str) -> tuple[str, ...]:
         found = operations_of_words(action, resource_type)
     except WordError as error:
         raise click.UsageError(str(error)) from None
+    if action.lower() == ERASE:
+        raise click.UsageError("No ACL holds erase; use a role for it.")
     return tuple(operation.name.lower().replace("_", "-") for operation in found)
 
 

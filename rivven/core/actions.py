@@ -17,6 +17,8 @@ from rivven.types import CLUSTER_NAME, KAFKA_OPERATIONS, WILDCARD, Operation, Pa
 
 CLUSTER = "cluster"
 RULE, UNMASK = "rule", "unmask"
+ERASE = "erase"
+"""The action that removes single records. It can destroy evidence, so no wildcard includes it."""
 
 RESOURCE_TYPES: Mapping[str, ResourceType] = {
     "topic": ResourceType.TOPIC,
@@ -70,6 +72,7 @@ ACTIONS: Mapping[str, Mapping[str, tuple[Operation, ...]]] = {
         "transactional-id": (Operation.DESCRIBE,),
     },
     UNMASK: {RULE: (Operation.UNMASK,)},
+    ERASE: {"topic": (Operation.ERASE,)},
     "admin": _EVERY_OPERATION,
     WILDCARD: _EVERY_OPERATION,
 }
@@ -102,7 +105,7 @@ NAME_LENGTH_MAX = 1_024
 """The most characters in a resource's or member's name. No existing one is longer."""
 
 ACTIONS_MAX = 100
-"""The most actions in one permission. `ACTIONS` defines eleven."""
+"""The most actions in one permission. `ACTIONS` defines twelve."""
 
 
 class WordError(ValueError):
@@ -232,6 +235,11 @@ def names_data_rules(permit: Permit) -> bool:
     return permit.resource.lower().startswith(f"{RULE}:") or UNMASK in map(str.lower, permit.actions)
 
 
+def names_erase(permit: Permit) -> bool:
+    """Whether a permission names the erase action, which older nodes do not know."""
+    return ERASE in map(str.lower, permit.actions)
+
+
 def only_in_tenants(permit: Permit) -> bool:
     """Whether a permission uses a resource or action that is valid only in a tenant."""
     return permit.resource == EVERY_NAMESPACE or any(
@@ -310,6 +318,7 @@ POLICY_ACTIONS: Mapping[str, tuple[str, tuple[str, ...]]] = {
     "cache.write": ("produce", ("cache",)),
     "cache.manage": ("manage", ("cache",)),
     UNMASK: (UNMASK, (RULE,)),
+    ERASE: (ERASE, ("stream", "cache")),
     **{word: (word, _KINDS) for word in RBAC_ACTIONS},
 }
 """Action of a policy -> the action of its permission, and the kinds of object that it fits."""

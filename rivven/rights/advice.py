@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from rivven.core.actions import ACTIONS, RBAC_ACTIONS, TYPE_WORDS, pattern_text
 from rivven.rights.acl import ENGINE as ACL
 from rivven.rights.authorizer import Action
-from rivven.rights.operations import ALLOWED_BITS, VALID_BITS
+from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
 from rivven.text import shell_word
@@ -25,6 +25,8 @@ from rivven_keys.rule_names import doubt_about_acl
 
 ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
 """Resources `rivven acl create` takes; for others only a role is advised."""
+
+_ONLY_BY_ROLE = (Operation.TWO_PHASE_COMMIT, Operation.ERASE)
 
 _ON_TOPICS = (("produce", Operation.WRITE), ("consume", Operation.READ))
 NEXT_RIGHTS: Mapping[tuple[Operation, ResourceType], tuple[tuple[str, Operation], ...]] = {
@@ -41,6 +43,10 @@ _WARNINGS = {
     (Operation.ALTER, ResourceType.CLUSTER): "This makes an administrator, who can grant itself every right.",
     (Operation.ALTER_CONFIGS, ResourceType.CLUSTER): "This allows changing the quotas and settings of all.",
     (Operation.UNMASK, ResourceType.RULE): "This lifts a mask.",
+    (
+        Operation.ERASE,
+        ResourceType.TOPIC,
+    ): "This allows erasing records, which can destroy evidence.",
 }
 
 
@@ -75,7 +81,7 @@ class Adviser:
             return Advice(note=note)
         remedies = []
         by_rule = TYPE_WORDS[action.resource_type] in ACL_RESOURCES
-        if ACL in self._engines and by_rule and action.operation is not Operation.TWO_PHASE_COMMIT:
+        if ACL in self._engines and by_rule and action.operation not in _ONLY_BY_ROLE:
             remedies.append(_rule(member, action, host))
         if RBAC in self._engines and host == WILDCARD:
             remedies += self._by_role(member, action, may_create=not remedies)
@@ -158,11 +164,11 @@ def _allows_exactly(role: Role, action: Action) -> bool:
         if about != (action.resource_type, action.resource_name, PatternType.LITERAL):
             return False
         granted |= ALLOWED_BITS[rule.operation]
-    return granted & VALID_BITS[action.resource_type] == _granted(action)
+    return granted & NAMEABLE_BITS[action.resource_type] == _granted(action)
 
 
 def _granted(action: Action) -> int:
-    return ALLOWED_BITS[action.operation] & VALID_BITS[action.resource_type]
+    return ALLOWED_BITS[action.operation] & NAMEABLE_BITS[action.resource_type]
 
 
 def _described(action: Action) -> str:

@@ -4,6 +4,9 @@ Super users pass first, as in Kafka. For others, any DENY refuses, otherwise any
 at all refuses. The order of the engines does not matter. Finally, an allowed action must fit the token's
 scope, also for super users. An engine that fails or returns the wrong number of answers denies.
 
+ERASE is the exception: super users are asked like others, and only engines with a true attribute
+`grants_erase` can allow it, because they do so only by a grant that names it.
+
 Engines manage their own caches. If a stamp signals changes, the chain also caches the combined answer of its
 `steady` and `settled` engines. It asks the other engines every time.
 """
@@ -39,12 +42,13 @@ KNOWN_MAX = 65_536
 KNOWN_OF_ONE_MAX = 8_192
 """Most cached decisions of one principal. A caller that invents names evicts only its own."""
 
-_ALLOW, _DENY = Verdict.ALLOW, Verdict.DENY
+_ALLOW, _DENY, _ERASE = Verdict.ALLOW, Verdict.DENY, Operation.ERASE
 """Aliases that avoid an Enum member lookup, which runs Python code, on every decision."""
 
 SUPER_USER = Decision.allow("super user", engine=SUPER_USERS, rule="authorization.super_users")
 STORED_SUPER_USER = Decision.allow("super user", engine=SUPER_USERS, rule="settings of the user")
 _NO_ENGINE = Decision.deny("no authorizer is configured")
+_NOT_NAMED = Decision.no_opinion("only a role or a policy that names erase allows it")
 _NO_CEILING = Decision.deny("the scope of the token cannot be evaluated", engine=SCOPE)
 
 
@@ -174,7 +178,7 @@ class AuthorizerChain:
 
     def authorize(self, subject: Subject, actions: Sequence[Action]) -> list[Decision]:
         """One decision per action, in order."""
-        if len(actions) == 1 or self.wall is not None:
+        if len(actions) == 1 or self.wall is not None or any(each[0] is _ERASE for each in actions):
             return [self.decide(subject, action) for action in actions]
         passes = self.super_users.get(subject.key[0])
         if passes is not None:
@@ -194,13 +198,15 @@ class AuthorizerChain:
         """
         if self.wall is not None and (refusal := self.wall.refusal(subject)):
             return refusal
-        passes = self.super_users.get(subject.key[0])
+        passes = self.passes(subject, operation)
         if passes is not None:
             decision = passes
         else:
             decision = combine(
                 [
-                    self._ask_any(name, engine, subject, operation, resource_type)
+                    _counted(
+                        engine, operation, self._ask_any(name, engine, subject, operation, resource_type)
+                    )
                     for name, engine in self._pairs
                 ]
             )
@@ -218,8 +224,9 @@ class AuthorizerChain:
             if isinstance(passed, Decision):
                 return passed
             action = passed
-        passes = self.super_users.get(subject.key[0])
-        if passes is not None:
+        if action[0] is _ERASE:
+            decision = combine([verdict for _, verdict in self._verdicts(subject, action)])
+        elif (passes := self.super_users.get(subject.key[0])) is not None:
             decision = passes
         else:
             known = self._recalled(subject, action) if self._lasting else None
@@ -230,6 +237,10 @@ class AuthorizerChain:
             else:
                 decision = self._combined(self._others, subject, action, known)
         return decision if subject.scope is None else self._within(subject, action, decision)
+
+    def passes(self, subject: Subject, operation: Operation) -> Decision | None:
+        """The decision for a super user, if the subject is one and that covers the operation."""
+        return None if operation is _ERASE else self.super_users.get(subject.key[0])
 
     def vetoes(self, subject: Subject, action: Action) -> bool:
         """Whether the engine `veto` denies the action."""
@@ -323,15 +334,20 @@ class AuthorizerChain:
         verdicts: list[tuple[str, Decision]] = []
         if self.wall is not None and isinstance(passed := self.wall.passed(subject, action), Decision):
             verdicts.append((WALL, passed))
-        passes = self.super_users.get(subject.key[0])
-        if passes is not None:
+        if (passes := self.passes(subject, action.operation)) is not None:
             verdicts.append((SUPER_USERS, passes))
-        verdicts += [(name, self._ask(name, engine, subject, (action,))[0]) for name, engine in self._pairs]
+        verdicts += self._verdicts(subject, action)
         if subject.scope is not None:
             verdicts.append((SCOPE, self._permits(subject.scope, action)))
         return Explanation(subject, action, self.decide(subject, action), tuple(verdicts))
 
     # -- asking ----------------------------------------------------------------------------------------------
+
+    def _verdicts(self, subject: Subject, action: Action) -> list[tuple[str, Decision]]:
+        return [
+            (name, _counted(engine, action.operation, self._ask(name, engine, subject, (action,))[0]))
+            for name, engine in self._pairs
+        ]
 
     def _ask(
         self, name: str, engine: Authorizer, subject: Subject, actions: Sequence[Action]
@@ -390,6 +406,13 @@ def combine(decisions: Sequence[Decision]) -> Decision:
         return decisions[0]
     reasons = "; ".join(dict.fromkeys(decision.reason for decision in decisions))
     return replace(decisions[0], reason=reasons, engine="", rule="")
+
+
+def _counted(engine: Authorizer, operation: Operation, decision: Decision) -> Decision:
+    """An engine's answer as it counts. An engine that is older than ERASE may allow whatever it is asked."""
+    if operation is _ERASE and decision.allowed and getattr(engine, "grants_erase", False) is not True:
+        return _NOT_NAMED
+    return decision
 
 
 def any_of(resource_type: ResourceType, operation: Operation) -> Action:

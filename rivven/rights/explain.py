@@ -31,7 +31,7 @@ from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTIONS as POLICY_ACTIONS
 from rivven.rights.cedar.vocabulary import GROUP, RESOURCES, ROLE, USER
 from rivven.rights.chain import SCOPE, AuthorizerChain, Explanation
-from rivven.rights.operations import VALID_OPERATIONS
+from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import RoleDirectory, member_text, roles_of_subject, rules_of
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, Permission, Principal, ResourceType
@@ -76,14 +76,14 @@ class Effect(Struct, frozen=True):
 def parse_question(action: str, resource: str) -> list[Action]:
     """The operations an action on one resource means; Kafka's own names of operations are actions too.
 
-    ``*`` and ``admin`` mean everything that can be asked about the resource. Raises WordError.
+    ``*`` and ``admin`` mean everything that they grant on the resource. Raises WordError.
     """
     if resource == WILDCARD:
         raise WordError("Name one resource: topic:NAME, group:NAME, cluster, ...")
     (pattern,) = parse_resource(resource, "literal")
     kind = pattern.resource_type
     operations = operations_for(action, TYPE_WORDS[kind])
-    if not VALID_OPERATIONS[kind].union((Operation.ALL, *RBAC_ACTIONS.values())).issuperset(operations):
+    if not NAMEABLE_OPERATIONS[kind].union((Operation.ALL, *RBAC_ACTIONS.values())).issuperset(operations):
         raise WordError(f"The action {action} has no meaning on a {TYPE_WORDS[kind]}.")
     if Operation.ALL in operations:
         operations = tuple(sorted(VALID_OPERATIONS[kind]))
@@ -165,7 +165,7 @@ class Explainer:
         return Account(found, (), advice.remedies, advice.note, advice.warning)
 
     def _denials(self, found: Explanation) -> Iterator[Decision]:
-        passes = found.subject.key[0] in self._chain.super_users
+        passes = self._chain.passes(found.subject, found.action.operation) is not None
         for name, decision in found.verdicts:
             if decision.verdict is not Verdict.DENY or (passes and name != SCOPE):
                 continue

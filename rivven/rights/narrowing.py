@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from rivven.core.actions import ACTIONS, RBAC_ACTIONS, TYPE_WORDS, Grant, Pattern, Permit, pattern_text
+from rivven.core.actions import ACTIONS, ERASE, RBAC_ACTIONS, TYPE_WORDS, Grant, Pattern, Permit, pattern_text
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.chain import AuthorizerChain
-from rivven.rights.operations import ALLOWED_BITS, VALID_BITS, bits
+from rivven.rights.operations import ALLOWED_BITS, NAMEABLE_BITS, VALID_BITS, bits
 from rivven.rights.rbac import SCOPE_ENTRIES_MAX, RbacAuthorizer, parse_entry
 from rivven.rights.roles import RoleDirectory, rules_of
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
@@ -34,7 +34,7 @@ def rights_of(grants: Iterable[Grant], *, implied: bool) -> Rights:
     rights: Rights = {}
     for operation, pattern in grants:
         field = ALLOWED_BITS[operation] if implied or operation is Operation.ALL else 1 << operation
-        rights[pattern] = rights.get(pattern, 0) | field & (VALID_BITS[pattern.resource_type] | _RBAC_BITS)
+        rights[pattern] = rights.get(pattern, 0) | field & (NAMEABLE_BITS[pattern.resource_type] | _RBAC_BITS)
     return rights
 
 
@@ -105,7 +105,8 @@ def scope_of(rights: Rights) -> tuple[str, ...]:
 
 def _words(pattern: Pattern, field: int) -> Sequence[str]:
     kind = pattern.resource_type
-    words = [word for word, operation in RBAC_ACTIONS.items() if field & 1 << operation]
+    beyond_wildcard = {**RBAC_ACTIONS, ERASE: Operation.ERASE}
+    words = [word for word, operation in beyond_wildcard.items() if field & 1 << operation]
     if field & VALID_BITS[kind] == VALID_BITS[kind]:
         return [WILDCARD, *words]
     named = {ACTIONS[word].get(TYPE_WORDS[kind]): word for word in ("produce", "consume")}

@@ -49,7 +49,13 @@ VALID_OPERATIONS: Mapping[ResourceType, frozenset[Operation]] = {
     ResourceType.USER: frozenset({Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS}),
     ResourceType.RULE: frozenset({Operation.UNMASK}),
 }
-"""The operations a subject can be asked about, per resource type."""
+"""The operations that ``*`` stands for, per resource type."""
+
+NAMEABLE_OPERATIONS: Mapping[ResourceType, frozenset[Operation]] = {
+    **VALID_OPERATIONS,
+    ResourceType.TOPIC: VALID_OPERATIONS[ResourceType.TOPIC] | {Operation.ERASE},
+}
+"""The operations that a policy or a question can name. Only a grant that names ERASE allows it."""
 
 _IMPLIED_BY_ALLOW: Mapping[Operation, tuple[Operation, ...]] = {
     Operation.READ: (Operation.DESCRIBE,),
@@ -60,7 +66,7 @@ _IMPLIED_BY_ALLOW: Mapping[Operation, tuple[Operation, ...]] = {
 }
 
 EVERY_BIT = sum(1 << operation for operation in KAFKA_OPERATIONS)
-"""What ``ALL`` in a rule stands for."""
+"""What ``ALL`` in a rule allows."""
 
 
 def bits(operations: Iterable[Operation]) -> int:
@@ -72,11 +78,12 @@ def bits(operations: Iterable[Operation]) -> int:
 
 
 VALID_BITS: Mapping[ResourceType, int] = {kind: bits(valid) for kind, valid in VALID_OPERATIONS.items()}
+NAMEABLE_BITS: Mapping[ResourceType, int] = {kind: bits(each) for kind, each in NAMEABLE_OPERATIONS.items()}
 
 
 def bits_denied(operation: Operation) -> int:
     """What a DENY rule for `operation` refuses: itself, or everything for ALL. Deny implies nothing."""
-    return EVERY_BIT if operation is Operation.ALL else 1 << operation
+    return EVERY_BIT | 1 << Operation.ERASE if operation is Operation.ALL else 1 << operation
 
 
 def bits_allowed(operation: Operation) -> int:

@@ -25,7 +25,7 @@ from rivven.config.strict_yaml import YamlProblem, parse_mapping
 from rivven.core.actions import ACTIONS, TYPE_WORDS, WordError, operations_for, parse_resource
 from rivven.rights.authorizer import Action, canonical_host
 from rivven.rights.cedar.vocabulary import CONTEXT
-from rivven.rights.operations import VALID_OPERATIONS
+from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.rights.trial import Candidate, Question, TrialAnswer
 from rivven.types import Operation, PatternType, Principal, ResourceType
 
@@ -173,7 +173,7 @@ def _operations(text: str, kind: ResourceType) -> tuple[Operation, ...]:
         operation = Operation[text.upper().replace("-", "_")]
     except KeyError:
         raise ValueError(f"action: {text!r} is neither an action nor an operation of Kafka") from None
-    if operation not in VALID_OPERATIONS[kind]:
+    if operation not in NAMEABLE_OPERATIONS[kind]:
         raise ValueError(f"action: {text} has no meaning on a {TYPE_WORDS[kind]}")
     return (operation,)
 

@@ -32,6 +32,7 @@ class RbacAuthorizer:
     """Decides by the roles of a subject."""
 
     steady = True
+    grants_erase = True
 
     def __init__(self, roles: RoleDirectory) -> None:
         self._roles = roles

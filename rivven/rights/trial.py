@@ -14,7 +14,7 @@ from typing import Any
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
 from rivven.rights.cedar.engine import CompiledPolicies, context_of, implying
-from rivven.rights.cedar.evaluation import Asker, PolicyOutcome
+from rivven.rights.cedar.evaluation import Asker, PolicyOutcome, can_match
 from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTIONS, CONTEXT, GROUP, RESOURCES, ROLE, USER, is_valid
 from rivven.rights.chain import combine
@@ -239,10 +239,8 @@ def _looked_at(acls: Iterable[AclBinding]) -> dict[ResourceType, set[str]]:
 def _reaching(rules: CompiledPolicies, question: Question, asked: Operation) -> Iterator[Policy]:
     """The policies whose scope can match a question."""
     action, kind = ACTIONS[asked], RESOURCES[question.action.resource_type]
-    plain = set(ACTIONS.values())
     for policy in rules.book.policies.values():
-        named = policy.actions
-        if named is not None and not any(name == action or name not in plain for _type, name in named):
+        if not can_match(policy.json, action):
             continue
         who, target = policy.principal.uid, policy.resource
         if who is not None and who[0] == USER and who[1] != question.principal.name:

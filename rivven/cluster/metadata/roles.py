@@ -20,9 +20,13 @@ from rivven.core.actions import (
     check_role_name,
     grants_of,
     names_data_rules,
+    names_erase,
     parse_member,
 )
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+
+ERASE_RIGHT_LEVEL = 9
+"""From this level on, every node knows the permission to erase."""
 
 ROLES_MAX = 10_000
 """The limit on dynamic roles. They live in memory, and a change reindexes all.
@@ -181,6 +185,8 @@ class Roles:
             case PutRole(role, replace):
                 if any(map(names_data_rules, role.permits)):
                     image.of(Nodes).require_level(DATA_RULES_LEVEL, "permissions to unmask")
+                if any(map(names_erase, role.permits)):
+                    image.of(Nodes).require_level(ERASE_RIGHT_LEVEL, "permissions to erase")
                 return self._put(role, replace)
             case DeleteRole(name):
                 if name not in self.roles:

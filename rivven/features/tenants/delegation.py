@@ -22,7 +22,7 @@ from rivven.core.actions import (
 )
 from rivven.rights.acl_index import EVERYONE
 from rivven.rights.authorizer import Subject
-from rivven.rights.operations import ALLOWED_BITS, DENIED_BITS, VALID_BITS
+from rivven.rights.operations import ALLOWED_BITS, DENIED_BITS, NAMEABLE_BITS
 from rivven.rights.rbac import parse_entry
 from rivven.rights.roles import RoleStore
 from rivven.types import CLUSTER_NAME, WILDCARD, AclBinding, Operation, PatternType, Permission, ResourceType
@@ -96,7 +96,7 @@ class _Grants:
         found = (
             self._names.get((each, kind))
             for each in _GRANTED[grant.operation]
-            if VALID_BITS[kind] >> each & 1
+            if NAMEABLE_BITS[kind] >> each & 1
         )
         return any(names is not None and names.overlap(grant.pattern) for names in found)
 

@@ -12,6 +12,7 @@ from rivven.api.realms import LiveRealms, Realm
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.core.actions import (
     CLUSTER,
+    ERASE,
     EVERY_NAMESPACE,
     POLICY_ACTIONS,
     RBAC_ACTIONS,
@@ -71,7 +72,7 @@ def wishes_of_scope(words: Iterable[str], resources: Sequence[str]) -> list[Wish
         first, colon, rest = word.partition(":")
         if not colon:
             actions.append(word)
-        elif "." in first or first == UNMASK:
+        elif "." in first or first in (UNMASK, ERASE):
             pairs.append((first, rest))
         else:
             objects.append(word)

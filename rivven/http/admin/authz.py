@@ -17,6 +17,7 @@ from rivven.api.realms import BOUND_KINDS, LiveRealms, Realm
 from rivven.api.rules import Filter, Permission, Reach
 from rivven.core.actions import (
     CLUSTER,
+    ERASE,
     EVERY_NAMESPACE,
     POLICY_ACTIONS,
     RBAC_ACTIONS,
@@ -396,7 +397,7 @@ def _walled(realm: Realm, subject: Subject, action: Action) -> Decision | None:
 
 def _is_policy(action: str, resource: str) -> bool:
     """Whether a question is in the words of a policy. Some actions also go with plain resources."""
-    if action in RBAC_ACTIONS or action == UNMASK:
+    if action in RBAC_ACTIONS or action in (UNMASK, ERASE):
         return "/" in resource or resource.startswith("tenant:")
     return action in POLICY_ACTIONS
 

@@ -35,7 +35,10 @@ DENIALS_MAX = 500
 
 ASK_SECONDS = 5
 
-_MASK = "This right lifts a mask, so no command is advised."
+_UNADVISED = {
+    Operation.UNMASK: "This right lifts a mask, so no command is advised.",
+    Operation.ERASE: "This right can destroy evidence, so no command is advised.",
+}
 _CHANGED = "The name is too long, holds a secret or does not print, so no command is advised."
 
 
@@ -182,9 +185,9 @@ def _account(explainer: Explainer, denial: Denial, *, anywhere: bool) -> Account
     if denial.engine == WALL or denial.operation in RBAC_ACTIONS.values():
         # More than the realm's rules has decided, so asking them again would mislead.
         return Account(Explanation(subject, action, then, ()), (then,), ())
-    if denial.operation is Operation.UNMASK:
+    if note := _UNADVISED.get(denial.operation):
         today = explainer.explain(subject, action).explanation.decision
-        return Account(Explanation(subject, action, today, ()), (), (), "" if today.allowed else _MASK)
+        return Account(Explanation(subject, action, today, ()), (), (), "" if today.allowed else note)
     if not denial.exact or hide_secrets(subject.key[0]) != subject.key[0]:
         return Account(Explanation(subject, action, then, ()), (), (), _CHANGED)
     # A producer that asks for its id must be allowed to write to some topic.

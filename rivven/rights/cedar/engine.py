@@ -224,6 +224,8 @@ class CedarAuthorizer:
     settled = True
     """The chain may cache decisions, if its stamp covers the hour (`PolicyStore.stamp`)."""
 
+    grants_erase = True
+
     def __init__(
         self,
         source: Callable[[], CompiledPolicies],

@@ -19,7 +19,7 @@ from rivven.rights.cedar import binding
 from rivven.rights.cedar.expressions import Json, Uid, actions_of, constraint_of, mentions_of
 from rivven.rights.cedar.nesting import joined
 from rivven.rights.cedar.vocabulary import ACTION, ACTIONS, GROUP, RESOURCES, ROLE, TENANT, USER
-from rivven.rights.operations import VALID_OPERATIONS
+from rivven.rights.operations import NAMEABLE_OPERATIONS
 from rivven.types import Operation, ResourceType
 
 PRINCIPALS_MAX = 4_096
@@ -85,15 +85,16 @@ _File = dict[tuple[str, str], Compiled]
 
 def _compile_file(policies: Mapping[str, Json]) -> _File:
     """Compile policies per action and resource type, because Cedar evaluates every policy it is given."""
-    named = {name: actions_of(policy["action"]) for name, policy in policies.items()}
     targets = {name: constraint_of(policy["resource"]) for name, policy in policies.items()}
     compiled: dict[tuple[str, ...], Compiled] = {}
     file: _File = {}
-    for resource_type, operations in VALID_OPERATIONS.items():
+    for resource_type, operations in NAMEABLE_OPERATIONS.items():
         kind = RESOURCES[resource_type]
         for action in (ACTIONS[operation] for operation in operations):
             names = tuple(
-                name for name in policies if _names(named[name], action) and targets[name].reaches_type(kind)
+                name
+                for name, policy in policies.items()
+                if can_match(policy, action) and targets[name].reaches_type(kind)
             )
             if names:
                 if names not in compiled:
@@ -102,8 +103,14 @@ def _compile_file(policies: Mapping[str, Json]) -> _File:
     return file
 
 
-def _names(actions: tuple[Uid, ...] | None, action: str) -> bool:
-    """Whether a scope can match the action. An action group of a custom schema may match it."""
+def can_match(policy: Json, action: str) -> bool:
+    """Whether a policy's scope can match the action. An action group of a custom schema may match it.
+
+    A permit matches Erase only by its name, so that a permit for any action does not include it.
+    """
+    actions = actions_of(policy["action"])
+    if action == ACTIONS[Operation.ERASE] and policy["effect"] == "permit":
+        return (ACTION, action) in (actions or ())
     return actions is None or any(name == action or name not in _PLAIN for _type, name in actions)
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from rivven.rights.operations import VALID_OPERATIONS
+from rivven.rights.operations import NAMEABLE_OPERATIONS
 from rivven.types import KAFKA_OPERATIONS, Operation, ResourceType
 
 ENGINE = "cedar"
@@ -29,7 +29,7 @@ RESOURCES: Mapping[ResourceType, str] = {
 
 ACTIONS: Mapping[Operation, str] = {
     operation: "".join(word.capitalize() for word in operation.name.split("_"))
-    for operation in (*KAFKA_OPERATIONS, Operation.UNMASK)
+    for operation in (*KAFKA_OPERATIONS, Operation.UNMASK, Operation.ERASE)
 }
 """Action name of each operation."""
 
@@ -57,7 +57,7 @@ IMPLYING: Mapping[Operation, tuple[Operation, ...]] = {
 """By operation: the operations whose permit implies it, as in Kafka. A forbid implies nothing."""
 
 _TYPES = """\
-// The types Rivven's policies are validated against. Actions are Kafka's operations, and Unmask.
+// The types Rivven's policies are validated against. Actions are Kafka's operations, Unmask and Erase.
 entity Tenant;
 entity Role;
 entity Group in [Role];
@@ -79,7 +79,7 @@ def schema_text() -> str:
     context = ",\n".join(f"  {name}: {kind}" for name, kind in CONTEXT.items())
     lines = [_TYPES, f"type Request = {{\n{context},\n}};\n"]
     for operation, action in ACTIONS.items():
-        types = [RESOURCES[kind] for kind in RESOURCES if operation in VALID_OPERATIONS[kind]]
+        types = [RESOURCES[kind] for kind in RESOURCES if operation in NAMEABLE_OPERATIONS[kind]]
         if types:
             lines.append(
                 f'action "{action}" appliesTo {{\n'
@@ -90,4 +90,4 @@ def schema_text() -> str:
 
 def is_valid(operation: Operation, resource_type: ResourceType) -> bool:
     """Whether policies can refer to the operation on the type at all."""
-    return operation in VALID_OPERATIONS.get(resource_type, ())
+    return operation in NAMEABLE_OPERATIONS.get(resource_type, ())

@@ -165,4 +165,4 @@ def test_no_acl_names_a_right_over_rules(acme):
     ]
     with Client(acme.connection()) as client:
         answer = client.call(ApiKey.CREATE_ACLS, 3, m.CreateAclsRequest(creations=creations))
-    assert [each.error_code for each in answer.results] == [ErrorCode.INVALID_REQUEST] * 4
+    assert [each.error_code for each in answer.results] == [ErrorCode.INVALID_REQUEST] * 5

@@ -18,7 +18,7 @@ from rivven.core.actions import (
     parse_resource,
     pattern_text,
 )
-from rivven.rights.operations import VALID_OPERATIONS
+from rivven.rights.operations import NAMEABLE_OPERATIONS, VALID_OPERATIONS
 from rivven.types import CLUSTER_NAME, Operation, PatternType, ResourceType
 
 TOPIC, LITERAL, PREFIXED = ResourceType.TOPIC, PatternType.LITERAL, PatternType.PREFIXED
@@ -27,7 +27,7 @@ TOPIC, LITERAL, PREFIXED = ResourceType.TOPIC, PatternType.LITERAL, PatternType.
 def test_every_action_gives_operations_that_are_checked_on_the_resource() -> None:
     for by_type in ACTIONS.values():
         for word, operations in by_type.items():
-            assert set(operations) <= VALID_OPERATIONS[RESOURCE_TYPES[word]] | {Operation.ALL}
+            assert set(operations) <= NAMEABLE_OPERATIONS[RESOURCE_TYPES[word]] | {Operation.ALL}
 
 
 def test_every_operation_can_be_granted_by_some_action() -> None:

@@ -85,9 +85,11 @@ def test_all_does_not_include_the_rights_over_rules_and_kafka_has_no_word_for_th
         "RBAC_POLICY_MANAGE",
         "RBAC_ASSIGNMENT_MANAGE",
         "UNMASK",
+        "ERASE",
     }
     for each in added:
-        assert not (ALLOWED_BITS[Operation.ALL] | DENIED_BITS[Operation.ALL]) >> each & 1
+        assert not ALLOWED_BITS[Operation.ALL] >> each & 1
+        assert DENIED_BITS[Operation.ALL] >> each & 1 == (each is Operation.ERASE)
         assert operation_of(each.name) is None
 
 

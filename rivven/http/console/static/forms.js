@@ -16,7 +16,7 @@ export function choice(label, name, options, chosen) {
   return h("label", {}, h("span", {}, label), h("select", { name }, options.map((each) => option([each].flat()))));
 }
 
-export const actionChoice = (chosen) => choice("Action", "action", [...new Set([...ACTIONS, chosen ?? ACTIONS[0]])], chosen);
+export const actionChoice = (chosen, ...more) => choice("Action", "action", [...new Set([...ACTIONS, ...more, chosen ?? ACTIONS[0]])], chosen);
 export const checkbox = (label, name, checked) => h("label.check", {}, h("input", { type: "checkbox", name, checked: !!checked }), label);
 export const submit = (text, style = "primary") => h(`button.${style}`, { type: "submit" }, text);
 export const valuesOf = (form) => Object.fromEntries(new FormData(form));

@@ -85,7 +85,7 @@ export default function denials(page) {
   const given = [...Object.keys(more), "groups"].map((name) => query[name]).filter(Boolean);
   const question = form("toolbar", explain,
     seesOthers && field("Who", "principal", { value: query.principal, placeholder: me.principal }),
-    actionChoice(query.action),
+    actionChoice(query.action, "erase"),
     field("Resource", "resource", { type: "search", required: true, value: query.resource, placeholder: "topic:orders" }),
     submit("Explain"),
     h("details", {}, h("summary", {}, given.length ? "Circumstances of the request (set)" : "Circumstances of the request"),

@@ -1,0 +1,116 @@
+"""Nobody may erase but by a grant that names that action."""
+
+from dataclasses import replace
+
+import pytest
+
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.nodes import Node
+from rivven.cluster.metadata.roles import ERASE_RIGHT_LEVEL, DynamicRole, PutRole, Roles
+from rivven.core.actions import BUILT_IN_ROLES, Permit, grants_of
+from rivven.errors import RivvenError
+from rivven.rights.acl import AclAuthorizer
+from rivven.rights.authorizer import Action, Decision
+from rivven.rights.explain import parse_question
+from rivven.rights.narrowing import rights_of, scope_of
+from rivven.types import Operation, Permission
+from tests.unit.rights.world import PRODUCE, TOPIC, World, rule, world_of_policies
+
+ERASE = Action(Operation.ERASE, TOPIC, "orders")
+
+
+class AllowsAll:
+    def authorize(self, subject, actions):
+        return [Decision.allow("all") for _ in actions]
+
+    def authorize_any(self, subject, operation, resource_type):
+        return Decision.allow("all")
+
+
+def may_erase(world, member="user:ann", scope=None):
+    """Every way to ask gives the same answer."""
+    subject, chain = replace(world.explainer.subject(member), scope=scope), world.chain
+    [answer] = {
+        chain.decide(subject, ERASE).allowed,
+        chain.authorize(subject, [PRODUCE, ERASE])[1].allowed,
+        world.explainer.explain(subject, ERASE).explanation.decision.allowed,
+    }
+    return answer
+
+
+def granted(world, *members):
+    world.store.put("erasers", Permit("topic:orders", ("erase",)))
+    world.store.bind("erasers", *members)
+    return world
+
+
+@pytest.mark.parametrize("member", ["user:ann", "user:root"])
+def test_no_wide_grant_includes_it(member):
+    open_to_all = AclAuthorizer(lambda: (0, ()), allow_everyone_if_no_acl_found=True)
+    for acls in (), [rule("User:*", "*", Operation.ALL)]:
+        world = World(*acls, open=open_to_all, extension=AllowsAll())
+        world.store.put("wide", *(Permit(each, ("*", "admin", "all")) for each in ("*", "topic:orders")))
+        for role in "wide", *BUILT_IN_ROLES:
+            world.store.bind(role, "User:ann", "User:root")
+        assert not may_erase(world, member)
+        assert not world.explainer.on_some(world.explainer.subject(member), ERASE).allowed
+        assert may_erase(granted(world, "User:ann", "User:root"), member)
+
+
+@pytest.mark.parametrize("member", ["user:ann", "user:root"])
+def test_a_denial_wins_and_a_scope_must_name_it(member):
+    world = granted(World(), "User:ann", "User:root")
+    assert not may_erase(world, member, ("*:*", "role:admin"))
+    assert may_erase(world, member, ("topic:ord*:erase",))
+    assert may_erase(world, member, ("role:erasers",))
+    assert not may_erase(world, "user:bob", ("topic:orders:erase",))
+    world.rules.append(rule("User:*", operation=Operation.ALL, permission=Permission.DENY))
+    assert not may_erase(world, member)
+    assert world.about(member, ERASE).denials
+
+
+@pytest.mark.parametrize(
+    ("policy", "by_role", "allowed"),
+    [
+        ("permit(principal, action, resource);", False, False),
+        ('permit(principal, action, resource) when { action != Action::"Read" };', False, False),
+        ('permit(principal, action == Action::"Erase", resource);', False, True),
+        ('permit(principal, action in [Action::"Read", Action::"Erase"], resource);', False, True),
+        ('forbid(principal, action, resource == Topic::"orders");', True, False),
+        ('forbid(principal, action == Action::"Erase", resource);', True, False),
+        ('forbid(principal, action == Action::"Delete", resource);', True, True),
+    ],
+)
+def test_a_permit_must_name_it_and_a_forbid_need_not(tmp_path, policy, by_role, allowed):
+    world = world_of_policies(tmp_path, f'@id("p") {policy}')
+    if by_role:
+        granted(world, "User:ann", "User:root")
+    assert may_erase(world) is may_erase(world, "user:root") is allowed
+
+
+def test_only_a_question_about_it_is_advised_and_by_a_role_with_a_warning():
+    world = World()
+    world.store.put("more", Permit("topic:orders", ("produce", "erase")))
+    assert parse_question("erase", "topic:orders") == [ERASE]
+    assert ERASE not in parse_question("admin", "topic:orders")
+    account = world.about("user:root", ERASE)
+    [remedy] = account.remedies
+    assert "--permission topic:orders:erase --grant user:root" in remedy.command
+    assert "evidence" in account.warning
+    assert [each.kind for each in world.about("user:ann").remedies] == ["acl"]
+
+
+@pytest.mark.parametrize("actions", [("*",), ("erase",), ("*", "erase"), ("consume", "erase")])
+def test_an_exchanged_scope_has_it_only_by_name(actions):
+    rights = rights_of(grants_of(Permit("topic:orders", actions)), implied=True)
+    assert scope_of(rights) == (f"topic:orders:{','.join(actions)}",)
+
+
+def test_a_role_with_it_waits_until_every_node_knows_it():
+    image = MetadataImage()
+    command = PutRole(DynamicRole("erasers", (Permit("*", ("erase",)),)), False)
+    image.nodes.by_id[1], image.nodes.level = Node(1, 1, "", ""), ERASE_RIGHT_LEVEL - 1
+    with pytest.raises(RivvenError, match=f"cluster level {ERASE_RIGHT_LEVEL}"):
+        image.of(Roles).decide(command, image, 0)
+    image.nodes.level = ERASE_RIGHT_LEVEL
+    assert image.of(Roles).decide(command, image, 0)[0]
