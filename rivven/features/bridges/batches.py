@@ -166,9 +166,12 @@ def first_unreadable(batches: Sequence[BytesLike]) -> tuple[int, str] | None:
     return None
 
 
-def key_events(buffers: Sequence[BytesLike], first: int) -> list[KeyEvent]:
-    """Returns the `KeyEvent` of each keyed record and marker from offset `first` on. Runs in a worker."""
-    return [event for event in _key_events(buffers) if event[0] >= first]
+def key_events(buffers: Sequence[BytesLike], first: int, by_content: bool) -> list[KeyEvent]:
+    """Returns the `KeyEvent` of each keyed record and marker from offset `first` on. Runs in a worker.
+
+    With `by_content` every record has one, whose digest also covers its timestamp and value.
+    """
+    return [event for event in _key_events(buffers, by_content) if event[0] >= first]
 
 
 def keys_among(buffers: Sequence[BytesLike], keys: Sequence[bytes]) -> list[bytes]:
@@ -177,7 +180,7 @@ def keys_among(buffers: Sequence[BytesLike], keys: Sequence[bytes]) -> list[byte
     return list({key for _, _, key, _ in _key_events(buffers) if key is not None and key in wanted})
 
 
-def _key_events(buffers: Sequence[BytesLike]) -> Iterator[KeyEvent]:
+def _key_events(buffers: Sequence[BytesLike], by_content: bool = False) -> Iterator[KeyEvent]:
     for buffer in buffers:
         for at, header in iterate_batches(buffer):
             producer_id = header.producer_id if header.is_transactional else -1
@@ -186,13 +189,15 @@ def _key_events(buffers: Sequence[BytesLike]) -> Iterator[KeyEvent]:
                     yield header.base_offset, producer_id, None, read_marker(buffer, at, header).commit
                 elif header.record_count:
                     for record in read_records(buffer, at, header):
-                        if record.key is not None:
-                            digest = blake2b(record.key, digest_size=16).digest()
-                            yield record.offset, producer_id, digest, record.value is not None
+                        if by_content or record.key is not None:
+                            digest = blake2b(record.key or b"", digest_size=16)
+                            if by_content:
+                                digest.update(b"%d " % record.timestamp + (record.value or b""))
+                            yield record.offset, producer_id, digest.digest(), record.value is not None
 
 
 def is_whole(header: BatchHeader) -> bool:
-    """Whether the batch still has all its records, so that compaction has removed none."""
+    """Whether the batch still has all its records, so that compaction and erasure have removed none."""
     return header.record_count == header.last_offset_delta + 1
 
 

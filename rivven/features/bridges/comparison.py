@@ -2,10 +2,14 @@
 
 Usually the last batch has the same checksum on both sides. If compaction has changed or removed that batch,
 the newest records are compared by their keys: compaction removes a record only for a later one of its key.
+
+In a topic that is not compacted, an erasure on either side may have removed any record. There the records
+that both sides still have must be equal.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rivven.cluster.metadata.mirrors.bridges import TRUNCATED
@@ -13,7 +17,7 @@ from rivven.core.turns import pausing
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import CannotMirror, KeyEvent
 from rivven.log.workers import WorkerPool
-from rivven.records.batch import BatchHeader, parse_header
+from rivven.records.batch import BatchHeader, BytesLike, parse_header
 
 if TYPE_CHECKING:
     from rivven.cluster.partition import Partition
@@ -45,6 +49,7 @@ class KeyComparison:
     def __init__(self, partition: Partition, workers: WorkerPool, floor: int, end: int) -> None:
         self._partition, self._workers, self._floor, self._end = partition, workers, floor, end
         self.offset = self._from = self._first = max(floor, end - COMPARED_OFFSETS)
+        self._by_content = not partition.log.config.compacted
         self._theirs: list[KeyEvent] = []
         self._newest: BatchHeader | None = None
         """The source's last batch below `end` that has records."""
@@ -86,9 +91,13 @@ class KeyComparison:
         if found and found[-1][1].last_offset >= self._end:
             raise other_records(self._end - 1)
         if compared := [batch for batch, header in found if header.last_offset >= self._first]:
-            self._theirs += await self._workers.run("key_events", compared, self._first)
+            self._theirs += await self._events(compared)
         if newest := next((each for each in reversed(found) if each[1].record_count), None):
             self._newest = batches.adopt(*newest, 0)
+
+    async def _events(self, buffers: Sequence[BytesLike]) -> list[KeyEvent]:
+        found: list[KeyEvent] = await self._workers.run("key_events", buffers, self._first, self._by_content)
+        return found
 
     async def _compare_newest(self) -> None:
         theirs = self._newest
@@ -102,11 +111,13 @@ class KeyComparison:
         own: list[KeyEvent] = []
         offset, reader = self._first, self._partition.log.reader
         while (read := await reader.read_cold(offset, _READ_BYTES, self._end, at_least_one=True)).size:
-            own += await self._workers.run("key_events", [b"".join(read.buffers)], self._first)
+            own += await self._events([b"".join(read.buffers)])
             offset = read.next_offset
         own_keys, their_keys = ({at: key for at, _, key, _ in side} for side in (own, self._theirs))
         if differing := [at for at, key in their_keys.items() if own_keys.get(at, key) != key]:
             raise other_records(min(differing))
+        if self._by_content:
+            return
         # The mirror may have copied from a source replica that had compacted more than the current leader.
         self.unmatched = _live_keys(self._theirs, set(own_keys.values()))
         self.unmatched |= _live_keys(own, set(their_keys.values()))

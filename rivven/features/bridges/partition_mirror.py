@@ -107,6 +107,11 @@ class _RuleWait(NamedTuple):
     until: float
 
 
+def _lasting_crc(header: BatchHeader) -> int:
+    """A batch's CRC, or -1 if it has lost records, which another replica of the source may still have."""
+    return header.crc if batches.is_whole(header) else -1
+
+
 class PartitionCopy:
     """Mirrors one partition, on the event loop. Storing raises CannotMirror, or RivvenError for a retry."""
 
@@ -342,14 +347,14 @@ class PartitionCopy:
         if not self._still_at(asked):
             return False
         crc = own.crc if own else self._saved_crc
-        if header.base_offset < end:  # Otherwise the source has compacted the last batch away.
+        if header.base_offset < end:  # Otherwise the source has compacted or erased the last batch.
             theirs = batches.adopt(batch, header, 0)
             same = header.last_offset == asked.offset and self._last_epoch in (-1, header.leader_epoch)
             if not same or not (batches.are_same(own, theirs) if own else self._may_have(crc, theirs)):
                 raise other_records(asked.offset)
             self._last_epoch = header.leader_epoch
             if theirs.crc == crc and theirs.record_count:
-                self.compared, self._last_crc = True, crc
+                self.compared, self._last_crc = True, _lasting_crc(theirs)
         if own is None:
             self.compared = True
         elif not self.compared:
@@ -407,7 +412,7 @@ class PartitionCopy:
             await self._append(asked, records[:size])
             traffic.produced_bytes += size
             traffic.produced_records += sum(header.record_count for header in taken if not header.is_control)
-            self._last_epoch, self._last_crc = epochs[len(taken) - 1], taken[-1].crc
+            self._last_epoch, self._last_crc = epochs[len(taken) - 1], _lasting_crc(taken[-1])
         return self.partition.log_end_offset > end
 
     def _note_wait(self, verdict: RuleVerdict, rules: Rules, version: int) -> None:

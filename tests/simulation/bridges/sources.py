@@ -151,6 +151,16 @@ class ModelPartition:
                     (unmarked.add if batch.commit is None else unmarked.discard)(batch.producer)
         self.batches = left
 
+    def erase(self, offsets):
+        """An emptied batch stays only as the last of its producer, or of the log."""
+        last_of = {batch.producer: batch.last for batch in self.batches if batch.producer >= 0}
+        needed, left = {*last_of.values(), self.batches[-1].last}, []
+        for batch in self.batches:
+            records = tuple(each for each in batch.records if each.offset not in offsets)
+            if records or not batch.records or batch.last in needed:
+                left.append(replace(batch, records=records, emptied=batch.commit is None and not records))
+        self.batches = left
+
     def epoch_end(self, epoch):
         return min((start for later, start in self.epochs.items() if later > epoch), default=self.end)
 

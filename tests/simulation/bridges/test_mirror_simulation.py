@@ -331,6 +331,47 @@ async def less_compacted(history):
     await history.expect_the_source()
 
 
+async def erased(history):
+    """The source erases what the mirror ends with, and what it has yet to copy. It never stops for that."""
+    world, random, source = history.world, history.random, history.source
+    await history.begin()
+    never_copied = set()
+    for unseen in (0, 0, 8):
+        await history.live(10, "t", tidy=False)
+        history.end_transactions()
+        source.produce(producer=-1)
+        await history.settle()
+        world.source_is_down, copied = True, source.end
+        await asyncio.sleep(1)
+        for _ in range(unseen):
+            source.produce()
+        history.end_transactions()
+        offsets = {at for at in range(copied - 12, source.end) if at == copied - 1 or random.random() < 0.7}
+        source.erase(offsets)
+        never_copied |= {at for at in offsets if at >= copied}
+        await history.settle()
+        assert not world.stop_of("t")
+    await history.expect(
+        {at: each for at, each in committed(source.history).items() if at not in never_copied}
+    )
+
+
+async def write_keyless(history):
+    add_keyless(history.source, b"old")
+
+
+def add_keyless(source, value):
+    for _ in range(2):
+        source.add(2, records=tuple(Record(source.end + at, 1, None, value) for at in range(2)))
+
+
+def regrow_and_erase(source):
+    """Only the values tell the new records from the old ones, because each batch has lost a record."""
+    source.truncate(2)
+    add_keyless(source, b"new")
+    source.erase({source.end - 1, source.end - 3})
+
+
 async def idle(history):
     """A long time without records, and then a short one without the mirror, in which the source compacts."""
     world, source = history.world, history.source
@@ -522,6 +563,11 @@ SCENARIOS = {
     "other values": (regrown(b"first", b"second"), True),
     "emptied": (
         lambda history: harmed(history, restore_and_regrow, "truncated", before_harm=delete_all),
+        False,
+    ),
+    "erasure": (erased, False),
+    "truncation and erasure": (
+        lambda history: harmed(history, regrow_and_erase, "truncated", before_harm=write_keyless),
         False,
     ),
     "less compacted": (less_compacted, True),
