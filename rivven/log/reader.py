@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import NamedTuple, TypeVar, cast
 
 from rivven.errors import OffsetOutOfRange, StorageFailed
@@ -486,7 +487,8 @@ def _first_in(
     for position, header in _headers_from(context, segment, index, start):
         if header.base_offset >= upper_bound:
             return None
-        if header.last_offset >= start and (segment.wrong_timestamps or header.max_timestamp >= timestamp):
+        recent = segment.wrong_timestamps or header.max_timestamp >= timestamp
+        if header.last_offset >= start and header.record_count and recent:
             return CandidateBatch(
                 _batch_at(context, segment, position, header.size_bytes), header.last_offset + 1
             )
@@ -507,20 +509,29 @@ def _latest_batch(
     start: int, upper_bound: int, context: LogContext, segments: list[Segment], interval: int
 ) -> CandidateBatch | None:
     """On a thread: the first batch with the largest timestamp among those below `upper_bound`."""
-    best: tuple[int, Segment, int] | None = None
+    latest: dict[Segment, tuple[int, int]] = {}
     for segment in segments:
-        if segment.base_offset >= upper_bound or segment.written_position == 0:
-            continue
-        index = _ensure_index(context, segment, interval)
-        search = partial(_latest_in, context, segment, start, upper_bound)
-        timestamp, offset = _with_index(segment, index, search)
-        if timestamp >= 0 and (best is None or timestamp > best[0]):
-            best = timestamp, segment, offset
-    if best is None:
-        return None
-    timestamp, segment, offset = best
-    index = _ensure_index(context, segment, interval)
-    return _with_index(segment, index, partial(_first_in, context, segment, timestamp, offset, upper_bound))
+        if segment.base_offset < upper_bound and segment.written_position:
+            search = partial(_latest_in, context, segment, start, upper_bound)
+            latest[segment] = _with_index(segment, _ensure_index(context, segment, interval), search)
+    scanned: set[Segment] = set()
+    while latest:
+        segment, (timestamp, offset) = max(latest.items(), key=lambda item: item[1][0])
+        if timestamp < 0:
+            break
+        first = partial(_first_in, context, segment, timestamp, offset, upper_bound)
+        found = _with_index(segment, _ensure_index(context, segment, interval), first)
+        if found or segment in scanned:
+            return found
+        # The timestamp is that of a batch which has lost all its records, and the index cannot tell the next.
+        scanned.add(segment)
+        times = (
+            (header.max_timestamp, header.last_offset)
+            for _, header in headers_from(context.cache, segment)
+            if header.record_count and start <= header.last_offset < upper_bound
+        )
+        latest[segment] = max(times, key=itemgetter(0), default=(-1, -1))
+    return None
 
 
 def _latest_in(

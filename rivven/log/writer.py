@@ -461,6 +461,21 @@ class LogWriter:
                 return
             await store.change_notes(loaded, loaded.notes.with_reach(base, base))
 
+    async def end_before(self, offset: int) -> int:
+        """Where the log would end after a truncation to a batch at `offset`: lower if a gap precedes it.
+
+        Raises KAFKA_STORAGE_ERROR.
+        """
+        context, loaded = self._context, self._store.usable()
+        segment = loaded.segments[loaded.number_of(offset)]
+        if not (segment.written_position and loaded.notes.may_skip(segment.base_offset, offset - 1, offset)):
+            return offset
+        search = partial(find_cut, context.cache, segment, offset)
+        try:
+            return (await on_worker(context.threads, context.readers, search)).end_offset
+        except (BatchDamaged, OSError) as error:
+            raise StorageFailed(f"{segment.data.path}: {error}") from error
+
     async def truncate_to(self, offset: int) -> int:
         """Durably remove every batch that has a record at or above `offset`, and return the new log end
         offset.

@@ -102,7 +102,9 @@ def divide(
             raise CorruptBatch(f"the batch at offset {header.base_offset} is damaged")
         if transactions is not None and header.is_transactional:
             transactions[header.producer_id] = ENDED if header.is_control else header.producer_epoch
-        at, offset, latest = end, header.last_offset + 1, max(latest, header.max_timestamp)
+        at, offset = end, header.last_offset + 1
+        if header.record_count:  # An emptied batch keeps a timestamp that no record has.
+            latest = max(latest, header.max_timestamp)
         if at - start >= BLOCK_BYTES:
             blocks.append(Block(offset, at, latest, _crc(view[start:at])))
             start, latest = at, -1

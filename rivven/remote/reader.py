@@ -153,7 +153,7 @@ class RemoteReader:
             if blocks and blocks[0].max_timestamp > largest:
                 async for header, _ in self._batches(max(start, first.base_offset), blocks[0].end_offset):
                     found = first if footer.wrong_timestamps else header
-                    largest = max(largest, found.max_timestamp)
+                    largest = max(largest, found.max_timestamp if header.record_count else -1)
         return largest if largest >= at_least else None
 
     async def _batches(self, offset: int, end: int) -> AsyncIterator[tuple[BatchHeader, memoryview]]:

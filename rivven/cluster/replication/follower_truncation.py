@@ -30,6 +30,8 @@ async def truncate(replicas: Replicas, replica: Replica, diverged: Diverged, met
             return
         _log.error("%s: %d records are lost by an unclean election: %s", replica, committed - offset, lost)
         metrics.unclean_lost_records.value += committed - offset
+        if offset >= log.log_start_offset and not log.config.compacted:
+            offset = await log.writer.end_before(offset)
         if offset < log.log_start_offset or log.config.compacted:
             # Compaction may have removed older values in favour of the records that are lost.
             await replicas.renew(replica, 0, LeaderEpochs())

@@ -10,7 +10,13 @@ from uuid import UUID
 import pytest
 
 from rivven.cluster.links import Call, Peer
-from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
+from rivven.cluster.metadata.commands import (
+    AlterTopicConfigs,
+    ConfigChange,
+    ConfigOperation,
+    CreateTopic,
+    DeleteTopic,
+)
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.replication import follower_reads, leader, messages
 from rivven.cluster.replication.replica import KEPT_BATCH_BYTES
@@ -443,6 +449,29 @@ async def test_a_follower_that_missed_several_unclean_elections_counts_its_loss(
     await world.whole()
     assert [await world.read(world.copy(node)) for node in world.ids] == [{0: A, 1: C}] * 3
     assert [world.up[node].metrics.unclean_lost_records.value for node in world.ids] == [2, 2, 0]
+
+
+@simulated
+async def test_an_unclean_election_truncates_into_a_gap_of_a_topic_that_is_not_compacted(world):
+    topic_id = await world.topic((1, 2), cleanup_policy="compact", min_insync_replicas=1)
+    await world.produce(A)
+    await world.produce(B)
+    await world.stop(2)
+    await world.produce(B)
+    log = world.copy(1).log
+    await world.compact(log)
+    assert await world.read(world.copy(1)) == {0: A, 2: B}
+    policy = ConfigChange(name="cleanup.policy", operation=ConfigOperation.SET, value="delete")
+    world.decide(AlterTopicConfigs("t", (policy,)))
+    await world.stop(1)
+    await world.start(2)
+    assert world.decide(ElectLeaders(((topic_id, 0),), unclean=True)) == [None]
+    await world.produce(C)
+    await world.start(1)
+    await world.whole()
+    assert await world.read(world.copy(1)) == {0: A, 1: B, 2: C}
+    assert "below the high watermark" not in world.caplog.text
+    assert not world.up[1].metrics.replica_renewals.value
 
 
 @simulated

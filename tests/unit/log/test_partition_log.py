@@ -10,9 +10,10 @@ from crc32c import crc32c
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, StorageFailed
 from rivven.log.committer import SyncPlan
+from rivven.log.reader import SKIPPED_BATCHES_MAX
 from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.threads import times_blocked
-from rivven.records.batch import crc_matches, parse_header
+from rivven.records.batch import crc_matches, parse_header, patch_offset_and_epoch, seal_batch
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
 
@@ -294,6 +295,23 @@ def test_lookup_by_time_with_times_out_of_order() -> None:
         assert b.run(b.log.reader.offset_for_timestamp(NOW + 55, 6)) == (2, NOW + 70, 0)
         assert b.run(b.log.reader.offset_for_timestamp(NOW + 5, 6)) == (0, NOW + 50, 0)
         assert b.run(b.log.reader.max_timestamp(6)) == (2, NOW + 70, 0)
+
+
+@pytest.mark.parametrize("segment_bytes", [300, 1 << 20])
+def test_lookup_by_time_passes_over_batches_that_have_lost_their_records(segment_bytes: int) -> None:
+    with broker(config=TopicConfig(segment_bytes=segment_bytes)) as b:
+        empty = SKIPPED_BATCHES_MAX + 1
+        for offset, timestamp in enumerate((10, *[90] * empty, 20, 99)):
+            batch = bytearray(batch_of(b"x", timestamp=NOW + timestamp))
+            if timestamp >= 90:
+                batch = seal_batch(parse_header(batch)._replace(record_count=0), b"")
+            patch_offset_and_epoch(batch, offset, 0)
+            b.run(b.log.writer.append_replica(memoryview(batch), offset, NOW))
+        b.run(b.log.writer.flush())
+        end, found = b.log.log_end_offset, (empty + 1, NOW + 20, 0)
+        assert b.run(b.log.reader.offset_for_timestamp(NOW + 11, end)) == found
+        assert b.run(b.log.reader.max_timestamp(end)) == found
+        assert b.run(b.log.reader.max_timestamp(empty + 1)) == (0, NOW + 10, 0)
 
 
 def test_lookup_by_time_ignores_what_lies_before_the_log_start() -> None:

@@ -116,6 +116,20 @@ async def _append_new(log: PartitionLog, batches: Iterable[bytearray], epoch: in
     await log.writer.flush()
 
 
+def _empty_batch(offset: int, now_ms: int) -> bytearray:
+    model = parse_header(build_batch([Record(offset, now_ms, None, None)]))
+    return seal_batch(model._replace(record_count=0), b"")
+
+
+async def end_after_gap(archive: Archive) -> list[bytearray]:
+    """An empty batch if an erasure has removed the archive's last one, or readers would not reach its end."""
+    async for piece in archive.pieces(archive.end - 1):
+        blocks = (await archive.footer(piece)).blocks
+        if not blocks or blocks[-1].end_offset < archive.end:
+            return [_empty_batch(archive.end, archive.store.clock.now_ms())]
+    return []
+
+
 async def begin_after(
     directory: LogDirectory,
     log: PartitionLog,
@@ -208,9 +222,8 @@ class Download:
 
     async def _finish(self, epoch: int, markers: list[bytearray]) -> None:
         log, now_ms = self._log, self._now_ms()
-        if log.log_end_offset < self._archive.end:  # Compaction has removed the last batches.
-            model = parse_header(build_batch([Record(self._archive.end - 1, now_ms, None, None)]))
-            await self._append(seal_batch(model._replace(record_count=0), b""))
+        if log.log_end_offset < self._archive.end:  # Compaction or erasure has removed the last batches.
+            await self._append(_empty_batch(self._archive.end - 1, now_ms))
         capped = self._offsets.capped.values() if self._offsets else ()
         offsets = [build_batch([record._replace(offset=0, timestamp=now_ms)]) for record in capped]
         await _append_new(log, [*markers, *offsets], epoch, now_ms)

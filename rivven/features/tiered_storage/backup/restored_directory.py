@@ -207,6 +207,8 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> None:
             start = restoration.start_of(topic.topic_id, index)
             await logs.Download(directory, log, archive, start, offsets).run(epoch, markers)
         else:
+            if not markers and topic.topic_id not in restoration.image.mirrors:  # A mirror adds no offset.
+                markers = await logs.end_after_gap(archive)
             await logs.begin_after(directory, log, archive, restoration.era(topic), epoch, markers)
 
     await for_each(
