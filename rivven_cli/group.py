@@ -342,6 +342,9 @@ def redrive(
                 if each.reason:
                     progress.end()
                     warn(f"offset {each.offset} of {source}-{each.partition} is not sent: {each.reason}")
+                if each.doubt:
+                    progress.end()
+                    warn(f"offset {each.offset} of {source}-{each.partition} is forced: {each.doubt}")
                 progress.update(number, letters.waiting)
                 if stops:
                     raise click.Abort

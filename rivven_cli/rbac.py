@@ -35,7 +35,7 @@ def rbac() -> None:
 
     Objects are tenant:T, namespace:T/N, namespace:T/*, and stream:, cache:, group: or transactional-id: with
     T/N/NAME. Actions are tenant.manage, ns.manage, stream.publish, stream.subscribe, stream.manage,
-    cache.read, cache.write, cache.manage, rbac.view, rbac.policy.manage and rbac.assignment.manage.
+    cache.read, cache.write, cache.manage, erase, rbac.view, rbac.policy.manage and rbac.assignment.manage.
     """
 
 

@@ -41,6 +41,8 @@ class LetterOutcome:
     offset: int
     result: Result
     reason: str = ""
+    doubt: str = ""
+    """Why only `force` has sent the letter."""
 
 
 class ReadRecord(NamedTuple):
@@ -150,7 +152,7 @@ class LetterRun:
 
     async def _handle(
         self, at: _Place, letter: ReadRecord, originals: dict[_Place, ReadRecord], dry_run: bool
-    ) -> tuple[Result, str]:
+    ) -> tuple[Result, str] | tuple[Result, str, str]:
         if (place := self._place(letter)) == "invalid":
             return "invalid", "it lacks the headers of a dead letter"
         if place == "gone":
@@ -162,7 +164,7 @@ class LetterRun:
         try:
             record, doubt = self._choose(letter, place, originals.get(place))
             if record is None:
-                return "gone", f"{self._topic}-{place[0]} has no record at offset {place[1]}"
+                return "gone", doubt or f"{self._topic}-{place[0]} has no record at offset {place[1]}"
             if doubt and not self._force:
                 raise Stuck(doubt)
             if record.headers is None:
@@ -179,7 +181,7 @@ class LetterRun:
         if len(self._sent) == REMEMBERED_MAX:
             self._sent.clear()
         self._sent.add(place)
-        return "sent", ""
+        return "sent", "", doubt
 
     def _stop(self, at: _Place, reason: str) -> Stuck:
         return Stuck(f"stopped at offset {at[1]} of {self._source}-{at[0]}: {reason}", FailureKind.INVALID)
@@ -222,12 +224,14 @@ class LetterRun:
             raise ClientFailed(f"{self._topic}-{partition} has an open transaction", FailureKind.BUSY)
         if not copied:
             return None, ""
+        if offset in held and self._facts.get("erased"):
+            return None, "an erasure may have removed its record, so its copy is never sent"
         if offset >= held.start:
-            return letter, "its record was aborted, replaced by compaction, or never in this topic"
+            return letter, "its record was aborted, erased, replaced by compaction, or never in this topic"
         if self._facts.get("compacted") and letter.key is not None:
             return letter, "its record is gone, and a tombstone may have erased it"
         if (since := self._facts.get("untrimmed_since_ms")) is None or letter.timestamp < since:
-            return letter, "its record is gone, and a trim or shredding may have erased it"
+            return letter, "its record is gone, and an erasure, a trim or shredding may have removed it"
         if dict(letter.headers or ()).get(ERROR_HEADER) in _DELAY_ERRORS:
             return letter, "its record is gone, and its copy would run without the delay"
         return letter, "its copy may have been masked on write" if self._masked_copies else ""

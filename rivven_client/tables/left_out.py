@@ -13,7 +13,7 @@ class LeftOut(Struct):
     """Records that a mask could not parse, and that the broker therefore kept back."""
     undecodable: int = 0
     vanished: int = 0
-    """Records that compaction or a new mask took away while the query ran."""
+    """Records that compaction, an erasure or a new mask took away while the query ran."""
     first: str = ""
     """The place of the first undecodable record, and the reason."""
 
@@ -27,7 +27,7 @@ class LeftOut(Struct):
     def __str__(self) -> str:
         counts = {
             "withheld by a mask": self.withheld,
-            "compacted or withheld during the query": self.vanished,
+            "compacted, erased or withheld during the query": self.vanished,
             f"could not be decoded (first at {self.first})": self.undecodable,
         }
         told = ", ".join(f"{count:,} {why}" for why, count in counts.items() if count)

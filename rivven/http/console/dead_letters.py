@@ -279,8 +279,8 @@ class LetterRoutes:
                 async with aclosing(run.run(todo, dry_run=dry_run)) as outcomes:
                     async for each in outcomes:
                         counts[each.result] += 1
-                        if each.reason:
-                            notes.append(f"offset {each.offset} of partition {each.partition}: {each.reason}")
+                        if note := each.reason or (each.doubt and f"forced, though {each.doubt}"):
+                            notes.append(f"offset {each.offset} of partition {each.partition}: {note}")
                         passed = body.skip or not each.reason  # Or else the run stops by itself.
                         if more := passed and (now() > deadline or len(notes) >= ROWS_MAX):
                             break
