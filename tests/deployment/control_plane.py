@@ -40,7 +40,7 @@ class ControlPlane:
     def __init__(self, directory, network):
         self.directory, self.network, self.image = directory, network, CHECKOUT
         self.token, self.authority = os.urandom(16).hex(), directory / "apiserver.crt"
-        self.zones, self.data, self.logs, self._seen = {}, {}, {}, set()
+        self.zones, self.data, self.logs, self.ids, self._seen = {}, {}, {}, {}, set()
         self.hosts = directory / "hosts"
         self.hosts.write_text("127.0.0.1 localhost rivven.default.svc.cluster.local kubernetes.default.svc\n")
         self.hosts.chmod(0o644)
