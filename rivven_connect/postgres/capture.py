@@ -75,13 +75,11 @@ class Capture:
         catalog: Database,
         outbox: Outbox,
         stop: Event,
-        promoted: Event,
         status: SourceStatus,
     ) -> None:
         self._name, self._settings, self._transforms = name, settings, transforms
         self._replication, self._catalog, self._outbox = replication, catalog, outbox
         self._status, self._stop, self._waiting = status, stop, Waiting(catalog, status, stop)
-        self._promoted = promoted
         self._slot, self._publication = settings.slot_of(name), settings.publication_of(name)
         self._split_s = min(SPLIT_S, settings.transaction_timeout_secs / 4)
         self._position = SourcePosition({})
@@ -379,8 +377,6 @@ class Capture:
         """Handles one message, then commits and confirms the LSN if due. Returns whether it confirmed."""
         if self._stop.is_set():
             raise StopRequested
-        if self._promoted.is_set():
-            raise StreamEnded("another host was promoted")
         message = self._stream.read(COMMIT_S / 4 if self._uncommitted else 0.25)
         urgent = message is not None and self._take(message)
         idle = monotonic() - self._confirmed_at > IDLE_S

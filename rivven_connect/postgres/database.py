@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache
-from threading import Lock
+from threading import Lock, Timer
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -23,6 +25,9 @@ from rivven_connect.postgres.values import SESSION, Column, Damaged
 START_OVER = "to start over with a new snapshot, drop the slot and delete the topic of the source's position"
 
 APPLICATION = "rivven-connect"
+
+ANSWER_S = 10
+"""How long a server may take for a login, and then for saying whether it is the primary."""
 
 _NO_FILE = f"{os.devnull}/none"
 """A path that cannot exist. It stops libpq from using passwords and certificates in the home directory."""
@@ -166,6 +171,10 @@ _log = get_logger("rivven.connect")
 
 _environment = Lock()
 """Serialises connecting, which hides the PG* variables: another thread's password may be in one of them."""
+
+_uncut: dict[Database, tuple[PostgresSettings, socket.socket]] = {}
+"""The open connections, each with a copy of its socket, because libpq may close its own at any time."""
+_cutting = Lock()
 
 _ESCAPE = re.compile(r"\\(.)")
 _ESCAPED = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v", "\\": "\\"}
@@ -351,7 +360,7 @@ def _login(settings: PostgresSettings) -> dict[str, Any]:
         "gssencmode": "disable",
         "client_encoding": "UTF8",
         "application_name": APPLICATION,
-        "connect_timeout": 10,
+        "connect_timeout": ANSWER_S,
         "keepalives_idle": 30,
         "keepalives_interval": 10,
         "keepalives_count": 3,
@@ -359,10 +368,29 @@ def _login(settings: PostgresSettings) -> dict[str, Any]:
     }
 
 
-class Database:
-    """One connection to PostgreSQL in autocommit mode: a statement commits unless it follows a BEGIN."""
+def cut_connections(settings: PostgresSettings) -> None:
+    """Cuts each connection that has these settings."""
+    with _cutting:
+        found = [database for database, (own, _) in _uncut.items() if own == settings]
+    _cut(*found)
 
-    def __init__(self, settings: PostgresSettings, *, replication: bool = False) -> None:
+
+def _cut(*databases: Database) -> None:
+    """Fails all that waits for an answer. TCP notices no server that is frozen while its kernel runs."""
+    with _cutting:
+        copies = [_uncut.pop(each)[1] for each in databases if each in _uncut]
+    for copy in copies:
+        with copy, suppress(OSError):
+            copy.shutdown(socket.SHUT_RDWR)
+
+
+class Database:
+    """One connection to PostgreSQL in autocommit mode: a statement commits unless it follows a BEGIN.
+
+    A `brief` one is cut ANSWER_S after its login.
+    """
+
+    def __init__(self, settings: PostgresSettings, *, replication: bool = False, brief: bool = False) -> None:
         with _environment:
             login = _login(settings)
             # Hide the PG* variables, from which libpq would take another address, a service or options.
@@ -379,6 +407,19 @@ class Database:
         self.codec: str = "utf-8" if self.encoding == "SQL_ASCII" else encodings[self.encoding]
         if not replication:  # A replication connection is always in autocommit mode.
             self.connection.autocommit = True
+        with _cutting:
+            _uncut[self] = settings, socket.socket(fileno=os.dup(self.connection.fileno()))
+        self._deadline = Timer(ANSWER_S, _cut, [self])
+        self._deadline.daemon = True
+        if brief:
+            self._deadline.start()
+        try:
+            self._set_session()
+        except BaseException:
+            self.close()
+            raise
+
+    def _set_session(self) -> None:
         self.ask(
             "select pg_catalog.set_config(s.name, wanted.value, false) "
             "from pg_catalog.unnest(%s::text[]) with ordinality names(name, place) "
@@ -389,7 +430,14 @@ class Database:
         )
 
     def close(self) -> None:
+        self._deadline.cancel()
         self.connection.close()
+        _cut(self)
+
+    def cancel(self) -> None:
+        """Cancels the running statement, unless the connection is cut: a frozen server never confirms."""
+        if self in _uncut:
+            self.connection.cancel()
 
     def ask(self, statement: str, *parameters: object) -> list[Any]:
         """Runs a statement and returns its rows, or an empty list if it has no result."""

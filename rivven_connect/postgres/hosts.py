@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import psycopg2
 
-from rivven_connect.postgres.database import Database
+from rivven_connect.postgres.database import Database, cut_connections
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 
 LOOKOUT_S = 10
@@ -48,8 +48,11 @@ def two_primaries(one: str, other: str) -> SourceStopped:
 
 
 @contextmanager
-def lookout(settings: PostgresSettings, primary: Primary) -> Iterator[Event]:
-    """Yields an event that is set once another host is promoted. An old primary that stays up never tells."""
+def lookout(settings: PostgresSettings, primary: Primary) -> Iterator[None]:
+    """Fails the block once another host is promoted, by cutting its connections to `primary`.
+
+    An old primary that stays up never tells, and a frozen one answers nothing.
+    """
     promoted, ended = Event(), Event()
 
     def watch() -> None:
@@ -58,11 +61,17 @@ def lookout(settings: PostgresSettings, primary: Primary) -> Iterator[Event]:
                 for other in _ask(settings, others)[0]:
                     if other.timeline >= primary.timeline and other.started != primary.started:
                         promoted.set()
+            if promoted.is_set() and not ended.is_set():
+                cut_connections(settings.at(primary.host))
 
     if others := [host for host in settings.hosts if host != primary.host]:
         Thread(target=watch, daemon=True).start()
     try:
-        yield promoted
+        yield
+    except psycopg2.Error:
+        if promoted.is_set():
+            raise psycopg2.OperationalError("another host was promoted") from None
+        raise
     finally:
         ended.set()
 
@@ -73,7 +82,7 @@ def _ask(settings: PostgresSettings, hosts: Iterable[str]) -> tuple[list[Primary
     faults = []
     for host in hosts:
         try:
-            with closing(Database(settings.at(host))) as database:
+            with closing(Database(settings.at(host), brief=True)) as database:
                 if database.is_standby():
                     faults.append(f"{host} is a standby")
                 else:

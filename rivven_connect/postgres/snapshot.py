@@ -44,7 +44,7 @@ class Waiting:
                         self._status.waits_for = blocker
                         _log.warning(f"the source waits for {blocker} to end, before it can {purpose}")
             except BaseException:
-                database.connection.cancel()
+                database.cancel()
                 raise
             finally:
                 self._status.waits_for = None

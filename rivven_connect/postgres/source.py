@@ -79,17 +79,14 @@ def _capture(
 ) -> None:
     primary = primary_of(source.config)
     settings, status.host = source.config.at(primary.host), primary.host
-    with (
-        closing(Database(settings, replication=True)) as replication,
-        lookout(source.config, primary) as promoted,
-    ):
+    with lookout(source.config, primary), closing(Database(settings, replication=True)) as replication:
         # The lock stops two runners from fencing each other repeatedly. Exactly-once needs only fencing.
         lock = int.from_bytes(sha256(f"{name} {settings.slot_of(name)}".encode()).digest()[:7])
         while not replication.ask("select pg_try_advisory_lock(%s)", lock)[0][0]:
             if status.state != "standby":
                 _log.info("the source stands by: another runner has it")
             status.enter("standby", waits_for="another runner, which has the source")
-            if stop.wait(1) or promoted.is_set():
+            if stop.wait(1):
                 return
         status.enter("starting")
         with (
@@ -104,7 +101,6 @@ def _capture(
                 catalog=catalog,
                 outbox=outbox,
                 stop=stop,
-                promoted=promoted,
                 status=status,
             )
             capture.prepare(primary)

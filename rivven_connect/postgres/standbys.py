@@ -64,7 +64,7 @@ def failover_faults(settings: PostgresSettings, primary: Database, slot: str) ->
         )
     for host in settings.hosts:
         try:
-            with closing(Database(settings.at(host))) as database:
+            with closing(Database(settings.at(host), brief=True)) as database:
                 if database.is_standby():
                     yield from (f"the standby {host} {each}" for each in _lacks(database, awaited, slot))
         except psycopg2.Error as error:

@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import psycopg2
@@ -126,13 +126,27 @@ class Postgres:
             self._process.wait(120)
             self._process = None
 
-    def kill(self):
-        """SIGKILL for the server and for each of its children, which have process groups of their own."""
+    def _stop_and_list_children(self):
+        """They have process groups of their own."""
         pid = self._process.pid
         self._process.send_signal(signal.SIGSTOP)
         until(lambda: _status(pid)[0] == "T")
         everybody = (int(path.name) for path in Path("/proc").glob("[0-9]*"))
-        children = [child for child in everybody if _status(child)[1] == str(pid)]
+        return [child for child in everybody if _status(child)[1] == str(pid)]
+
+    @contextmanager
+    def frozen(self):
+        """No process of the server runs, but the kernel keeps its connections. Afterwards it is killed."""
+        try:
+            for child in self._stop_and_list_children():
+                os.kill(child, signal.SIGSTOP)
+            yield
+        finally:
+            self.kill()
+
+    def kill(self):
+        """SIGKILL for the server and for each of its children."""
+        children = self._stop_and_list_children()
         for child in children:
             os.kill(child, signal.SIGKILL)
         until(lambda: all(_status(child)[0] in "ZX" for child in children))

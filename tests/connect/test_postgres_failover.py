@@ -10,7 +10,7 @@ import psycopg2
 import pytest
 
 from rivven_client.topics import delete_topic
-from rivven_connect.postgres import capture, hosts
+from rivven_connect.postgres import capture, database, hosts
 from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of, ordered, rebuilt
 from tests.features.transforms.runners import Runner
@@ -247,6 +247,31 @@ def test_an_old_primary_that_is_still_up_is_noticed_and_never_read_again(servers
         assert [key["id"] for key, _ in shop.agrees()] == [1, 2]
     standby.stop()
     assert f"{old.host} does not descend from that timeline" in shop.refusal(host=servers.hosts)
+
+
+def test_a_frozen_primary_is_left_for_the_promoted_standby(servers, monkeypatch):
+    monkeypatch.setattr(database, "ANSWER_S", 3)
+    shop, old, standby = servers.shop, servers.shop.postgres, servers.standby()
+    servers.wait_for(standby)
+    with shop.streaming(host=servers.hosts) as source:
+        servers.synced(standby)
+        shop.sql("insert into orders values (1)")
+        shop.read(1)
+        with old.frozen():
+            standby.execute("select pg_sleep(2)")  # The source asks for the catalog meanwhile, and waits.
+            servers.promote(standby)
+            shop.sql("insert into orders values (2)")
+            assert len(servers.agree(lambda: source.done() and source.exception())) == 2
+
+
+def test_a_host_that_takes_the_login_and_then_hangs_is_passed_over(servers, monkeypatch):
+    monkeypatch.setattr(database, "ANSWER_S", 3)
+    shop, old, standby = servers.shop, servers.shop.postgres, servers.standby()
+    servers.promote(standby)
+    (holder := old.connect(shop.name)).cursor().execute("begin; lock pg_settings")
+    with shop.running(host=servers.hosts), closing(holder):
+        until(lambda: shop.status.state == "streaming")
+        assert shop.status.host == standby.host
 
 
 @pytest.mark.parametrize("fork", ["the same", "another"])
