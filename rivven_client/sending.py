@@ -204,6 +204,7 @@ class Sender:
         self._client = client
         self._produce = client.produce
         self._handed_over = self._answered = self._all_answered = 0
+        self._may_write = True
 
     def check_open(self) -> None:
         """Raise Refused if nothing may be sent any more."""
@@ -360,8 +361,10 @@ class Sender:
     def _poll(self, wait_s: float) -> None:
         try:
             self._client.poll(wait_s)
-        except self._broken:  # an error after which librdkafka's producer does nothing more
+        except self._broken as error:  # an error after which librdkafka's producer does nothing more
             self.ended = True
+            # A broker gives no producer id to a user who may write nowhere.
+            self._may_write = self.transactional or error.args[0].name() != "CLUSTER_AUTHORIZATION_FAILED"
 
     def drop(self) -> None:
         """Purges and fails all records that have no delivery report yet."""
@@ -451,6 +454,8 @@ class Sender:
         name = error.name()
         if name == "_PURGE_QUEUE" and isinstance(self._refusal, NotAllowed):
             return self._refusal
+        if name == "_PURGE_QUEUE" and not self._may_write:
+            return NotAllowed(f"{topic}: not sent: the user may produce to no topic", FailureKind.DENIED)
         failure = from_kafka_error(error, topic)
         self.gap |= self.transactional and name in _BAD_RECORD
         if self.transactional and name in _LOST_TRANSACTION:
@@ -475,7 +480,8 @@ class Sender:
         options: Mapping[str, Any],
         answer: Answer,
     ) -> bool:
-        """Passes a record to librdkafka. Returns False if it must wait for room, a key or a schema id."""
+        """Passes a record to librdkafka. Returns False if it must wait for room, a key, a schema id or a
+        new client."""
         try:
             _check_record(topic, value, key, options)
             if type(options) is Delayed and not self._retentions.admit(topic, options):
@@ -496,6 +502,13 @@ class Sender:
         except BufferError:
             return False
         except (self._broken, ClientFailed, KeyProviderError, PayloadError, *_WRONG) as error:
+            if (
+                not self.transactional
+                and isinstance(error, self._broken)
+                and error.args[0].name() == "_FATAL"
+            ):
+                self.ended = True  # The fault was an earlier record's, and may be over.
+                return False
             answer(_refused(error, topic), _message(topic, value, key))
             return True
         self._handed_over += 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from rivven_client.credentials import profile_for
 from rivven_client.security import Rule
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -145,6 +147,29 @@ def test_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert profile_for({}, env | {"RIVVEN_TOKEN": "rvn_x"}).settings["sasl.password"] == "rvn_x"
     with pytest.raises(ProfileError, match="RIVVEN_TLS is off"):
         profile_for({}, env | {"RIVVEN_TLS": "off", "RIVVEN_CA": "ca.crt"})
+
+
+@pytest.mark.parametrize("action", [None, "consume"])
+def test_a_producer_that_may_write_nowhere_is_not_allowed_until_it_may(login, place, action) -> None:
+    name = f"only-{action}"
+    with sync.Admin(**login) as admin:
+        admin.create_topic(name)
+        admin.put_user(name, "pw")
+        if action:  # The topic is then known, and only the producer id is refused.
+            admin.create_role(name, {f"topic:{name}": [action]})
+            admin.grant(name, f"user:{name}")
+        with sync.Producer(auth=(name, "pw"), **place) as producer:
+            for _ in range(2):
+                with pytest.raises(NotAllowed, match=f"^{name}: "):
+                    producer.send(name, b"refused")
+            admin.grant("producer", f"user:{name}")
+
+            def is_taken() -> bool:
+                with suppress(NotAllowed):
+                    return producer.send(name, b"taken").offset == 0
+                return False
+
+            until(is_taken)
 
 
 def test_no_secret_is_shown(login, caplog: pytest.LogCaptureFixture) -> None:
