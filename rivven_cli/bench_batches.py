@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ctypes
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from ctypes import c_char_p, c_int, c_int32, c_int64, c_size_t, c_void_p
 from typing import Any, Self
 
@@ -38,10 +38,19 @@ class _Message(ctypes.Structure):
 
 
 _REPORT = ctypes.CFUNCTYPE(None, c_void_p, ctypes.POINTER(_Message), c_void_p)
+_REFRESH = ctypes.CFUNCTYPE(None, c_void_p, c_char_p, c_void_p)
 _SIGNATURES: dict[str, tuple[Any, list[Any]]] = {
     "conf_new": (c_void_p, []),
     "conf_set": (c_int, [c_void_p, c_char_p, c_char_p, c_char_p, c_size_t]),
     "conf_set_dr_msg_cb": (None, [c_void_p, _REPORT]),
+    "conf_set_oauthbearer_token_refresh_cb": (None, [c_void_p, _REFRESH]),
+    "conf_enable_sasl_queue": (None, [c_void_p, c_int]),
+    "sasl_background_callbacks_enable": (c_void_p, [c_void_p]),
+    "oauthbearer_set_token": (
+        c_int,
+        [c_void_p, c_char_p, c_int64, c_char_p, ctypes.POINTER(c_char_p), c_size_t, c_char_p, c_size_t],
+    ),
+    "oauthbearer_set_token_failure": (c_int, [c_void_p, c_char_p]),
     "new": (c_void_p, [c_int, c_void_p, c_char_p, c_size_t]),
     "destroy": (None, [c_void_p]),
     "topic_new": (c_void_p, [c_void_p, c_char_p, c_void_p]),
@@ -73,18 +82,38 @@ def library(signatures: Mapping[str, tuple[Any, list[Any]]]) -> ctypes.CDLL:
 _lib = library(_SIGNATURES)
 
 
+def _refreshing(source: Callable[[str], tuple[Any, ...]]) -> Any:
+    """librdkafka's callback for JWTs. `source` is what confluent-kafka takes as `oauth_cb`."""
+
+    def refresh(handle: int, _config: bytes | None, _opaque: int | None) -> None:
+        token, ends, *more = source("")
+        words = [word.encode() for pair in (more[1] if more else {}).items() for word in pair]
+        jwt = token.encode(), int(1000 * ends), b"", (c_char_p * len(words))(*words), len(words)
+        error = ctypes.create_string_buffer(_ERROR_BYTES)
+        if _lib.rd_kafka_oauthbearer_set_token(handle, *jwt, error, _ERROR_BYTES):
+            _lib.rd_kafka_oauthbearer_set_token_failure(handle, error)  # librdkafka then asks again.
+
+    return _REFRESH(refresh)
+
+
 class _Client:
-    def __init__(self, kind: int, settings: Mapping[str, object], topic: str, report: object = None) -> None:
+    def __init__(self, kind: int, settings: Mapping[str, Any], topic: str, report: object = None) -> None:
         error = ctypes.create_string_buffer(_ERROR_BYTES)
         conf = _lib.rd_kafka_conf_new()
         for name, value in {"log_level": 0, **settings}.items():
-            if _lib.rd_kafka_conf_set(conf, name.encode(), str(value).encode(), error, _ERROR_BYTES):
+            if name == "oauth_cb":
+                self._refresh = _refreshing(value)
+                _lib.rd_kafka_conf_set_oauthbearer_token_refresh_cb(conf, self._refresh)
+                _lib.rd_kafka_conf_enable_sasl_queue(conf, 1)
+            elif _lib.rd_kafka_conf_set(conf, name.encode(), str(value).encode(), error, _ERROR_BYTES):
                 raise ClientFailed(error.value.decode(), FailureKind.SETTINGS)
         if report is not None:
             _lib.rd_kafka_conf_set_dr_msg_cb(conf, report)
         self.handle = _lib.rd_kafka_new(kind, conf, error, _ERROR_BYTES)
         if not self.handle:
             raise ClientFailed(error.value.decode(), FailureKind.SETTINGS)
+        if "oauth_cb" in settings:  # A reader never polls the queue on which it would be asked for a JWT.
+            _lib.rd_kafka_sasl_background_callbacks_enable(self.handle)
         self.topic = _lib.rd_kafka_topic_new(self.handle, topic.encode(), None)
 
     def __enter__(self) -> Self:

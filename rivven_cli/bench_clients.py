@@ -152,10 +152,8 @@ def _records(size: int) -> list[bytes]:
     return [bytes(random.choices(letters, k=size)) for _ in range(count)]  # noqa: S311
 
 
-def _settings(connection: Connection) -> dict[str, str]:
-    if connection.profile.token_file:
-        raise ClientFailed("this measurement cannot log in with a token file", FailureKind.SETTINGS)
-    return {"client.id": "rivven-cli", **connection.profile.settings}
+def _settings(connection: Connection) -> dict[str, Any]:
+    return {"client.id": "rivven-cli", **connection.profile.librdkafka()}
 
 
 def _producer(connection: Connection, topic: str, size: int, compression: str) -> BatchProducer:

@@ -21,6 +21,7 @@ from rivven_cli.doctor_rules import check_rules
 from rivven_cli.doctor_trail import trail_findings
 from rivven_cli.exits import Exit, from_client
 from rivven_cli.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
+from rivven_cli.hints import login_hint
 from rivven_cli.output import output_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.failures import ClientFailed, FailureKind
@@ -149,7 +150,9 @@ def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckF
     cure = next((cure for words, cure in _CURES.items() if words in failure.reason), "")
     if cure:
         return CheckFinding("login", who, FAILED, failure.reason, cure, Exit.AUTHENTICATION)
-    cure = failure.kind.value
+    cure = (
+        login_hint(connection.profile) if failure.kind is FailureKind.AUTHENTICATION else failure.kind.value
+    )
     if failure.kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
         cure = f"is security.protocol={protocol} what this port speaks?"
         if not protocol.startswith("SASL_"):

@@ -1,4 +1,4 @@
-"""The hint for a denied command: the rights that it lacks, and the commands that grant them.
+"""The hints for a refused login, and for a denied command: the rights that it lacks, and what grants them.
 
 A Kafka client first looks a name up, so the broker denies Describe whatever was meant. Only the command knows
 what it needs. The broker then says which of that is missing, and what would grant it there.
@@ -13,7 +13,7 @@ from typing import Any
 from rivven.text import shell_word
 from rivven_client import rest
 from rivven_client.admin import AdminApi
-from rivven_client.failures import ClientFailed
+from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
 
 _SHOWN = 8
@@ -97,3 +97,16 @@ def _explain(profile: Profile, need: Need) -> str:
     if profile.realm:
         command += f" --{'namespace' if '/' in profile.realm else 'tenant'} {profile.realm}"
     return f"with this login, `{command}` says why"
+
+
+def login_hint(profile: Profile) -> str:
+    """What to check after this profile's login was refused."""
+    settings = profile.settings
+    if profile.admin_token or settings.get("sasl.username") == "token":
+        return "check that the API token is whole, and has neither ended nor been revoked"
+    if "OAUTHBEARER" not in (settings.get(key, "").upper() for key in ("sasl.mechanism", "sasl.mechanisms")):
+        return FailureKind.AUTHENTICATION.value
+    claims = "issuer, audience and expiry; the broker's log has the reason"
+    if profile.token_file:
+        return f"check the JWT in {profile.token_file}: its {claims}"
+    return f"check the client's id and secret at the identity provider, and the JWT's {claims}"

@@ -131,15 +131,19 @@ class CliSession:
             command = " ".join([*ctx.command_path.split()[1:-1], ctx.command.name or ""])
             if needs := needs_of(command, ctx.params, failure):
                 return denial_hint(self._find_profile(), self.timeout_s / 3, needs)
-        elif failure.kind is FailureKind.AUTHENTICATION and any(self._place):
+        elif failure.kind is FailureKind.AUTHENTICATION:
+            from rivven_cli.hints import login_hint
+
             user, own = self._stored_profile().login
-            if user and not own:
+            if any(self._place) and user and not own:
                 tenant = self._find_profile().realm.partition("/")[0]
                 return (
                     f"--tenant and --namespace log in as the user {user} of the tenant {tenant}, and an "
                     f"operator's login does not act inside a tenant: use a profile of one of its users, or "
                     f"run `rivven tenant describe {tenant}` without these options"
                 )
+            if not failure.reason.startswith("the source "):  # `schema import` logs in there with --from-*.
+                return login_hint(self._find_profile())
         return ""
 
     def _stored_profile(self) -> Profile:

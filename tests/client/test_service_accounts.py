@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from rivven_cli.exits import Exit
 from rivven_client import TLS, sync
 from tests.conformance.bearer import LISTENER, refusal
 from tests.shipped.broker import ShippedBroker
@@ -45,13 +46,13 @@ def rivven(broker, tmp_path):
     """Runs a command as the administrator, or with `pod` under that profile."""
     file = broker.connection().librdkafka_file(tmp_path / "admin.conf")
 
-    def run(line, *, pod=False):
+    def run(line, *, pod=False, code=0):
         login = (
             ["--profile=pod"] if pod else [f"--command-config={file}", f"--admin-url={broker.admin_url()}"]
         )
         done = execute([RIVVEN, *login, *line.split()], env=os.environ | {"XDG_CONFIG_HOME": str(tmp_path)})
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        assert done.returncode == code, done.stderr
+        return done.stdout + done.stderr if code else done.stdout
 
     return run
 
@@ -73,6 +74,23 @@ def test_the_command_with_names_that_have_colons(broker, cluster, rivven, tmp_pa
     rivven("produce orders first", pod=True)
     assert rivven("consume orders --from-beginning --exit-at-end", pod=True) == "first\n"
     assert ORDERS in rivven("authz describe", pod=True)
+
+
+def test_a_refused_token_file_is_named_in_the_hint(broker, cluster, rivven, tmp_path):
+    own, file = broker.connection(), project(tmp_path / "pod/token", cluster.account("a", "b", aud=[CLUSTER]))
+    rivven(f"profile create pod --bootstrap-server {own.bootstrap} --ca {own.ca} --token-file {file}")
+    for command in ("topic list", "authz describe", "doctor"):
+        said = rivven(f"--admin-url={broker.admin_url()} {command}", pod=True, code=Exit.AUTHENTICATION)
+        assert f"check the JWT in {file}" in " ".join(said.split()) and "check user name" not in said
+
+
+@pytest.mark.nightly
+def test_the_benchmarks_log_in_with_a_token_file(broker, cluster, rivven, tmp_path):
+    own, file = broker.connection(), project(tmp_path / "pod/token", cluster.account("load", "bench"))
+    rivven(f"profile create pod --bootstrap-server {own.bootstrap} --ca {own.ca} --token-file {file}")
+    rivven("role grant admin group:system:serviceaccounts:load")
+    for words in ("produce --seconds 1", "fetch --records 20000"):
+        assert "records" in rivven(f"bench {words}", pod=True)
 
 
 @pytest.mark.nightly
