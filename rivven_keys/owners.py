@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 _ACCESS_LIST = "system.posix_acl_access"
+_CAUSES = 5
 _RUNS_AS = ", and this process runs as "
 
 
@@ -45,13 +46,18 @@ def keep_owner(new: int, path: Path) -> os.stat_result | None:
 def why_failed(error: OSError) -> str:
     """The system's words for an error. After "Permission denied" they go on with the owner and the cure."""
     words = error.strerror or str(error)
-    if (
-        error.errno == errno.EACCES
-        and isinstance(error.filename, str)
-        and (more := why_denied(error.filename))
-    ):
+    if error.errno == errno.EACCES and (more := cure_of(error)):
         return f"{words}: {more}"
     return words
+
+
+def cure_of(error: BaseException | None) -> str:
+    """The owner and the cure, if the error or one of its causes is a "Permission denied" for a file."""
+    for _ in range(_CAUSES):
+        if isinstance(error, OSError) and error.errno == errno.EACCES and isinstance(error.filename, str):
+            return why_denied(error.filename)
+        error = error and (error.__cause__ or error.__context__)
+    return ""
 
 
 def with_cure(reason: str, hint: str = "") -> tuple[str, str]:

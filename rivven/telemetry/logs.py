@@ -18,6 +18,7 @@ from rivven.telemetry.recent_lines import RecentLines
 from rivven.telemetry.redaction import redact_fields, redact_text
 from rivven.text import cell, json_text, visible
 from rivven_keys.journal_priorities import is_journal, with_priority
+from rivven_keys.owners import cure_of
 
 LINES_WAITING_MAX = 10_000  # about 2 MB of text when standard error is not read
 CLOSE_SECONDS_MAX = 2.0  # a stalled reader must not keep the process from ending
@@ -124,6 +125,9 @@ class ThreadedHandler(logging.Handler):
             record.fields = {**getattr(record, "fields", {}), **self._shared}
         try:
             line = self.format(record)
+            if "Permission denied" in line and (cure := _cure(record)) and cure not in record.getMessage():
+                record.fields = {**getattr(record, "fields", {}), "hint": cure}
+                line = self.format(record)
             self.recent.add(record, line, self.format)
         except Exception:  # noqa: BLE001 - a log line that cannot be built must not end a request
             self.handleError(record)
@@ -191,6 +195,12 @@ def recent_log() -> str:
     """The newest lines of this process's log, as they may be given to others."""
     handlers = logging.getLogger().handlers
     return "".join(each.recent.text() for each in handlers if isinstance(each, ThreadedHandler))
+
+
+def _cure(record: logging.LogRecord) -> str:
+    """The owner and the cure for the file that a line is about. The line's own text could be a user's."""
+    errors = (*(record.args or ()), record.exc_info and record.exc_info[1], sys.exception())
+    return next(filter(None, (cure_of(each) for each in errors if isinstance(each, BaseException))), "")
 
 
 def _utc(seconds: float) -> str:

@@ -1,6 +1,7 @@
 """`rivven log` and other offline commands on a directory whose write-ahead log waits for its replay."""
 
 import json
+import os
 
 import pytest
 
@@ -95,6 +96,17 @@ def test_the_hint_of_a_refused_start_leads_to_a_broker_that_serves_the_rest(tmp_
     with broker, Client(broker.connection(PROTOCOL)) as client:
         assert client.values(TOPIC) == VALUES[0][:3]
         assert client.values(TOPIC, partition=1) == [*VALUES[1][:2], VALUES[1][3]]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it takes root")
+def test_what_root_writes_in_a_repair_belongs_to_the_owner_of_the_data(tmp_path):
+    data, service = restored("plain", tmp_path).data, 54321
+    damage_frame(data, 3)
+    for path in (data, *(before := set(data.rglob("*")))):
+        os.chown(path, service, service)
+    log("repair", data, "--yes")
+    assert set(data.rglob("*")) - before
+    assert {(path.stat().st_uid, path.stat().st_gid) for path in data.rglob("*")} == {(service, service)}
 
 
 def test_relative_paths_find_the_write_ahead_log(tmp_path):

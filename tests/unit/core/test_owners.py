@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import io
+import logging
 import os
 import select
 import stat
@@ -13,8 +15,11 @@ import click
 import pytest
 
 from rivven.core.private_files import write_for_service
+from rivven.errors import StorageFailed
+from rivven.telemetry.logs import configure_logging
 from rivven_cli.handing_back import hand_back_at_the_end
 from rivven_cli.main import run
+from rivven_client.stored_profiles import choose_default, store_profile, store_secret
 from rivven_keys.owners import user_name, why_failed, with_cure
 from tests.architecture.source import ROOT
 from tests.shipped.command import RIVVEN, execute
@@ -123,6 +128,51 @@ def test_a_refusal_names_what_is_in_the_way(folder):
     assert as_service((tls / "new").touch).startswith(root.format(tls, 755, tls))
     given(key, SERVICE, SERVICE, 0)
     assert as_service(key.read_text).endswith(f"run `chmod u+rwX '{key}'`")
+
+
+def test_a_log_line_names_the_owner_but_follows_no_path_in_a_text(folder):
+    (key := folder / "key").touch(0o600)
+
+    def logged():
+        stream, log = io.StringIO(), logging.getLogger("rivven.audit")
+        handler = configure_logging("human", "info", stream)
+        try:
+            key.read_text()
+        except OSError as error:
+            log.error("not read: %s", error)
+            log.error(f"not read: {error}")
+            log.error("not read: %s", why_failed(error))
+            failure = StorageFailed(f"the key cannot be read: {error}")
+            failure.__cause__ = error
+        log.error("audit checkpoints are not signed: %s", failure)
+        log.warning("a user is denied the group %s", str(failure))
+        handler.close()
+        return stream.getvalue()
+
+    cures = [line.count(f"run `chown {SERVICE} {key}`") for line in as_service(logged).splitlines()]
+    assert cures == [1, 1, 1, 1, 0]
+
+
+def test_a_module_that_is_signed_in_place_keeps_its_owner(folder):
+    (module := folder / "clean.wasm").write_bytes(empty := b"\0asm\1\0\0\0")
+    given(module, SERVICE, OTHER, 0o640)
+    assert run(["wasm", "keygen", "vendor"]) == 0
+    assert run(["wasm", "sign", "clean.wasm", "--key=vendor.key", "--name=clean", "--version=1"]) == 0
+    assert facts(module) == (SERVICE, OTHER, 0o640) and module.read_bytes() != empty
+
+
+def test_profiles_and_their_secrets_keep_their_owner(folder):
+    profiles = folder / "profiles.yaml"
+    store_profile(profiles, "shop", {"bootstrap.servers": "one:9092"})
+    store_secret(profiles, "shop", "sasl.password", "old")
+    [secret] = folder.rglob("*password*")
+    for path in (profiles, secret):
+        given(path, SERVICE, OTHER, 0o600)
+    store_profile(profiles, "bank", {"bootstrap.servers": "two:9092"})
+    choose_default(profiles, "bank")
+    store_secret(profiles, "shop", "sasl.password", "new")
+    assert facts(profiles) == facts(secret) == (SERVICE, OTHER, 0o600)
+    assert "two:9092" in profiles.read_text() and secret.read_text().strip() == "new"
 
 
 def test_only_what_root_has_just_written_is_handed_back(folder):
