@@ -13,7 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from rivven.protocol.messages import CreateDelegationTokenResponse
+from tests.features.tenants.isolation.aims import CANARY, betrayals
 from tests.features.tenants.isolation.guards import GUARDS
+from tests.features.tenants.isolation.kafka import comparable
 from tests.features.tenants.isolation.world import Pair, answers_alone, broker_for, findings, never_succeeded
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -59,6 +62,14 @@ def test_a_neighbour_changes_no_answer_and_notices_nothing(worlds, name):
         assert not never_succeeded(alone), (
             "Give these what they need in route_cases.py, kafka.py or party.py."
         )
+
+
+def test_a_random_secret_is_no_prefix_but_is_searched_for_the_canary():
+    def found(**fields):
+        return betrayals(repr(comparable(CreateDelegationTokenResponse(**fields), {}, hide=False)), [])
+
+    assert not found(hmac=b"@/\x07 @/")
+    assert found(hmac=CANARY.encode()) and found(principal_name="@/ann")
 
 
 @pytest.mark.nightly_variants

@@ -272,6 +272,8 @@ def comparable(value, topic_ids, hide=True):
 def _field(name, value, topic_ids, hide):
     if hide and _CHANCE.fullmatch(name):
         return None
+    if name == "hmac":  # Random bytes can spell the root's prefix.
+        return bytes(value).replace(b"@/", b"..")
     if hide and name in ("producer_id", "session_id"):  # Producer ids are counted for the whole cluster.
         return value > 0 if name == "session_id" else value >= 0
     if hide and name == "records":
