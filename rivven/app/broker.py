@@ -81,7 +81,8 @@ class Broker:
         s.authentication.start(s.sessions, s.tasks)
         s.admission = build_admission(s.config)
         follow_connection_limits(s.config, s.metadata, s.admission)
-        start_tokens(s, (f.data_rules.secret, f.transforms.secret, f.bridges.secret), f.tiered_storage.secret)
+        permanent = f.tiered_storage.secret, f.erasure.secret
+        start_tokens(s, (f.data_rules.secret, f.transforms.secret, f.bridges.secret), permanent)
         f.tiered_storage.start_backup()
         users = s.authentication.users  # The token of a transform can depend on a role.
         s.roles = open_roles(
@@ -100,7 +101,7 @@ class Broker:
         f.dead_letters.start()
         self._await_kept_topics()
         self._administration.open()
-        start_compaction(s)
+        f.erasure.start(start_compaction(s))
         start_checking(s)
         watch_stored(s)
         s.tls.trust_changed.append(s.sessions.recheck_soon)

@@ -14,6 +14,7 @@ from rivven.features.caches import routes as caches
 from rivven.features.catalogue import Features as Features  # `Administration` only passes them on.
 from rivven.features.data_rules.routes import dry_run, masks, pii
 from rivven.features.data_rules.routes import rules as data_rules
+from rivven.features.erasure import routes as erasure
 from rivven.features.tenants.routes import (
     deletion,
     idp_issuers,
@@ -98,6 +99,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *data_rules.routes(services.metadata, features.data_rules),
         *tiers.routes(services.kafka),
         *deleted_topics.routes(services, explainer),
+        *erasure.routes(lambda: features.erasure.service),
         *masks.routes(services, features.data_rules.of),
         *pii.routes(features.data_rules.pii_search),
         *wasm.routes(services.metadata, features.transforms),

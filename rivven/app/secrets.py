@@ -11,6 +11,7 @@ from rivven.keys.secrets import (
     BACKUP_SEALING,
     BRIDGE_SEALING,
     MASK_TOKEN,
+    RECORD_ERASURE,
     SCRAM_DECOY,
     TOKEN_HASH,
     TOKEN_SIGNING,
@@ -28,6 +29,7 @@ _IF_UNREADABLE: Final = {
     WASM_SIGNING: f"{_RESTORE_OR_ROTATE}: all runners must then pin the new key",
     BRIDGE_SEALING: f"{_RESTORE_OR_ROTATE}: bridges then need their credentials again",
     BACKUP_SEALING: "restore the file from the key store's own backup",
+    RECORD_ERASURE: "restore the file from the key store's own backup, or from another node",
 }
 
 

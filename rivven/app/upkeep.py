@@ -36,7 +36,7 @@ def start_retention(s: Services) -> None:
     s.tasks.spawn(run_retention(s.replicas, directory, s.clock, seconds), "retention")
 
 
-def start_compaction(s: Services) -> None:
+def start_compaction(s: Services) -> Compactor:
     """Compact in the background."""
     setting = s.metadata.broker_number
     directory = s.storage.directory
@@ -82,6 +82,7 @@ def start_compaction(s: Services) -> None:
     totals = compactor.totals
     s.metrics.watch_compaction({name: partial(getattr, totals, name) for name in COMPACTION_TOTALS})
     s.tasks.spawn(compactor.run(), "compaction")
+    return compactor
 
 
 def start_checking(s: Services) -> None:

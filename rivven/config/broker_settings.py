@@ -556,6 +556,14 @@ _TOPICS = (
         maximum=365 * 24 * 3600 * 1000,
     ),
     _fixed(
+        "erasure.wait.ms",
+        SettingKind.LONG,
+        86_400_000,
+        "How long an order to erase records is visible and can be cancelled, before it starts.",
+        minimum=0,
+        maximum=365 * 24 * 3600 * 1000,
+    ),
+    _fixed(
         HAS_BUCKET,
         SettingKind.BOOLEAN,
         False,

@@ -351,6 +351,12 @@ class StorageConfig(Strict):
     remote: RemoteConfig | None = Field(
         default=None, description="The bucket for tiered storage and backups."
     )
+    erasure_bytes_per_second: int = Field(
+        default=50_000_000,
+        ge=65_536,
+        le=1 << 40,
+        description="Speed at which an erasure reads and rewrites segments, and objects in the bucket.",
+    )
     check_bytes_per_second: int = Field(
         default=4_194_304,
         ge=0,

@@ -7,6 +7,7 @@ from rivven.features.bridges.start import BridgesFeature
 from rivven.features.caches.start import CachesFeature
 from rivven.features.data_rules.start import DataRulesFeature
 from rivven.features.dead_letters.start import DeadLettersFeature
+from rivven.features.erasure.start import ErasureFeature
 from rivven.features.registry.start import RegistryFeature
 from rivven.features.tenants.start import TenantsFeature
 from rivven.features.tiered_storage.start import TieredStorageFeature
@@ -24,4 +25,5 @@ class Features:
         self.transforms = TransformsFeature(s)
         self.bridges = BridgesFeature(s, self.data_rules)
         self.dead_letters = DeadLettersFeature(s)
+        self.erasure = ErasureFeature(s, lambda: self.tiered_storage.store)
         self.caches = CachesFeature(s, self.data_rules)

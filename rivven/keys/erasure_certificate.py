@@ -23,6 +23,8 @@ from rivven.audit.events import timestamp
 from rivven.keys.erasure import Erasure
 
 FORMAT: Final = "rivven-erasure-certificate"
+RECORDS_FORMAT: Final = "rivven-record-erasure-certificate"
+"""The format of certificates for single records, which `features.erasure` issues."""
 VERSION: Final = 1
 CLUSTER_VERSION: Final = 2
 """The version of cluster certificates and parts, so that no older reader takes a part for the whole."""
@@ -145,11 +147,11 @@ def canonical(fields: dict[str, Any]) -> bytes:
     return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode("ascii")
 
 
-def verify(content: bytes, public_pem: bytes) -> Verified:
+def verify(content: bytes, public_pem: bytes, form: str = FORMAT) -> Verified:
     """Check a certificate with exported public keys. Raises CertificateRefused."""
     if len(content) > CERTIFICATE_BYTES_MAX:
         raise CertificateRefused("the file is too large to be an erasure certificate")
-    fields, signature = _parsed(content)
+    fields, signature = _parsed(content, form)
     keys = [_public_key(pem) for pem in _PEM.findall(public_pem) or [public_pem]]
     public = next((key for key in keys if key_id_of(key.public_bytes_raw()) == signature["key_id"]), keys[0])
     try:
@@ -261,15 +263,20 @@ def with_caveats(fields: dict[str, Any], caveats: dict[str, Any]) -> dict[str, A
     }
 
 
-def _parsed(content: bytes) -> tuple[dict[str, Any], dict[str, Any]]:
+def _parsed(content: bytes, form: str = FORMAT) -> tuple[dict[str, Any], dict[str, Any]]:
     try:
         fields = json.loads(content, object_pairs_hook=_without_repetition)
     except (ValueError, RecursionError) as error:
         if isinstance(error, CertificateRefused):
             raise
         raise CertificateRefused("it is not JSON") from None
-    if not isinstance(fields, dict) or fields.get("format") != FORMAT:
+    if not isinstance(fields, dict) or fields.get("format") not in (FORMAT, RECORDS_FORMAT):
         raise CertificateRefused("it is not an erasure certificate of Rivven")
+    if fields["format"] != form:
+        other = (
+            "a shredded topic: use `rivven keys`" if form != FORMAT else "records: use `rivven erase verify`"
+        )
+        raise CertificateRefused(f"it is a certificate for {other}")
     if fields.get("version") not in (VERSION, CLUSTER_VERSION):
         raise CertificateRefused(f"format {fields.get('version')!r}, this version reads 1 and 2")
     signature = fields.pop("signature", None)

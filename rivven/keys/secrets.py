@@ -25,6 +25,7 @@ MASK_TOKEN: Final = "mask-token"  # noqa: S105 - a name
 WASM_SIGNING: Final = "wasm-signing"
 BRIDGE_SEALING: Final = "bridge-sealing"
 BACKUP_SEALING: Final = "backup-sealing"
+RECORD_ERASURE: Final = "record-erasure"
 AUDIT_SIGNING: Final = "audit-signing"
 ERASURE_SIGNING: Final = "erasure-signing"
 
@@ -36,6 +37,7 @@ PLAIN_FILES: Final = {
     WASM_SIGNING: "wasm-signing.key",
     BRIDGE_SEALING: "bridge-sealing.key",
     BACKUP_SEALING: "backup-sealing.key",
+    RECORD_ERASURE: "record-erasure.key",
     AUDIT_SIGNING: "audit/signing.key",
     ERASURE_SIGNING: "erasure-signing.key",
 }

@@ -179,6 +179,10 @@ class LogDirectory:
         directory._space.start()
         return directory
 
+    @property
+    def context(self) -> LogContext:
+        return self._context
+
     def use_keys(self, keys: SegmentKeys) -> None:
         """Set the source of keys for sealed segments. Call it before the first partition is opened."""
         self._context.keys = keys

@@ -19,6 +19,7 @@ from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP
 from rivven.log.segment_index import load_index
 from rivven.log.store import LoadedLog, LogStore
+from rivven.log.threads import on_worker
 from rivven.log.writer import LogWriter
 from rivven.records.batch import NO_PRODUCER_ID
 
@@ -44,6 +45,19 @@ class PartitionLog(LogStore):
     def delete(self) -> None:
         self.writer.cancel_flush()
         super().delete()
+
+    async def close_segments(self, end: int) -> None:
+        """Lets `closed_segments` list the committed segments that begin below `end`, and rolls the log if the
+        active one does. Raises KAFKA_STORAGE_ERROR."""
+        context = self.context
+        if self.usable().active.base_offset < end:
+            self.writer.roll(context.clock.now_ms())
+        await self.writer.flush(self.log_end_offset)
+        await on_worker(context.threads, context.janitor, lambda: None)  # It writes the full segment's index.
+        if self.usable().unsaved_epochs:
+            await context.epoch_saver.flush()
+        await context.checkpoints.save(self)
+        self.check_usable()
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
         """Returns the compactable segments, or None. Rolls the log if max.compaction.lag.ms requires it."""

@@ -1,6 +1,6 @@
 """Reads closed segments batch by batch and writes a new one, plain or sealed, in a worker process.
 
-Compaction and re-encryption use this module. Every batch's CRC is checked before use, and for a sealed batch
+Compaction, re-encryption and erasure use it. Every batch's CRC is checked before use, and for a sealed batch
 also its frame's CRC-32C and authentication tag. Damage raises CorruptMessage with file and position. A new
 sealed segment gets a new incarnation and data key. The module must not know where keys come from, or decide
 what a new segment holds.
@@ -98,6 +98,21 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
             raise CorruptMessage(f"{source.path} at position {position}: {error.message}") from None
         position += size
         yield Read(batch, header, position)
+
+
+def batches_in(
+    data: memoryview, position: int, seal: Seal | None
+) -> Iterator[tuple[memoryview, BatchHeader]]:
+    """Like `read_batches`, for whole batches in memory that lie at `position` of their segment."""
+    at = 0
+    while at < len(data):
+        try:
+            size = _stored_size(data, at, seal)
+            found = _checked(data[at : at + size], position + at, seal)
+        except (CorruptBatch, FrameRefused) as error:
+            raise CorruptMessage(f"position {position + at}: {error.message}") from None
+        at += size
+        yield found
 
 
 def _seal_of(file: File, source: SourceSegment) -> Seal | None:

@@ -639,9 +639,10 @@ class LogStore:
         except OSError as error:
             _log.warning("%s: cut files are not removed: %s", self.path, error)
         else:
-            self.context.threads.post(partial(self._note_kept, size))
+            self.context.threads.post(partial(self.note_kept, size))
 
-    def _note_kept(self, size: int) -> None:
+    def note_kept(self, size: int) -> None:
+        """Note the size of the cut files."""
         if not self.deleted and (noted := self.context.durable_ends.get(self.key)) is not None:
             self.context.durable_ends.put(self.key, noted._replace(kept_bytes=size))
 

@@ -93,7 +93,7 @@ async def bytes_from(log: PartitionLog, offset: int) -> int:
 async def batch_mark(log: PartitionLog, offset: int) -> tuple[int, int, int] | None:
     """Returns the last offset, first timestamp and size of the batch at `offset`. Raises KAFKA_STORAGE_ERROR.
 
-    Returns None if the log does not have the batch, or if compaction or a repair may have changed it.
+    Returns None if the log lacks the batch, or if compaction, erasure or a repair may have changed it.
     """
     if log.config.compacted or not log.log_start_offset <= offset < log.written_end:
         return None
@@ -109,7 +109,11 @@ async def batch_mark(log: PartitionLog, offset: int) -> tuple[int, int, int] | N
         return None
     if segment is not log.usable().active:
         context.index_memory.touch(segment)
-    if found is None or (header := found[1]).base_offset > offset or not header.record_count:
+    if (
+        found is None
+        or (header := found[1]).base_offset > offset
+        or header.record_count <= header.last_offset_delta
+    ):
         return None
     return header.last_offset, header.base_timestamp, header.size_bytes
 

@@ -203,8 +203,11 @@ class HeadWriter(Archive):
         """Whether the daily work is due. It outlasts leaders, so it goes by dates. Too early does no harm."""
         return not 0 <= self.store.clock.now_ms() - self.head.swept_ms < SWEEP_INTERVAL_MS
 
-    async def sweep(self) -> None:
-        """Reports listed objects that the bucket lacks, and schedules unlisted objects for deletion."""
+    async def sweep(self) -> tuple[set[str], set[str]]:
+        """Reports listed objects that the bucket lacks, and schedules unlisted objects for deletion.
+
+        Returns the keys that the manifest lists, and those that the bucket has.
+        """
         async with self._changing():
             found, listed = set(await self.store.list(self.folder)), {self.folder + HEAD_NAME}
             for span in (*self.head.pages, *self.head.pieces):
@@ -219,3 +222,4 @@ class HeadWriter(Archive):
             for key in sorted(listed - found)[:MISSING_SHOWN]:
                 faults.report(key, Missing.reason, "the manifest lists it, and the bucket does not have it")
             self._swept = listed <= found
+        return listed, found

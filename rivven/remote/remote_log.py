@@ -24,7 +24,7 @@ LARGE_BYTES = 1 << 20
 """An upload of at least this size waits for one of the node's `LARGE_UPLOADS_MAX` slots, to bound memory."""
 
 Resealed = tuple[Buffer, bytes, int]
-"""A re-encrypted piece: its stored batches, its segment header for the manifest, and its byte position."""
+"""A rewritten piece: its stored batches, its segment header for the manifest, and its byte position."""
 
 
 class LogDiverged(BucketError):
@@ -204,10 +204,13 @@ class RemoteLog(HeadWriter):
     async def reseal(
         self,
         wanted: Callable[[Piece], bool],
-        change: Callable[[Piece, memoryview], Awaitable[Resealed]],
+        change: Callable[[Piece, memoryview], Awaitable[Resealed | None]],
         offset: int = 0,
     ) -> Piece | None:
-        """Re-encrypts the first `wanted` piece from `offset` on. Returns its replacement, or None."""
+        """Replaces the batches of the first `wanted` piece from `offset` on, unless `change` returns None.
+
+        Returns the piece that is listed there now, or None if no piece is wanted.
+        """
         async with self.store.uploading, self._changing():
             async for old in self.pieces(offset):
                 if old.size and wanted(old):
@@ -215,13 +218,15 @@ class RemoteLog(HeadWriter):
             else:
                 return None
             stored, footer = await self.download(old)
-            data, header, position = await change(old, stored)
+            if (changed := await change(old, stored)) is None:
+                return old
+            data, header, position = changed
             context = self.log.context
             blocks = await on_worker(
                 context.threads, context.readers, lambda: divide(data, old.end_offset, sealed=bool(header))
             )
-            if not blocks or blocks[-1][:2] != (footer.blocks[-1].end_offset, len(data)):
-                raise ValueError(f"the batches of {self.key(old)} have changed")
+            if (blocks[-1].end if blocks else 0) != len(data):
+                raise ValueError(f"the batches of {self.key(old)} do not fit its offsets")
             if footer.wrong_timestamps:
                 blocks = tuple(block._replace(max_timestamp=old.max_timestamp) for block in blocks)
             name, footer = self._name(old.base_offset), replace(footer, blocks=blocks)

@@ -7,6 +7,7 @@ caller passes in a number, or a function that reads it.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from rivven.telemetry.instruments import Gauge
 from rivven.telemetry.recent_commits import RecentCommits, WalState
@@ -104,6 +105,11 @@ class StorageMetrics(Registry):
         """Set the source for the number of unreadable batches."""
         self._unreadable.source = batches
 
+    def watch_erasures(self, count: Callable[[str], float]) -> None:
+        """Set the source for the number of erasure orders in a state."""
+        for state in ("waiting", "running"):
+            self._erasures.labelled(state).source = partial(count, state)
+
     def watch_checking(self, read_bytes: Callable[[], float], damaged: Callable[[], float]) -> None:
         """Set the sources for the totals of the background check."""
         self._checked.source, self._found_damaged.source = read_bytes, damaged
@@ -184,6 +190,9 @@ class StorageMetrics(Registry):
             "rivven_disk_free_bytes", "Free bytes of the data directory's disk."
         ).labelled()
 
+        self._erasures = self._gauge(
+            "rivven_erasure_orders", "The cluster's open orders to erase records.", ("state",)
+        )
         self._unreadable = self._read_gauge(
             "rivven_unreadable_batches",
             "Stored batches that no consumer can read; the log of the broker names each with its place.",

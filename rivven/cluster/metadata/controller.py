@@ -8,6 +8,7 @@ from typing import Any
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
+from rivven.cluster.metadata.erasure_orders import ErasureOrders
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridges, ForMirror
 from rivven.cluster.metadata.mirrors.inherited_cleanup import ended_inheritances
@@ -41,6 +42,10 @@ class MetadataMachine:
             from rivven.cluster.metadata import kept_topics  # Only a grace period needs this.
 
             events, reply = kept_topics.decide(command, self.image, now_ms)
+        elif family is ErasureOrders:
+            from rivven.cluster.metadata import erasure_rules  # Only a broker that erases needs this.
+
+            events, reply = erasure_rules.decide(command, self.image, now_ms)
         else:
             events, reply = self.image.of(family).decide(command, self.image, now_ms)
         if keeps:  # A soft delete causes no cleanup until the topic is purged.

@@ -15,6 +15,7 @@ from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.bucket_fence import BucketFence
 from rivven.cluster.metadata.client_metrics import ClientMetrics
 from rivven.cluster.metadata.data_rules import DataRules
+from rivven.cluster.metadata.erasure_orders import ErasureOrders
 from rivven.cluster.metadata.family import Family, Image
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.holders import Holders
@@ -85,6 +86,7 @@ FAMILIES: tuple[type[Family], ...] = (
     Bridges,
     RemoteFolders,
     BucketFence,
+    ErasureOrders,
 )
 """Every kind of metadata, in the order of a snapshot."""
 

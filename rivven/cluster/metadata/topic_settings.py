@@ -117,7 +117,22 @@ DEAD_LETTERS: Final[dict[str, Setting]] = table(
 SINCE_DEAD_LETTERS: Final = frozenset(DEAD_LETTERS | _FIXED_OF_KAFKA_4_4)
 """The topic settings that nodes below `DEAD_LETTERS_LEVEL` cannot parse, whatever their value."""
 
-KNOWN: Final[Mapping[str, Setting]] = TOPIC_SETTINGS | FIXED | THROTTLED_REPLICAS | PROTECTING | DEAD_LETTERS
+ERASABLE: Final = "erasure.enable"
+ERASURE_LEVEL: Final = 9
+"""From this cluster level on, every node knows `erasure.enable`, and carries out erasure orders."""
+
+ERASING: Final[dict[str, Setting]] = table(
+    Setting(
+        name=ERASABLE,
+        type=SettingKind.BOOLEAN,
+        default=False,
+        doc="Whether `rivven erase` may remove single records. Turning it off holds the orders that wait.",
+    )
+)
+
+KNOWN: Final[Mapping[str, Setting]] = (
+    TOPIC_SETTINGS | FIXED | THROTTLED_REPLICAS | PROTECTING | DEAD_LETTERS | ERASING
+)
 
 _NOT_FOR_LOGS: Final = KNOWN.keys() - TOPIC_SETTINGS.keys()
 

@@ -57,6 +57,8 @@ from rivven.cluster.metadata.topic_names import (
 )
 from rivven.cluster.metadata.topic_settings import (
     ALWAYS,
+    ERASABLE,
+    ERASURE_LEVEL,
     PROTECTION,
     PROTECTION_LEVEL,
     SINCE_DEAD_LETTERS,
@@ -655,6 +657,8 @@ def _check_nodes(image: Image, configs: Mapping[str, str], before: Mapping[str, 
     image.of(Nodes).check_throttle(any(map(configs.get, THROTTLED_REPLICAS)))
     if PROTECTION in configs:
         image.of(Nodes).require_level(PROTECTION_LEVEL, f"topics with {PROTECTION}")
+    if ERASABLE in configs:
+        image.of(Nodes).require_level(ERASURE_LEVEL, f"topics with {ERASABLE}")
     for name in sorted(configs.keys() & SINCE_DEAD_LETTERS):
         image.of(Nodes).require_level(DEAD_LETTERS_LEVEL, f"topics with {name}")
     check_tiers(image.of(Nodes), image.broker, configs, before)

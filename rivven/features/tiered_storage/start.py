@@ -28,6 +28,10 @@ class TieredStorageFeature:
         """The secret that encrypts backed-up metadata. Never rotated, so any key store opens any snapshot."""
         return self._s.agreed_secret(BACKUP_SEALING, "back up the metadata")
 
+    @property
+    def store(self) -> RemoteStore | None:
+        return None if self._remote is None else self._remote[0]
+
     def start(self) -> None:
         if self._s.config.storage.remote is not None:
             from rivven.features.tiered_storage.runtime import start_remote

@@ -16,6 +16,7 @@ passes until its batch is that old.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
@@ -31,7 +32,7 @@ from rivven.records.batch import (
     seal_batch,
 )
 from rivven.records.compression import INFLATE_BYTES_MAX, compress
-from rivven.records.record import write_record_tail
+from rivven.records.record import RecordSpan, write_record_tail
 from rivven.records.stored import with_true_timestamp
 
 HORIZON_MS_MAX = 2**62
@@ -109,8 +110,8 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
     if not removed and not starts_horizon:
         return _with_correct_header(batch, header)
     if not chosen.kept:
-        emptied = _empty(header) if needed else None
-        return Cleaned(Kept.EMPTIED if emptied else Kept.DROPPED, emptied, removed, chosen.expired)
+        empty = emptied(header) if needed else None
+        return Cleaned(Kept.EMPTIED if empty else Kept.DROPPED, empty, removed, chosen.expired)
     horizon = rules.new_horizon if starts_horizon else None
     return Cleaned(Kept.REWRITTEN, _rewrite(header, body, chosen, horizon), removed, chosen.expired)
 
@@ -119,7 +120,7 @@ def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
     """Compact a batch of an aborted transaction: drop it, or keep it without records if it is `needed`."""
     if not needed:
         return Cleaned(Kept.DROPPED, None, header.record_count)
-    return Cleaned(Kept.EMPTIED, _empty(header), header.record_count) if header.record_count else _UNCHANGED
+    return Cleaned(Kept.EMPTIED, emptied(header), header.record_count) if header.record_count else _UNCHANGED
 
 
 def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, needed: bool) -> Cleaned:
@@ -173,7 +174,17 @@ def _choose(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
     return _Chosen(flags, kept, timestamp_delta_max, has_tombstones, tombstones_expired)
 
 
-def _empty(header: BatchHeader) -> bytearray:
+def with_only(header: BatchHeader, body: bytes, stays: Callable[[RecordSpan], bool]) -> bytearray:
+    """The batch with only the records that stay, of which there must be one. Raises RecordsUnreadable."""
+    flags, timestamp_delta_max = bytearray(), -(2**63)
+    for span in batch_spans(header, body):
+        flags.append(stays(span))
+        if flags[-1]:
+            timestamp_delta_max = max(timestamp_delta_max, span.timestamp_delta)
+    return _rewrite(header, body, _Chosen(flags, sum(flags), timestamp_delta_max, False, 0), None)
+
+
+def emptied(header: BatchHeader) -> bytearray:
     """The batch without records, which keeps the producer's epoch and sequence and the offset range."""
     return seal_batch(header._replace(attributes=header.attributes & ~CODEC_MASK, record_count=0), b"")
 

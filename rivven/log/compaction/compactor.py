@@ -81,6 +81,9 @@ class CleanableLog(Protocol):
     def partition(self) -> int: ...
 
     @property
+    def path(self) -> str: ...
+
+    @property
     def deleted(self) -> bool: ...
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
@@ -128,6 +131,7 @@ class _Lane:
     workers: Workers
     seconds_max: float | None
     wake: asyncio.Event = field(default_factory=asyncio.Event)
+    alone: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class Compactor:
@@ -192,6 +196,26 @@ class Compactor:
             self._backoff_ms = backoff_ms
             self._wake()
 
+    async def compacted_end(self, log: CleanableLog) -> int:
+        """The offset below which the log has only each key's last record."""
+        return await self._first_dirty_offset(log, log.path)
+
+    async def force(self, log: CleanableLog, *, again: bool) -> bool:
+        """Runs a pass whatever the dirty ratio, and `again` also without new records, to drop tombstones.
+
+        The caller holds the claim. Returns whether a pass ran to its end.
+        """
+        first_dirty = await self.compacted_end(log)
+        view = None if log in self._uncleanable else self._view(log)
+        if view is None:
+            return False
+        plan = plan_cleaning(view, first_dirty, self._clock.expiry_ms(), forced=True)
+        if plan is None or not (again or plan.end_offset > first_dirty):
+            return False
+        finished = await self._pass(self._long, log, view, plan)
+        self.totals.passes += finished
+        return finished
+
     def _wake(self) -> None:
         for lane in filter(None, (self._quick, self._long)):
             lane.wake.set()
@@ -220,7 +244,8 @@ class Compactor:
 
     async def _pass(self, lane: _Lane, log: CleanableLog, view: CleanableView, plan: CleaningPlan) -> bool:
         try:
-            return await self._clean(lane, log, view, plan)
+            async with lane.alone:
+                return await self._clean(lane, log, view, plan)
         except CorruptMessage as error:
             self._uncleanable.add(log)
             self.totals.uncleanable_partitions = len(self._uncleanable)
@@ -398,7 +423,7 @@ class Compactor:
         try:
             cleaned = await lane.workers.run("compaction_clean", tag, sources, target)
         except JobTooLong:
-            await asyncio.to_thread(self._remove, path)
+            await asyncio.to_thread(swap.discard, self._files, path)
             raise
         changed, size, max_timestamp, removed, tombstones, dropped_end = cleaned
         self.totals.bytes_read += sum(segment.size_bytes for segment in group)
@@ -408,16 +433,12 @@ class Compactor:
             first.base_offset, last.end_offset, size, max_timestamp, path, sealed, dropped_end
         )
         if not await log.replace_segments([segment.base_offset for segment in group], prepared):
-            await asyncio.to_thread(self._remove, path)
+            await asyncio.to_thread(swap.discard, self._files, path)
             return False
         self.totals.bytes_written += size
         self.totals.records_removed += removed
         self.totals.tombstones_removed += tombstones
         return True
-
-    def _remove(self, path: str) -> None:
-        if self._files.exists(path):  # Deleting the partition removes its whole directory.
-            self._files.remove(path)
 
     async def _end(self, lane: _Lane, tag: str) -> None:
         """End the pass in the worker process to free its memory. A dead worker is no error."""

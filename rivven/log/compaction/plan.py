@@ -65,20 +65,23 @@ class CleaningPlan:
     urgent: bool
 
 
-def plan_cleaning(view: CleanableView, first_dirty_offset: int, now_ms: int) -> CleaningPlan | None:
+def plan_cleaning(
+    view: CleanableView, first_dirty_offset: int, now_ms: int, *, forced: bool = False
+) -> CleaningPlan | None:
     """Returns the plan for the partition's next compaction pass, or None if no pass is due.
 
     A pass is due if some dirty segments are older than min.compaction.lag.ms, and either their share of the
-    log reaches min.cleanable.dirty.ratio or their oldest record is older than max.compaction.lag.ms.
+    log reaches min.cleanable.dirty.ratio or their oldest record is older than max.compaction.lag.ms. A
+    `forced` pass needs only a segment that is old enough.
     """
     config = view.config
     segments = _old_enough(view.segments, now_ms, config.min_compaction_lag_ms)
     dirty = [segment for segment in segments if segment.end_offset > first_dirty_offset]
     dirty_bytes = sum(segment.size_bytes for segment in dirty)
-    if dirty_bytes == 0:
+    if not (segments if forced else dirty_bytes):
         return None
-    ratio = dirty_bytes / sum(segment.size_bytes for segment in segments)
-    urgent = _is_urgent(dirty, now_ms, config.max_compaction_lag_ms)
+    ratio = dirty_bytes / max(1, sum(segment.size_bytes for segment in segments))
+    urgent = forced or _is_urgent(dirty, now_ms, config.max_compaction_lag_ms)
     if ratio < config.min_cleanable_dirty_ratio and not urgent:
         return None
     return CleaningPlan(

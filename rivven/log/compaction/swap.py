@@ -65,6 +65,12 @@ def swap_path(directory: str, base_offset: int, end_offset: int) -> str:
     return f"{directory}/{base_offset:020d}.{end_offset:020d}.swap"
 
 
+def discard(files: Files, path: str) -> None:
+    """Remove a copy that is not put in place. Raises OSError."""
+    if files.exists(path):  # Deleting the partition removes its whole directory.
+        files.remove(path)
+
+
 def commit(files: Files, directory: str, prepared: PreparedSegment) -> str:
     """Switch to the new segment and return the path that it has until `finish`. Raises OSError."""
     path = swap_path(directory, prepared.base_offset, prepared.end_offset)

@@ -26,7 +26,6 @@ from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.compaction.swap import PreparedSegment
 from rivven.log.encryption.only_sealed import MarkKeys, mark_if_only_sealed
 from rivven.log.encryption.sealing import SegmentHeader
-from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.rewriting_keys import (
     RewritingKeys,
@@ -295,10 +294,7 @@ class Reencryptor:
         stale = [progress for progress in found if not self._is_current(log, progress[1])]
         if not stale:
             return
-        loaded = log.usable()
-        if stale[-1][0].base_offset == loaded.active.base_offset:
-            log.writer.roll(self._clock.now_ms())
-        await self._make_rewritable(log)
+        await log.close_segments(stale[-1][0].base_offset + 1)
         closed = {segment.base_offset: segment for segment in log.closed_segments()}
         for segment, header in stale:
             whole = closed.get(segment.base_offset)
@@ -309,14 +305,6 @@ class Reencryptor:
                 raise StorageFailed("the disk is nearly full")
             if not await self._rewrite(log, whole, header, progress):
                 return
-
-    async def _make_rewritable(self, log: PartitionLog) -> None:
-        """Bring the saved recovery point to the end of the last closed segment."""
-        await log.writer.flush(log.log_end_offset)
-        context = log.context
-        await on_worker(context.threads, context.janitor, _empty_job)  # wait until its index is written
-        await context.checkpoints.save(log)
-        log.check_usable()
 
     async def _rewrite(
         self,
@@ -366,7 +354,7 @@ class Reencryptor:
 
     async def _remove(self, log: PartitionLog, path: str) -> None:
         context = log.context
-        await on_worker(context.threads, context.janitor, partial(_remove_if_there, context.files, path))
+        await on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
 
     # -- segments --------------------------------------------------------------------------------------------
 
@@ -409,12 +397,3 @@ class Reencryptor:
         if header is None:
             return not log.config.encryption_enabled
         return header.topic_key_id == self._keys.newest(log.topic_id)
-
-
-def _empty_job() -> None:
-    """An empty job. Waiting for it waits for all earlier jobs of the worker."""
-
-
-def _remove_if_there(files: Files, path: str) -> None:
-    if files.exists(path):  # Deleting the partition removes its whole directory.
-        files.remove(path)

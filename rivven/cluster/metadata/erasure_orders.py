@@ -1,0 +1,189 @@
+"""The metadata family of orders to erase single records (ADR 0035). It holds offsets, never identifiers.
+
+An order waits, runs, and ends. While it runs, each node reports its work under a *layout*: a digest of the
+epochs of the order's partitions and nodes. Only reports of the present layout count, because a replica can
+copy an erased record again after an election, a move or a restart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, ClassVar, Literal
+from uuid import UUID
+
+from msgspec import Struct
+
+from rivven.cluster.metadata.family import Decided, EventCodec, Image, struct_codec
+
+NOTHING, DISKS, BUCKET = 0, 1, 2
+"""What a node reports as clean: nothing yet, its disk, and also the objects of the partitions it leads."""
+
+BucketScope = Literal["none", "checked", "unreached"]
+
+
+class ErasedRange(Struct, frozen=True, omit_defaults=True):
+    """The offsets `start..end` of a partition were searched. `log.erasure.listed` packs the lists."""
+
+    partition: int
+    start: int
+    end: int
+    records: bytes = b""
+    tombstones: bytes = b""
+    checked_end: int = -1
+    """On a compacted topic: the end up to which the keys were checked again after the wait, or -1."""
+
+
+class ErasedTopic(Struct, frozen=True):
+    """`name` is the stored name at the time of the order, and `members` had held the topic by then."""
+
+    name: str
+    topic_id: UUID
+    ranges: tuple[ErasedRange, ...]
+    compacted: bool = False
+    members: tuple[int, ...] = ()
+
+    @property
+    def lacks_tombstones(self) -> bool:
+        return self.compacted and any(each.records and each.checked_end < 0 for each in self.ranges)
+
+
+class ErasureOrder(Struct, frozen=True):
+    """`key` is the namespace's number and the id. `undecodable` and `copies` are the requester's word."""
+
+    key: str
+    prefix: str
+    principal: str
+    holder: str
+    """The principal with its realm, whose share of the pool the order uses."""
+    topics: tuple[ErasedTopic, ...]
+    wait_ms: int
+    digest: str = ""
+    ticket: str = ""
+    undecodable: int = 0
+    copies: tuple[str, ...] = ()
+    requested_ms: int = 0
+
+    @property
+    def id(self) -> str:
+        return self.key.partition("-")[2]
+
+
+class ErasureStatus(Struct, frozen=True, omit_defaults=True):
+    """The state of an order. A running order with a `failure` removes what it can, and then fails."""
+
+    key: str
+    state: Literal["waiting", "running", "complete", "failed", "cancelled"] = "waiting"
+    started_ms: int = 0
+    finished_ms: int = 0
+    failure: str = ""
+    nodes: tuple[tuple[int, int], ...] = ()
+    """The id and the node epoch of each node that has confirmed a complete order."""
+    former_nodes: tuple[int, ...] = ()
+    """The nodes that once held a topic, and were removed or replaced before they could confirm."""
+    bucket: BucketScope = "none"
+
+    @property
+    def open(self) -> bool:
+        return self.state in ("waiting", "running")
+
+
+class ErasureReport(Struct, frozen=True, omit_defaults=True):
+    """A node's work on an order. Its texts name only the order's own topics, since tenants read them."""
+
+    key: str
+    node_id: int
+    layout: str
+    clean: int = NOTHING
+    problem: str = ""
+    failure: str = ""
+    bucket: BucketScope = "none"
+    done_bytes: int = 0
+    left_bytes: int = 0
+
+
+class ErasureDropped(Struct, frozen=True):
+    """Event: an ended order leaves the metadata. The nodes keep its certificate."""
+
+    key: str
+
+
+class OrderErasure(Struct, frozen=True):
+    """Command: begin an order's wait. Repeating it changes nothing. Reply: the `ErasureOrder`."""
+
+    order: ErasureOrder
+
+
+class StartErasure(Struct, frozen=True):
+    """Command of the controller: the wait is over. It does nothing to a held order. Reply: None."""
+
+    key: str
+
+
+class CancelErasure(Struct, frozen=True):
+    """Command: end an order. One that runs needs `abandon`. Reply: None."""
+
+    key: str
+    principal: str
+    abandon: bool = False
+
+
+class NoteTombstones(Struct, frozen=True):
+    """Command: add tombstones, given as `records`, and the ends that were checked. Reply: None."""
+
+    key: str
+    topics: tuple[ErasedTopic, ...]
+
+
+class ReportErasure(Struct, frozen=True):
+    """Command: record a node's reports, and end the orders that they complete. Reply: None."""
+
+    reports: tuple[ErasureReport, ...]
+
+
+class ErasureOrders:
+    """The orders by key, oldest first. `reports` has those of open orders, by node id."""
+
+    codecs: ClassVar[tuple[EventCodec, ...]] = (
+        struct_codec(ErasureOrder, "erasure-order", "key"),
+        struct_codec(ErasureStatus, "erasure-status", "key"),
+        struct_codec(ErasureReport, "erasure-report", "key"),
+        struct_codec(ErasureDropped, "erasure-dropped", "key"),
+    )
+    commands: ClassVar[tuple[type, ...]] = (
+        OrderErasure,
+        StartErasure,
+        CancelErasure,
+        NoteTombstones,
+        ReportErasure,
+    )
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.orders: dict[str, ErasureOrder] = {}
+        self.status: dict[str, ErasureStatus] = {}
+        self.reports: dict[str, dict[int, ErasureReport]] = {}
+
+    def in_state(self, *states: str) -> list[ErasureOrder]:
+        return [order for key, order in self.orders.items() if self.status[key].state in states]
+
+    def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
+        raise TypeError("`erasure_rules` decides, so that a broker that never erases need not load it")
+
+    def apply(self, event: Any, version: int) -> None:
+        self.version = version
+        match event:
+            case ErasureOrder(key):
+                self.orders[key] = event
+                self.status.setdefault(key, ErasureStatus(key))
+            case ErasureStatus(key):
+                self.status[key] = event
+                if not event.open:
+                    self.reports.pop(key, None)
+            case ErasureReport(key, node_id):
+                self.reports.setdefault(key, {})[node_id] = event
+            case ErasureDropped(key):
+                del self.orders[key], self.status[key]
+
+    def events(self) -> Iterator[Any]:
+        reports = (report for by_node in self.reports.values() for report in by_node.values())
+        return iter([*self.orders.values(), *self.status.values(), *reports])

@@ -1,0 +1,305 @@
+"""Decides the commands of `erasure_orders`: what may be ordered, and when an order is complete. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from hashlib import sha256
+from typing import Any
+
+from msgspec.structs import replace
+
+from rivven.cluster.metadata.erasure_orders import (
+    BUCKET,
+    BucketScope,
+    CancelErasure,
+    ErasedRange,
+    ErasedTopic,
+    ErasureDropped,
+    ErasureOrder,
+    ErasureOrders,
+    ErasureReport,
+    ErasureStatus,
+    NoteTombstones,
+    OrderErasure,
+    StartErasure,
+)
+from rivven.cluster.metadata.family import Decided
+from rivven.cluster.metadata.holders import Holders
+from rivven.cluster.metadata.identifiers import Identifiers
+from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.nodes import node_of
+from rivven.cluster.metadata.partition_state import PartitionRow
+from rivven.cluster.metadata.topic_settings import ERASABLE, ERASURE_LEVEL, running_config
+from rivven.cluster.metadata.topics import Topic, Topics, WatchTrims
+from rivven.core.shares import Ledger
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
+from rivven.log.erasure import listed
+from rivven.protocol.namespaces import local, realm_of, tenant_of
+
+OPEN_RECORDS_MAX = 1_000_000
+"""Every node holds the open orders in memory, at 16 bytes a record.
+
+Pool (Metadata): records in open erasure orders; an order counts as 1,000 more, a partition as 4, and a record
+of a compacted topic as 3. Refusal: 422. Share: nine tenths. Kept in: cluster.metadata.erasure_rules.
+"""
+
+ENDED_RECORDS = 1_000_000
+"""Ended orders stay up to this weight, so that a node with an old disk can erase their records again."""
+
+STORING_MS = 600_000
+"""A complete order stays at least this long, in which the nodes store its certificate."""
+
+_SCOPES: tuple[BucketScope, ...] = ("none", "checked", "unreached")
+
+
+def decide(command: Any, image: MetadataImage, now_ms: int) -> Decided:
+    if isinstance(command, OrderErasure):
+        return _order(replace(command.order, requested_ms=now_ms), image)
+    if isinstance(command, StartErasure):
+        return tuple(_start(command.key, image, now_ms)), None
+    if isinstance(command, CancelErasure):
+        return _cancel(command, image, now_ms), None
+    if isinstance(command, NoteTombstones):
+        return (_with_tombstones(command, image),), None
+    return tuple(event for report in command.reports for event in _report(report, image, now_ms)), None
+
+
+# -- who has to confirm --------------------------------------------------------------------------------------
+
+
+def members_of(order: ErasureOrder, image: MetadataImage) -> set[int]:
+    """The members that may have files of the order's topics, former ones too. Empty on a single node."""
+    members: set[int] = set()
+    for topic in order.topics:
+        members.update(topic.members)
+        if (holders := image.of(Holders).by_topic.get(topic.topic_id)) is not None:
+            members.update(holders.members)
+        else:  # The topic is deleted, and who held it last is forgotten.
+            members.update(node.member for node in image.nodes.by_id.values() if node.member and node.epoch)
+    return members
+
+
+def nodes_of(order: ErasureOrder, image: MetadataImage) -> list[int]:
+    """The present nodes of a cluster that must confirm the order."""
+    return sorted(map(node_of, filter(image.nodes.has_member, members_of(order, image))))
+
+
+def layout_of(order: ErasureOrder, image: MetadataImage) -> str:
+    """A digest that changes whenever a replica may have got an erased record again, or the order grew."""
+    nodes = [image.nodes.by_id[node_id] for node_id in nodes_of(order, image)]
+    facts = (
+        image.of(Identifiers).generation,
+        [(node.member, node.epoch) for node in nodes],
+        [row.partition_epoch for row in _rows(order, image)],
+        [topic.topic_id in image.topics_by_id for topic in order.topics],
+        [(each.checked_end, len(each.tombstones)) for topic in order.topics for each in topic.ranges],
+    )
+    return sha256(repr(facts).encode()).hexdigest()[:16]
+
+
+def out_of_sync(order: ErasureOrder, image: MetadataImage) -> set[int]:
+    """The nodes with a replica that is not in sync. It may still fetch an erased record, or keep one."""
+    rows, alive = _rows(order, image), image.nodes.alive
+    return {node for row in rows for node in set(row.hosts).difference(row.in_sync(alive))}
+
+
+def awaited(
+    order: ErasureOrder, image: MetadataImage, reports: Mapping[int, ErasureReport], clean: int, own: int
+) -> list[int]:
+    """The nodes that keep an order from being `clean` everywhere. `own` is the id of a single node."""
+    layout, clustered = layout_of(order, image), bool(image.nodes.by_id)
+    done = {node for node, report in reports.items() if report.layout == layout and report.clean >= clean}
+    if not clustered:
+        return sorted({own} - done)
+    return sorted(
+        set(nodes_of(order, image)).difference(done & image.nodes.alive) | out_of_sync(order, image)
+    )
+
+
+def held_by(order: ErasureOrder, image: MetadataImage) -> list[str]:
+    """The order's topics that no longer allow erasure. They keep it from starting."""
+    topics = ((each, image.topics_by_id.get(each.topic_id)) for each in order.topics)
+    return [local(each.name) for each, topic in topics if topic is not None and not _erasable(topic)]
+
+
+def _rows(order: ErasureOrder, image: MetadataImage) -> Iterator[PartitionRow]:
+    for each in order.topics:
+        if (topic := image.topics_by_id.get(each.topic_id)) is not None and topic.rows:
+            yield from (topic.rows[searched.partition] for searched in each.ranges)
+
+
+def _erasable(topic: Topic) -> bool:
+    return topic.configs.get(ERASABLE) == "true"
+
+
+def _compacted(topic: Topic, image: MetadataImage) -> bool:
+    return running_config(topic.configs, image.broker.topic_defaults(image.broker_configs)).compacted
+
+
+# -- ordering ------------------------------------------------------------------------------------------------
+
+
+def _order(order: ErasureOrder, image: MetadataImage) -> Decided:
+    image.nodes.require_level(ERASURE_LEVEL, "erasure orders")
+    family = image.of(ErasureOrders)
+    if (known := family.orders.get(order.key)) is not None:
+        if (known.digest, known.holder) != (order.digest, order.holder):
+            raise RivvenError("another order has this id", ErrorCode.DUPLICATE_RESOURCE)
+        return (), known
+    order = replace(order, topics=tuple(_checked(topic, image) for topic in order.topics))
+    ledger = Ledger()
+    for each in family.in_state("waiting", "running"):
+        ledger.add(each.holder, weight_of(each))
+    if not ledger.fits(order.holder, weight_of(order), OPEN_RECORDS_MAX):
+        raise _refused("too many records wait for their erasure; order more when earlier orders have ended")
+    return (*_dropped(family, order.requested_ms), order), order
+
+
+def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
+    name, topic = local(asked.name), image.topics.get(asked.name)
+    if topic is None or topic.topic_id != asked.topic_id:
+        raise UnknownTopicOrPartition(f"the topic {name} is gone, or is not the one that was searched")
+    if topic.internal:
+        raise _refused(f"{name} is an internal topic, whose records cannot be erased")
+    if not _erasable(topic):
+        raise _refused(f"the topic {name} does not allow erasure; set {ERASABLE}=true on it")
+    if any(each.partition >= topic.partitions for each in asked.ranges):
+        raise UnknownTopicOrPartition(f"the topic {name} has only {topic.partitions} partitions")
+    holders = image.of(Holders).by_topic.get(topic.topic_id)
+    return replace(asked, compacted=_compacted(topic, image), members=holders.members if holders else ())
+
+
+def weight_of(order: ErasureOrder) -> int:
+    """What an order takes of `OPEN_RECORDS_MAX`, with room for its tombstones."""
+    return 1_000 + sum(
+        4 + listed.count(each.records) * (3 if topic.compacted else 1)
+        for topic in order.topics
+        for each in topic.ranges
+    )
+
+
+def _dropped(family: ErasureOrders, now_ms: int) -> Iterator[ErasureDropped]:
+    """Makes room among the ended orders, at the cost of the tenant that has most of them."""
+    ended = [(order, weight_of(order)) for order in family.in_state("cancelled", "failed")]
+    ended += [
+        (order, weight_of(order))
+        for order in family.in_state("complete")
+        if not 0 <= now_ms - family.status[order.key].finished_ms < STORING_MS
+    ]
+    held = Counter[str]()
+    for order, weight in ended:
+        held[tenant_of(realm_of(order.prefix))] += weight
+    while held.total() > ENDED_RECORDS:
+        [(tenant, _)] = held.most_common(1)
+        at = next(at for at, (order, _) in enumerate(ended) if tenant_of(realm_of(order.prefix)) == tenant)
+        order, weight = ended.pop(at)
+        held[tenant] -= weight
+        yield ErasureDropped(order.key)
+
+
+# -- the life of an order ------------------------------------------------------------------------------------
+
+
+def _start(key: str, image: MetadataImage, now_ms: int) -> Iterator[Any]:
+    family = image.of(ErasureOrders)
+    order = family.orders.get(key)
+    if order is None or family.status[key].state != "waiting" or held_by(order, image):
+        return
+    for each in order.topics:
+        topic = image.topics_by_id.get(each.topic_id)
+        if topic is not None and _compacted(topic, image) != each.compacted:
+            failure = f"the cleanup.policy of {local(each.name)} has changed since the search"
+            yield ErasureStatus(key, "failed", finished_ms=now_ms, failure=failure)
+            return
+    yield from _as_a_trim(order, image, now_ms)
+    yield ErasureStatus(key, "running", now_ms)
+
+
+def _as_a_trim(order: ErasureOrder, image: MetadataImage, now_ms: int) -> Iterator[Any]:
+    """A redrive must not take an erased record for an expired one, and send its dead letter back."""
+    for each in order.topics:
+        if (topic := image.topics_by_id.get(each.topic_id)) is not None and topic.untrimmed_since_ms:
+            yield from image.of(Topics).decide(WatchTrims(each.topic_id, trimmed=True), image, now_ms)[0]
+
+
+def _cancel(command: CancelErasure, image: MetadataImage, now_ms: int) -> tuple[ErasureStatus, ...]:
+    status = _status_of(command.key, image)
+    if status.state == "waiting":
+        failure = f"{command.principal} has cancelled it"
+        return (replace(status, state="cancelled", finished_ms=now_ms, failure=failure),)
+    if status.state == "running" and command.abandon:
+        failure = f"{command.principal} has abandoned it, so some copies may still have the records"
+        return (replace(status, state="failed", finished_ms=now_ms, failure=failure),)
+    if status.state == "running":
+        raise _refused("the order has started; abandoning it stops the work, but brings no record back")
+    if status.state == "complete":
+        raise _refused("the order is complete")
+    return ()
+
+
+def _with_tombstones(command: NoteTombstones, image: MetadataImage) -> ErasureOrder:
+    state, order = _status_of(command.key, image).state, image.of(ErasureOrders).orders[command.key]
+    if state != "running":
+        raise _refused("the order's wait is not over" if state == "waiting" else f"the order is {state}")
+    if held := held_by(order, image):
+        raise _refused(f"the topic {held[0]} no longer has {ERASABLE}=true")
+    noted = {(topic.topic_id, each.partition): each for topic in command.topics for each in topic.ranges}
+
+    def grown(topic: ErasedTopic, old: ErasedRange) -> ErasedRange:
+        new = noted.pop((topic.topic_id, old.partition), None) if topic.compacted else None
+        if new is None:
+            return old
+        tombstones = listed.merged(old.tombstones, new.records)
+        if len(tombstones) > 2 * len(old.records):
+            raise InvalidRequest("a partition has more than two tombstones for each listed record")
+        return replace(old, tombstones=tombstones, checked_end=max(old.checked_end, old.end, new.end))
+
+    topics = tuple(
+        replace(topic, ranges=tuple(grown(topic, each) for each in topic.ranges)) for topic in order.topics
+    )
+    # A client may name every partition of a topic, also those that were added after the search.
+    if any(each.records for each in noted.values()):
+        raise InvalidRequest("tombstones belong only to the order's partitions of compacted topics")
+    return replace(order, topics=topics)
+
+
+def _report(report: ErasureReport, image: MetadataImage, now_ms: int) -> Iterator[Any]:
+    family = image.of(ErasureOrders)
+    status = family.status.get(report.key)
+    if status is None or not status.open:
+        return
+    if status.state == "waiting":
+        if report.failure:
+            yield replace(status, state="failed", finished_ms=now_ms, failure=report.failure)
+        return
+    yield report
+    order, failure = family.orders[report.key], status.failure or report.failure
+    reports = {**family.reports.get(report.key, {}), report.node_id: report}
+    if awaited(order, image, reports, BUCKET, report.node_id):
+        if failure != status.failure:
+            yield replace(status, failure=failure)
+        return
+    nodes = image.nodes
+    present = {node: nodes.by_id[node].epoch for node in nodes_of(order, image)} or {report.node_id: 0}
+    former = {node_of(member) for member in members_of(order, image) if not nodes.has_member(member)}
+    yield from _as_a_trim(order, image, now_ms)
+    yield replace(
+        status,
+        state="failed" if failure else "complete",
+        finished_ms=now_ms,
+        failure=failure,
+        nodes=tuple(present.items()),
+        former_nodes=tuple(sorted(former)),
+        bucket=max((reports[node].bucket for node in present), key=_SCOPES.index),
+    )
+
+
+def _status_of(key: str, image: MetadataImage) -> ErasureStatus:
+    if (status := image.of(ErasureOrders).status.get(key)) is None:
+        raise RivvenError("no such order", ErrorCode.RESOURCE_NOT_FOUND)
+    return status
+
+
+def _refused(reason: str) -> RivvenError:
+    return RivvenError(reason, ErrorCode.POLICY_VIOLATION)

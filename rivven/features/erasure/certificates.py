@@ -1,0 +1,164 @@
+"""The signed certificate of a complete order, and the node's files that keep it.
+
+All nodes share the signing key, and a certificate follows from the metadata alone, so each node has the same
+bytes. `keys.erasure_certificate` has the signature's form, and verifies it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from hashlib import sha256
+from typing import Any, TypeVar
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from rivven.audit.events import timestamp
+from rivven.cluster.metadata.erasure_orders import ErasedTopic, ErasureOrder, ErasureStatus
+from rivven.keys.erasure_certificate import RECORDS_FORMAT, VERSION, key_id_of, signed
+from rivven.log import framed_file
+from rivven.log.context import LogContext
+from rivven.log.erasure import listed
+from rivven.log.threads import on_worker
+from rivven.protocol.namespaces import local, realm_of
+
+T = TypeVar("T")
+
+DIRECTORY_NAME = "erasures"
+
+STATEMENT = (
+    "The records at the listed offsets, and all records below each partition's searched_from, were removed."
+    " Afterwards each listed node read its files again, and none of them had such a record. On a compacted"
+    " topic, so were the listed tombstones, and every value below compacted_to that a later one replaced."
+    " The broker does not know whose the records were: that the search found all of a person's records is"
+    " the requester's statement."
+)
+
+_OF_THE_BUCKET = " The partitions' leaders found the same in the bucket's current objects."
+
+LIMITS = (
+    "records from searched_to on, and topics and partitions that are not listed",
+    "the same records in other topics and clusters, such as mirrors, dead-letter topics and the outputs of"
+    " transforms",
+    "snapshots and copies of disks, and the freed blocks of a disk",
+    "earlier versions of objects that a bucket keeps, and copies of the bucket",
+    "what consumers had fetched, or producers kept",
+    "memory that the operating system wrote to swap, to a hibernation image or to a core dump",
+)
+
+
+def digest_of(topics: tuple[ErasedTopic, ...]) -> str:
+    """The SHA-256 of a line "topic id, partition, offset" for each listed record, joined by spaces."""
+    lines = (
+        f"{topic.topic_id} {each.partition} {offset}\n"
+        for topic in topics
+        for each in topic.ranges
+        for offset in listed.offsets(each.records)
+    )
+    return sha256("".join(lines).encode()).hexdigest()
+
+
+def fields_of(order: ErasureOrder, status: ErasureStatus, cluster_id: str) -> dict[str, Any]:
+    limits = [
+        f"the disk that node {node} had before it was removed or replaced" for node in status.former_nodes
+    ]
+    if status.bucket == "unreached":
+        limits.append("the objects in a bucket that the cluster used formerly, and no longer has")
+    if order.undecodable:
+        limits.append(f"{order.undecodable} records that the search could not decode, unless they are listed")
+    return {
+        "format": RECORDS_FORMAT,
+        "version": VERSION,
+        "certificate_id": order.id,
+        "cluster_id": cluster_id,
+        "namespace": realm_of(order.prefix),
+        "requested_by": order.principal,
+        "ticket": order.ticket,
+        "requested_at": timestamp(order.requested_ms),
+        "started_at": timestamp(status.started_ms),
+        "finished_at": timestamp(status.finished_ms),
+        "records": sum(listed.count(each.records) for topic in order.topics for each in topic.ranges),
+        "digest": order.digest,
+        "topics": [_topic_fields(topic) for topic in order.topics],
+        "nodes": [node for node, _ in status.nodes],
+        "bucket": status.bucket,
+        "requester_states": {"undecodable": order.undecodable, "copies": list(order.copies)},
+        "statement": STATEMENT + (_OF_THE_BUCKET if status.bucket == "checked" else ""),
+        "does_not_cover": [*limits, *(f"by the requester's word: {each}" for each in order.copies), *LIMITS],
+    }
+
+
+def _topic_fields(topic: ErasedTopic) -> dict[str, Any]:
+    partitions = []
+    for each in topic.ranges:
+        fields: dict[str, Any] = {"partition": each.partition, "offsets": listed.offsets(each.records)}
+        fields |= {"searched_from": each.start, "searched_to": each.end}
+        if topic.compacted:
+            fields |= {
+                "tombstones": listed.offsets(each.tombstones),
+                "compacted_to": max(each.end, each.checked_end),
+            }
+        partitions.append(fields)
+    name, topic_id = local(topic.name), str(topic.topic_id)
+    return {"name": name, "topic_id": topic_id, "compacted": topic.compacted, "partitions": partitions}
+
+
+class CertificateShelf:
+    """Signs and keeps certificates, on the event loop. Its methods raise RivvenError and OSError.
+
+    A stored certificate also says that this disk has none of the order's records.
+    """
+
+    def __init__(
+        self, context: LogContext, data_dir: str, seed: Callable[[], Awaitable[bytes]], cluster_id: str
+    ) -> None:
+        self._context = context
+        self._files = context.files
+        self._data_dir = data_dir
+        self._path = f"{data_dir}/{DIRECTORY_NAME}"
+        self._seed = seed
+        self._cluster_id = cluster_id
+        self._stored: set[str] = set()
+
+    async def public_key(self) -> tuple[str, str]:
+        """The id and the PEM of the key that verifies certificates. The first call makes the key."""
+        public = (await self._key()).public_key()
+        pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+        return key_id_of(public.public_bytes_raw()), pem.decode("ascii")
+
+    async def issue(self, order: ErasureOrder, status: ErasureStatus) -> bytes:
+        key = await self._key()
+        key_id = key_id_of(key.public_key().public_bytes_raw())
+        return await self._aside(lambda: signed(fields_of(order, status, self._cluster_id), key_id, key.sign))
+
+    async def has(self, key: str) -> bool:
+        if key not in self._stored and await self._aside(partial(self._files.exists, self._file(key))):
+            self._stored.add(key)
+        return key in self._stored
+
+    async def store(self, order: ErasureOrder, status: ErasureStatus) -> None:
+        content, files = await self.issue(order, status), self._files
+
+        def write() -> None:
+            if not files.exists(self._path):
+                files.make_directory(self._path)
+            files.sync_directory(self._data_dir)
+            framed_file.replace(files, self._file(order.key), content)
+
+        await self._aside(write)
+
+    async def read(self, key: str) -> bytes | None:
+        files, path = self._files, self._file(key)
+        return await self._aside(
+            lambda: bytes(files.open(path, "read").read(files.size(path), 0)) if files.exists(path) else None
+        )
+
+    def _file(self, key: str) -> str:
+        return f"{self._path}/{key}.json"
+
+    async def _key(self) -> Ed25519PrivateKey:
+        return Ed25519PrivateKey.from_private_bytes(await self._seed())
+
+    async def _aside(self, job: Callable[[], T]) -> T:
+        return await on_worker(self._context.threads, self._context.readers, job)

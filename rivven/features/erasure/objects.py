@@ -1,0 +1,151 @@
+"""Erases the records of some orders from a partition's objects in the bucket. Only its leader does this.
+
+It begins when every replica is clean, so no later upload brings a record back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from rivven.clock import Clock
+from rivven.log.compaction.compactor import Workers
+from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, KeyUnavailable, parse_segment_header
+from rivven.log.erasure.segments import NotYet, Search, Throttle
+from rivven.log.rewriting_keys import RewritingKeys, TargetFields, plain_target, sealed_target
+from rivven.remote.manifest import Piece
+from rivven.remote.remote_log import RemoteLog, Resealed
+
+_NAME_DIGITS = 20
+
+
+class Replaced(NamedTuple):
+    """The objects that left the manifest, those that stayed, and when the former may be deleted."""
+
+    old: set[str]
+    listed: set[str]
+    due_at: float
+
+
+class ObjectErasure:
+    """The work on one partition's objects during one leadership, on the event loop.
+
+    `settle_seconds` is the time that reads of replaced objects, and a former leader's uploads, get to end.
+    """
+
+    def __init__(
+        self,
+        remote: RemoteLog,
+        orders: set[str],
+        search: Search,
+        end: int,
+        *,
+        compacted: bool,
+        settle_seconds: float,
+        workers: Workers,
+        keys: RewritingKeys | None,
+        throttle: Throttle,
+    ) -> None:
+        self.remote = remote
+        self.orders = orders
+        self._search = search
+        self._end = end
+        self._from_log = compacted
+        self._settle_seconds = settle_seconds
+        self._workers = workers
+        self._keys = keys
+        self._throttle = throttle
+        self._clock: Clock = remote.store.clock
+        self._offset = 0
+        """The pieces below this offset were read, and hold nothing that must go."""
+        self._replaced: Replaced | None = None
+        self._done = False
+        self.done_bytes = 0
+
+    async def left_bytes(self) -> int:
+        if self._replaced is not None:
+            return 0
+        return sum([piece.size async for piece in self.remote.pieces(self._offset) if self._wanted(piece)])
+
+    async def erase(self, has_time: Callable[[], bool]) -> bool:
+        """Returns True if the bucket is clean, and False if the turn is over. Raises RivvenError."""
+        remote = self.remote
+        if self._from_log:
+            began = self._clock.monotonic()
+            if not await remote.replace_from_log():
+                raise NotYet("the log changed while it was uploaded again")
+            self._from_log = False
+            await self._throttle.spend(remote.size_bytes, began)
+        while self._replaced is None:
+            if not has_time():
+                return False
+            await self._next_piece()
+        if not self._done:
+            await self._delete(self._replaced)
+        return True
+
+    def _wanted(self, piece: Piece) -> bool:
+        # The first piece may begin with a batch that has records below its base offset.
+        first = piece.base_offset <= self.remote.start or piece.base_offset < self._search.floor
+        return first or bool(self._search.between(piece.base_offset, piece.end_offset))
+
+    async def _next_piece(self) -> None:
+        """Replaces the next piece that must be. The following call downloads its replacement to check it."""
+        remote, began, read = self.remote, self._clock.monotonic(), []
+
+        async def change(piece: Piece, data: memoryview) -> Resealed | None:
+            read.append(piece)
+            return await self._without_listed(piece, data)
+
+        new = await remote.reseal(self._wanted, change, self._offset)
+        if new is None:
+            listed, found = await remote.sweep()
+            old = self._of_the_search((found - listed).union(*(keys for _, keys in remote.doomed)))
+            self._replaced = Replaced(old, listed, self._clock.monotonic() + self._settle_seconds)
+            return
+        if new == read[0]:
+            self._offset, self.done_bytes = new.end_offset, self.done_bytes + new.size
+        await self._throttle.spend(read[0].size, began)
+
+    async def _without_listed(self, piece: Piece, data: memoryview) -> Resealed | None:
+        remote, log, search = self.remote, self.remote.log, self._search
+        sealed = piece.sealed is not None or log.config.encryption_enabled
+        target = sealed_target(self._keys, *log.key, "") if sealed else plain_target("")
+        start = SEGMENT_HEADER_BYTES if sealed else 0
+        first = 0 if piece.base_offset <= remote.start else piece.base_offset
+        # A restored log ends with the bucket's last batch.
+        wanted = search.floor, search.between(first, piece.end_offset), (remote.end - 1,)
+        source, stays, at, changed = self._source(piece), bytearray(), 0, False
+        for block in (await remote.footer(piece)).blocks:
+            if block.end - at >= self._throttle.part_bytes or block.end == len(data):
+                part = bytes(data[at : block.end]), source, piece.position + at, target, start + len(stays)
+                kept, lost, strangers = await self._workers.run("erase_batches", *part, wanted)
+                stays += kept
+                at, changed = block.end, changed or lost
+                search.strangers.update(strangers)
+        if not changed:
+            return None
+        header = await remote.keys.admit(parse_segment_header(target[1] or b"")) if stays else b""
+        return stays, header, start
+
+    def _source(self, piece: Piece) -> TargetFields:
+        if (header := piece.sealed) is None:
+            return plain_target("")
+        if self._keys is None:
+            raise KeyUnavailable("the topic's objects are sealed, and this node has no storage.encryption")
+        return "", piece.header, self._keys.export(header)
+
+    async def _delete(self, replaced: Replaced) -> None:
+        if self._clock.monotonic() < replaced.due_at:
+            raise NotYet("the bucket's old objects are deleted once their readers have had time to finish")
+        await self.remote.store.delete(sorted(replaced.old))
+        listed, found = await self.remote.sweep()
+        if left := self._of_the_search(found - listed - replaced.listed):
+            self._replaced = Replaced(left, listed, self._clock.monotonic() + self._settle_seconds)
+            raise NotYet("the bucket still lists an old object")
+        self._done = True
+
+    def _of_the_search(self, keys: set[str]) -> set[str]:
+        """Leaves out the objects that begin after the searched offsets. A busy topic always has some."""
+        bases = {key: key.removeprefix(self.remote.folder)[:_NAME_DIGITS] for key in keys}
+        return {key for key, base in bases.items() if not base.isdecimal() or int(base) < self._end}

@@ -1,0 +1,246 @@
+"""Erases the records of all due orders from one replica, and says what keeps it from being clean."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from rivven.audit.events import timestamp
+from rivven.clock import Clock
+from rivven.cluster.metadata.erasure_orders import ErasedRange, ErasedTopic, ErasureStatus
+from rivven.cluster.partition import Partition
+from rivven.log.checkpoint import PartitionKey
+from rivven.log.compaction.batch import SKEW_MS
+from rivven.log.compaction.compactor import Compactor
+from rivven.log.compaction.swap import CHECKPOINT_NAME
+from rivven.log.erasure import listed
+from rivven.log.erasure.batch import Sighting
+from rivven.log.erasure.leftovers import remove_leftovers
+from rivven.log.erasure.segments import NotYet, Search, SegmentEraser, Throttle
+from rivven.log.partition_log import PartitionLog
+from rivven.log.store import LoadedLog
+
+PASS_SECONDS, PASS_SECONDS_LONGEST = 1.0, 600.0
+"""The pause after a forced compaction that changed nothing. It doubles each time, as a pass reads it all."""
+
+
+WAS_COMPACTED = (
+    "the topic was compacted formerly, so other copies may hold values that no search can see;"
+    " make it compacted again, and search again"
+)
+
+
+class OrderedRange(NamedTuple):
+    """One order's part in one partition."""
+
+    key: str
+    topic: ErasedTopic
+    range: ErasedRange
+    status: ErasureStatus
+
+    @property
+    def certifies(self) -> bool:
+        """Whether a certificate depends on this work. Otherwise it only removes what it can."""
+        return self.status.open and not self.status.failure
+
+    @property
+    def end(self) -> int:
+        return max(self.range.end, self.range.checked_end)
+
+
+class Tools(NamedTuple):
+    """What the work on all replicas of a node shares. `claims` is shared with compaction too."""
+
+    segments: SegmentEraser
+    compactor: Compactor
+    claims: set[PartitionKey]
+    throttle: Throttle
+    clock: Clock
+
+
+def lists_of(parts: Sequence[OrderedRange]) -> tuple[bytes, ...]:
+    return tuple(each for part in parts for each in (part.range.records, part.range.tombstones) if each)
+
+
+def was_compacted(partition: Partition) -> bool:
+    """Whether another copy of a topic that is no longer compacted may hold values that no client sees."""
+    log = partition.log
+    if log.config.compacted or not (log.context.replicated or partition.remote):
+        return False
+    return log.tombstones_end > 0 or log.context.files.exists(f"{log.path}/{CHECKPOINT_NAME}")
+
+
+class ReplicaErasure:
+    """The work of some orders on one replica, on the event loop. It remembers what it has read."""
+
+    def __init__(self, partition: Partition, parts: Sequence[OrderedRange], tools: Tools) -> None:
+        self.partition = partition
+        self._parts = parts
+        self.compacted = any(part.topic.compacted for part in parts)
+        self._tools = tools
+        self.strangers: set[int] = set()
+        self._search = Search(0, lists_of(parts), strangers=self.strangers)
+        self.done_bytes = 0
+        self._clean: LoadedLog | None = None
+        """The open log that was found clean. A truncation or a new copy replaces that object."""
+        self._last_pass: tuple[object, float, float] = None, 0.0, 0.0
+        """What the last forced compaction was to change, when the next may try, and the pause until then."""
+
+    def follows(self, parts: Sequence[OrderedRange]) -> bool:
+        """Goes on with these parts and returns True, unless one is new, so that all must be read again."""
+        known = {part.key: part.range for part in self._parts}
+        if any(known.get(part.key) != part.range for part in parts):
+            return False
+        self._parts, self._search.lists = parts, lists_of(parts)
+        return True
+
+    @property
+    def is_clean(self) -> bool:
+        log = self.partition.log
+        return self._clean is not None and log.loaded is self._clean and log.online and not log.truncating
+
+    def left_bytes(self) -> int:
+        log = self.partition.log
+        if self.is_clean or not self.partition.online or log.truncating:
+            return 0
+        return sum(segment.written_position for segment in self._search.unread(log))
+
+    def failure_of(self, part: OrderedRange) -> str:
+        """Why the order can never be certified, or "". Call it after `erase`."""
+        partition = self.partition
+        if self.strangers and (
+            ours := self.strangers.intersection(listed.offsets(b"".join(lists_of([part]))))
+        ):
+            return f"offset {min(ours)} holds another record than at the search, which stays; search again"
+        if not part.topic.compacted and was_compacted(partition):
+            return WAS_COMPACTED
+        if partition.leads and partition.online and partition.log_end_offset < part.end:
+            return "the log is shorter than at the search; search again"
+        return ""
+
+    async def erase(self, has_time: Callable[[], bool]) -> bool:
+        """Returns True if the replica is clean, or False after its turn. Raises RivvenError, OSError."""
+        if self.is_clean:
+            return True
+        partition, claims = self.partition, self._tools.claims
+        log = partition.log
+        if not partition.online:
+            raise NotYet("the replica is offline")
+        if log.key in claims:
+            raise NotYet("the replica is being compacted or re-encrypted")
+        loaded = log.usable()
+        # Judge this before reading: a replica that is behind may copy a record that is sought meanwhile.
+        behind = next(filter(None, (self._lack(part) for part in self._parts if part.certifies)), "")
+        # An order must never move the log start, so the floor stays below this replica's own.
+        floor = min(max(part.range.start for part in self._parts), partition.log_start_offset)
+        if floor > self._search.floor:
+            self._search.clean.clear()
+        self._search.floor = floor
+        claims.add(log.key)
+        try:
+            if not await (self._compact(log, has_time) if self.compacted else self._remove(log, has_time)):
+                return False
+            await remove_leftovers(log)
+        finally:
+            claims.discard(log.key)
+        if behind or partition.log is not log or log.usable() is not loaded:
+            raise NotYet(behind or "the replica was truncated meanwhile")
+        self._clean = loaded
+        return True
+
+    def _lack(self, part: OrderedRange) -> str:
+        partition, log = self.partition, self.partition.log
+        if log.stable_end(log.committed_end) < part.end:
+            return "the replica has not committed all that was searched, or a transaction is open there"
+        if partition.log_start_offset < part.range.start:
+            return (
+                "the log begins earlier than at the search; if that lasts, abandon the order and search again"
+            )
+        if log.context.replicated or partition.remote:
+            for lost in log.usable().notes.given_up:
+                if lost.first_offset < part.end and lost.next_offset > partition.log_start_offset:
+                    return (
+                        f"a repair gave up the offsets {lost.first_offset} to {lost.next_offset - 1}, so they"
+                        " were not searched, and other copies may have them; trim the topic past them"
+                    )
+        return ""
+
+    async def _remove(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
+        shared = log.context.replicated or self.partition.remote
+        for segment in list(self._search.unread(log)):
+            if not self._may_remove_by_offset(log):
+                break
+            if not has_time():
+                return False
+            size = segment.written_position
+            if shared and segment.holes and segment.base_offset >= log.log_start_offset:
+                # A rewrite would drop the note of the lost range, which `_lack` must keep seeing.
+                if await self._tools.segments.find(log, segment, self._search):
+                    raise NotYet("a segment has a range that a repair gave up; trim the topic past it")
+            else:
+                await self._tools.segments.erase(log, segment, self._search)
+            self.done_bytes += size
+        return True
+
+    def _may_remove_by_offset(self, log: PartitionLog) -> bool:
+        """If the topic has become compacted, removing a key's newest value would revive an older one."""
+        if log.config.compacted and any(part.certifies for part in self._parts):
+            raise NotYet("the topic has become compacted since the search")
+        return not (log.config.compacted and any(part.status.open for part in self._parts))
+
+    # -- compacted topics ------------------------------------------------------------------------------------
+
+    async def _compact(self, log: PartitionLog, has_time: Callable[[], bool]) -> bool:
+        """Compacts the log past the tombstones, and again when they expire. Only compaction knows which older
+        values of a key this replica holds, so nothing is removed by offset but what lies below the start."""
+        tools = self._tools
+        end = min(max(part.end for part in self._parts), log.log_end_offset)
+        while has_time():
+            hidden = Search(self._search.floor, ())
+            for segment in list(hidden.unread(log)):
+                await tools.segments.erase(log, segment, hidden)
+            reached = await tools.compactor.compacted_end(log)
+            # A copy of a log that was compacted to its end cannot be compacted again.
+            whole = reached >= end or not log.size_bytes or log.tombstones_end >= max(1, log.high_watermark())
+            found = await self._first_listed(log) if whole else None
+            if whole and found is None:
+                return True
+            if not log.config.compacted:
+                if not any(part.certifies for part in self._parts):
+                    return True
+                raise NotYet("the topic is no longer compacted")
+            if found is not None:
+                self._check_expired(log, found)
+            await self._force(log, end, (reached, found), again=whole)
+        return False
+
+    async def _first_listed(self, log: PartitionLog) -> Sighting | None:
+        for segment in list(self._search.unread(log)):
+            if found := await self._tools.segments.find(log, segment, self._search):
+                return found
+        return None
+
+    def _check_expired(self, log: PartitionLog, found: Sighting) -> None:
+        if not found.tombstone:
+            raise NotYet(f"offset {found.offset} is still its key's newest value; write the tombstones again")
+        now_ms = self._tools.clock.expiry_ms()
+        if now_ms < found.horizon_ms <= now_ms + log.config.delete_retention_ms + SKEW_MS:
+            raise NotYet(
+                f"the values are gone, and the tombstones stay until {timestamp(found.horizon_ms)}"
+                " (delete.retention.ms)"
+            )
+
+    async def _force(self, log: PartitionLog, end: int, state: object, *, again: bool) -> None:
+        tools, began = self._tools, self._tools.clock.monotonic()
+        last, retry_at, pause = self._last_pass
+        if state == last and began < retry_at:
+            raise NotYet("compaction waits for min.compaction.lag.ms, a transaction, an upload or room")
+        await log.close_segments(end)
+        size = log.size_bytes
+        if log.context.accepting and await tools.compactor.force(log, again=again):
+            self.done_bytes += size
+            await tools.throttle.spend(size, began)
+            pause = min(2 * pause, PASS_SECONDS_LONGEST) if state == last else PASS_SECONDS
+        else:
+            pause = PASS_SECONDS
+        self._last_pass = state, tools.clock.monotonic() + pause, pause

@@ -1,0 +1,90 @@
+"""Starts each order when its wait is over, and tells the log and the audit trail what becomes of it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, by_operator, timestamp
+from rivven.clock import Clock
+from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders, ErasureStatus, StartErasure
+from rivven.cluster.metadata.erasure_rules import held_by
+from rivven.cluster.metadata.service import MetadataService
+from rivven.core.ages import Ages
+from rivven.errors import RivvenError
+from rivven.protocol.namespaces import local, realm_of
+
+WAIT_SETTING = "erasure.wait.ms"
+LOOK_SECONDS = 0.5
+
+_log = logging.getLogger("rivven.erasure")
+
+
+class ErasureSchedule:
+    """Runs on the event loop of every node. Only the one `in_charge`, the controller, acts."""
+
+    def __init__(
+        self,
+        metadata: MetadataService,
+        clock: Clock,
+        in_charge: Callable[[], bool],
+        record: Callable[[AuditEvent], object],
+    ) -> None:
+        self._metadata = metadata
+        self._clock = clock
+        self._in_charge = in_charge
+        self._record = record
+        self._ages = Ages(clock)
+        self._states: dict[str, str] = {}
+
+    def announce(self, events: tuple[Any, ...]) -> None:
+        """Call this with every commit."""
+        family = self._metadata.image.of(ErasureOrders)
+        for event in events:
+            if isinstance(event, ErasureOrder | ErasureStatus) and event.key in family.orders:
+                order, status = family.orders[event.key], family.status[event.key]
+                if self._states.get(order.key) != status.state:
+                    self._states[order.key] = status.state
+                    self._tell(order, status)
+                if not status.open:
+                    del self._states[order.key]
+
+    def _tell(self, order: ErasureOrder, status: ErasureStatus) -> None:
+        names = [topic.name for topic in order.topics]
+        if status.state == "waiting":
+            _log.warning(
+                "%r has ordered erasure %s in %s; it can be cancelled until %s",
+                *(order.holder, order.id, ", ".join(names), timestamp(order.requested_ms + order.wait_ms)),
+            )
+            return
+        _log.info("erasure %s is %s%s", order.id, status.state, status.failure and f": {status.failure!r}")
+        if self._in_charge() and status.state != "cancelled":  # The route has recorded a cancellation.
+            event = AuditEvent(
+                "records_delete",
+                "erase_start" if status.open else "erase_end",
+                f"erasure:{order.id}",
+                FAILURE if status.state == "failed" else SUCCESS,
+                reason=status.failure,
+                details={"topics": list(map(local, names)), "digest": order.digest, "ticket": order.ticket},
+            )
+            self._record(by_operator(event, realm) if (realm := realm_of(order.prefix)) else event)
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            image = self._metadata.image
+            waiting = image.of(ErasureOrders).in_state("waiting")
+            # Every node watches the ages, because any may become the controller.
+            ages = self._ages.of((order.requested_ms for order in waiting), self._clock.expiry_ms())
+            # One node with a mistyped setting must not be enough to shorten the wait.
+            own_ms = self._metadata.broker_number(WAIT_SETTING)
+            due = [
+                StartErasure(order.key)
+                for order in (waiting if self._in_charge() else ())
+                if ages[order.requested_ms] >= max(order.wait_ms, own_ms) and not held_by(order, image)
+            ]
+            with suppress(RivvenError):  # One commit starts them all, so that they share their rewrites.
+                await self._metadata.submit_all(due)

@@ -1,0 +1,257 @@
+"""Serves the routes of erasure: checks the caller's rights, and shows the orders of its namespace."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+
+from rivven.audit.events import principal_text
+from rivven.cluster.metadata import erasure_rules
+from rivven.cluster.metadata.catching_up import CatchUp
+from rivven.cluster.metadata.erasure_orders import (
+    BUCKET,
+    DISKS,
+    CancelErasure,
+    ErasedRange,
+    ErasedTopic,
+    ErasureOrder,
+    ErasureOrders,
+    NoteTombstones,
+    OrderErasure,
+)
+from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_settings import ERASABLE
+from rivven.core.turns import pausing
+from rivven.errors import ErrorCode, RivvenError, StorageFailed
+from rivven.features.erasure.certificates import CertificateShelf, digest_of
+from rivven.features.erasure.routes import (
+    ErasureInfo,
+    ErasureKey,
+    ErasureList,
+    ErasureRecords,
+    ListedRecords,
+    OrderedTopic,
+    SearchedPartition,
+    State,
+)
+from rivven.features.erasure.schedule import WAIT_SETTING
+from rivven.http.admin.problems import not_found
+from rivven.http.admin.routes import AdminRequest, Raw, denied, lacks
+from rivven.log.erasure import listed
+from rivven.protocol.namespaces import local
+from rivven.types import Operation, ResourceType
+
+CATCH_UP_SECONDS = 5.0
+
+_TOPIC = ResourceType.TOPIC
+
+
+class ErasureService:
+    """Runs on the event loop. An order that the caller may not see does not exist for it."""
+
+    def __init__(self, metadata: MetadataService, shelf: CertificateShelf) -> None:
+        self._metadata = metadata
+        self._shelf = shelf
+        self._news = CatchUp(metadata)
+
+    @property
+    def _family(self) -> ErasureOrders:
+        return self._metadata.image.of(ErasureOrders)
+
+    async def order(self, call: AdminRequest) -> ErasureInfo | None:
+        body, topics = call.body, _topics_of(call)
+        for topic in topics:
+            _require_erase(call, topic.name)
+        order = ErasureOrder(
+            _key_of(call, body.id),
+            call.prefix,
+            principal_text(call.subject.principal),
+            call.subject.principal.qualified,
+            topics,
+            self._metadata.broker_number(WAIT_SETTING),
+            digest_of(topics),
+            body.ticket,
+            body.undecodable,
+            tuple(body.copies),
+        )
+        call.outcome = {"digest": order.digest}
+        await self._metadata.rehearse(OrderErasure(order), call.now_ms)
+        if call.dry_run:
+            return None
+        await self._shelf.public_key()  # A node that cannot sign must say so before anything is removed.
+        return self._info(await self._metadata.submit(OrderErasure(order)))
+
+    async def listing(self, call: AdminRequest) -> ErasureList:
+        await self._catch_up()
+        call.access.about_oneself()  # There may be no order whose topics could be asked about.
+        own = [order for order in self._family.orders.values() if order.prefix == call.prefix]
+        return ErasureList(
+            orders=[
+                self._info(order)
+                async for order in pausing(own)
+                if order.key in self._family.orders and _sees(call, (each.name for each in order.topics))
+            ]
+        )
+
+    async def info(self, call: AdminRequest) -> ErasureInfo:
+        return self._info(await self._named(call))
+
+    async def records(self, call: AdminRequest) -> ErasureRecords:
+        def shown(each: ErasedRange) -> SearchedPartition:
+            return SearchedPartition.model_construct(
+                partition=each.partition,
+                start=each.start,
+                end=each.end,
+                offsets=listed.offsets(each.records),
+                timestamps=[timestamp for _, timestamp in listed.pairs(each.records)],
+            )
+
+        return ErasureRecords(
+            topics=[
+                ListedRecords(
+                    topic=local(topic.name),
+                    topic_id=topic.topic_id,
+                    compacted=topic.compacted,
+                    partitions=list(map(shown, topic.ranges)),
+                )
+                for topic in (await self._named(call)).topics
+            ]
+        )
+
+    async def cancel(self, call: AdminRequest) -> ErasureInfo | None:
+        order = await self._named(call)
+        # Whoever may change a topic's settings could hold the order for ever anyway.
+        rights = (
+            (each, topic.name)
+            for topic in order.topics
+            for each in (Operation.ERASE, Operation.ALTER_CONFIGS)
+        )
+        if not any(call.access.probe(operation, _TOPIC, name) for operation, name in rights):
+            call.require(Operation.ALTER_CONFIGS, _TOPIC, order.topics[0].name)
+            raise denied()
+        command = CancelErasure(order.key, principal_text(call.subject.principal), call.body.abandon)
+        await call.submit(self._metadata, command)
+        return None if call.dry_run else self._info(order)
+
+    async def tombstones(self, call: AdminRequest) -> ErasureInfo | None:
+        order = await self._named(call)
+        for topic in [topic for topic in order.topics if topic.compacted] or order.topics:
+            _require_erase(call, topic.name)
+        await call.submit(self._metadata, NoteTombstones(order.key, _topics_of(call)))
+        return None if call.dry_run else self._info(self._family.orders.get(order.key, order))
+
+    async def certificate(self, call: AdminRequest) -> Raw:
+        await self._catch_up()
+        if (key := _key_of(call, call.path["id"])) in self._family.orders:
+            order = await self._named(call)
+            if (status := self._family.status[key]).state != "complete":
+                raise RivvenError(
+                    f"the order is {status.state}, so it has no certificate", ErrorCode.POLICY_VIOLATION
+                )
+            return Raw(await self._shelf.issue(order, status))
+        try:
+            content = await self._shelf.read(key)
+            names = [] if content is None else [topic["name"] for topic in json.loads(content)["topics"]]
+        except (OSError, ValueError, LookupError, TypeError):
+            raise StorageFailed("this node cannot read the certificate; ask another one") from None
+        if content is None or not _sees(call, map(call.stored, names)):
+            raise not_found("no such order; a node keeps only the old certificates of its own time")
+        return Raw(content)
+
+    async def key(self) -> ErasureKey:
+        key_id, pem = await self._shelf.public_key()
+        return ErasureKey(key_id=key_id, pem=pem)
+
+    async def _catch_up(self) -> None:
+        with suppress(RivvenError, TimeoutError):  # Without a quorum, the node shows what it knows.
+            await self._news.wait(CATCH_UP_SECONDS)
+
+    async def _named(self, call: AdminRequest) -> ErasureOrder:
+        await self._catch_up()
+        order = self._family.orders.get(_key_of(call, call.path["id"]))
+        if order is None or not _sees(call, (topic.name for topic in order.topics)):
+            raise not_found("no such order; a node keeps only the old certificates of its own time")
+        return order
+
+    def _info(self, order: ErasureOrder) -> ErasureInfo:
+        image, status = self._metadata.image, self._family.status[order.key]
+        reports = self._family.reports.get(order.key, {})
+        state: State = status.state
+        waiting_for: list[int] = []
+        problems = [status.failure] if status.failure else []
+        if state == "waiting" and (held := erasure_rules.held_by(order, image)):
+            state, problems = "held", [f"{name} no longer has {ERASABLE}=true" for name in held]
+        elif state == "running":
+            if any(each.lacks_tombstones and each.topic_id in image.topics_by_id for each in order.topics):
+                state = "needs_tombstones"
+            for clean in (DISKS, BUCKET):
+                waiting_for = waiting_for or erasure_rules.awaited(
+                    order, image, reports, clean, self._metadata.node_id
+                )
+            behind = erasure_rules.out_of_sync(order, image)
+            for node in waiting_for:
+                if image.nodes.by_id and node not in image.nodes.alive:
+                    problems.append(f"node {node} is away")
+                elif node in reports and reports[node].problem:
+                    problems.append(f"node {node}: {reports[node].problem}")
+                elif node in behind:
+                    problems.append(f"node {node} has a replica that is not in sync")
+        topics = [
+            OrderedTopic(
+                topic=local(topic.name),
+                topic_id=topic.topic_id,
+                compacted=topic.compacted,
+                records=sum(listed.count(each.records) for each in topic.ranges),
+            )
+            for topic in order.topics
+        ]
+        return ErasureInfo(
+            id=order.id,
+            state=state,
+            requested_by=order.principal,
+            requested_ms=order.requested_ms,
+            starts_ms=status.started_ms or order.requested_ms + order.wait_ms,
+            finished_ms=status.finished_ms or None,
+            ticket=order.ticket,
+            digest=order.digest,
+            records=sum(topic.records for topic in topics),
+            topics=topics,
+            waiting_for=waiting_for,
+            problems=problems,
+            done_bytes=sum(report.done_bytes for report in reports.values()),
+            left_bytes=sum(report.left_bytes for report in reports.values()),
+        )
+
+
+def _key_of(call: AdminRequest, order_id: str) -> str:
+    """An id is unique only within a namespace, so that a tenant learns nothing by guessing ids."""
+    if not re.fullmatch("[0-9a-f]{32}", order_id):  # It becomes part of a file's name.
+        raise not_found("an order's id has 32 hex digits")
+    return f"{call.prefix.rstrip('/').rpartition('.')[2] or 0}-{order_id}"
+
+
+def _topics_of(call: AdminRequest) -> tuple[ErasedTopic, ...]:
+    """The body's topics under the namespace's own names. An imported topic is not among those."""
+
+    def packed(each: SearchedPartition) -> ErasedRange:
+        records = listed.packed(zip(each.offsets, each.timestamps, strict=True))
+        return ErasedRange(each.partition, each.start, each.end, records)
+
+    return tuple(
+        ErasedTopic(call.stored(topic.topic), topic.topic_id, tuple(map(packed, topic.partitions)))
+        for topic in call.body.topics
+    )
+
+
+def _require_erase(call: AdminRequest, name: str) -> None:
+    if not call.access.allowed(Operation.ERASE, _TOPIC, name):
+        raise lacks(Operation.ERASE, _TOPIC, local(name))
+
+
+def _sees(call: AdminRequest, names: Iterable[str]) -> bool:
+    sees = call.access.sees
+    return all(
+        sees(Operation.DESCRIBE, _TOPIC, name) or sees(Operation.ERASE, _TOPIC, name) for name in names
+    )

@@ -1,0 +1,77 @@
+"""Connects erasure to the broker. The rest is imported with the first order, or request about one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from rivven.app.services import Services
+from rivven.cluster.metadata.erasure_orders import ErasureOrders
+from rivven.keys.agreed_secret import AgreedSecret
+from rivven.keys.secrets import RECORD_ERASURE
+
+if TYPE_CHECKING:
+    from rivven.features.erasure.certificates import CertificateShelf
+    from rivven.features.erasure.schedule import ErasureSchedule
+    from rivven.features.erasure.service import ErasureService
+    from rivven.log.compaction.compactor import Compactor
+    from rivven.remote.store import RemoteStore
+
+
+class ErasureFeature:
+    def __init__(self, s: Services, store: Callable[[], RemoteStore | None]) -> None:
+        self._s, self._store = s, store
+        self._schedule: ErasureSchedule | None = None
+
+    @cached_property
+    def secret(self) -> AgreedSecret:
+        """The key that signs certificates. It is never rotated, so one public key verifies them all."""
+        return self._s.agreed_secret(RECORD_ERASURE, "sign the certificates of erasures")
+
+    @cached_property
+    def service(self) -> ErasureService:
+        from rivven.features.erasure.service import ErasureService
+
+        return ErasureService(self._s.metadata, self._shelf)
+
+    @cached_property
+    def _shelf(self) -> CertificateShelf:
+        from rivven.features.erasure.certificates import CertificateShelf
+
+        directory = self._s.replicas.directory
+        cluster_id = self._s.metadata.image.cluster_id
+        return CertificateShelf(directory.context, directory.path, self.secret.get, cluster_id)
+
+    def start(self, compactor: Compactor) -> None:
+        s = self._s
+
+        def committed(events: tuple[Any, ...]) -> None:
+            if self._schedule is None and s.metadata.image.of(ErasureOrders).orders:
+                self._schedule = self._begin(compactor)
+            if self._schedule is not None:
+                self._schedule.announce(events)
+
+        s.metrics.watch_erasures(lambda state: len(s.metadata.image.of(ErasureOrders).in_state(state)))
+        committed(())
+        s.metadata.on_commit(committed)
+
+    def _begin(self, compactor: Compactor) -> ErasureSchedule:
+        from rivven.features.erasure.eraser import Eraser
+        from rivven.features.erasure.replica import Tools
+        from rivven.features.erasure.schedule import ErasureSchedule
+        from rivven.log.erasure.segments import SegmentEraser, Throttle
+
+        s, keys = self._s, self._s.storage.topic_keys
+        throttle = Throttle(s.clock, s.config.storage.erasure_bytes_per_second)
+        segments = SegmentEraser(s.cleaners, keys, s.clock, throttle)
+        tools = Tools(segments, compactor, s.rewritten_now, throttle, s.clock)
+        eraser = Eraser(s.metadata, s.replicas, tools, self._shelf, s.cleaners, keys, self._store())
+
+        def in_charge() -> bool:
+            return s.membership is None or s.membership.controller == s.metadata.node_id
+
+        schedule = ErasureSchedule(s.metadata, s.clock, in_charge, s.trail.record)
+        s.tasks.spawn(eraser.run(), "erasure")
+        s.tasks.spawn(schedule.run(), "start erasures")
+        return schedule

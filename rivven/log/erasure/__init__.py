@@ -1,0 +1,1 @@
+"""Removes listed records from segments and uploaded pieces. It never learns whose they are."""

@@ -1,0 +1,106 @@
+"""What an erasure finds in a batch, and what it keeps of it. Pure.
+
+A batch is rebuilt as compaction does it: offsets, epochs, producer fields and the codec stay. Transaction
+markers are never touched. A batch that loses all its records is dropped, because some clients stall on empty
+ones, unless it is the last of a producer or of the log.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from rivven.errors import CorruptMessage
+from rivven.log.compaction.batch import emptied, with_only
+from rivven.log.erasure import listed
+from rivven.records.batch import BatchHeader, RecordsUnreadable, batch_body, batch_spans
+from rivven.records.record import RecordSpan
+
+
+class Sighting(NamedTuple):
+    """A record that is still there. `horizon_ms` is its batch's delete horizon, or -1."""
+
+    offset: int
+    tombstone: bool
+    horizon_ms: int
+
+
+class Erasing:
+    """Erases the listed records, and all below `floor`, which no client could search any more.
+
+    `records` may be several lists in a row. `needed` has the last offsets of batches that must stay.
+    """
+
+    def __init__(self, floor: int, records: bytes, needed: Collection[int] = ()) -> None:
+        self._floor = floor
+        self._records = set(listed.pairs(records))
+        self._offsets = sorted({offset for offset, _ in self._records})
+        self._needed = frozenset(needed)
+        self.end = max(floor, self._offsets[-1] + 1 if self._offsets else 0)
+        """No batch from this offset on is concerned."""
+        self.strangers: list[int] = []
+        """The listed offsets that hold another record than the listed one."""
+
+    def first_in(self, batch: memoryview, header: BatchHeader) -> Sighting | None:
+        """Returns the batch's first record that must go. Raises CorruptMessage if it cannot be parsed."""
+        if not self._concerns(header):
+            return None
+        if header.last_offset < self._floor:
+            return Sighting(header.base_offset, False, -1)
+        for span in self._doomed(header, _body(batch, header)):
+            horizon = header.delete_horizon_ms
+            offset = header.base_offset + span.offset_delta
+            return Sighting(offset, span.value_start < 0, -1 if horizon is None else horizon)
+        return None
+
+    def kept_of(self, batch: memoryview, header: BatchHeader) -> memoryview | bytearray | None:
+        """Returns what stays of a batch: the same object if all does. Raises CorruptMessage."""
+        if not self._concerns(header):
+            return batch
+        if header.last_offset >= self._floor:
+            body = _body(batch, header)
+            doomed = {span.offset_delta for span in self._doomed(header, body)}
+            if not doomed:
+                return batch
+            if len(doomed) < header.record_count:
+                return with_only(header, body, lambda span: span.offset_delta not in doomed)
+        return emptied(header) if header.last_offset in self._needed else None
+
+    def _concerns(self, header: BatchHeader) -> bool:
+        first = self._listed_from(header.base_offset)
+        has_listed = first is not None and first <= header.last_offset
+        if header.is_control:
+            self.strangers += [header.base_offset][:has_listed]
+            return False
+        return header.record_count > 0 and (has_listed or header.base_offset < self._floor)
+
+    def _listed_from(self, offset: int) -> int | None:
+        at = bisect_left(self._offsets, offset)
+        return self._offsets[at] if at < len(self._offsets) else None
+
+    def _doomed(self, header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
+        try:
+            for span in batch_spans(header, body):
+                offset, timestamp = header.base_offset + span.offset_delta, header.max_timestamp
+                if not header.log_append_time:
+                    timestamp = header.base_timestamp + span.timestamp_delta
+                # Some clients report every negative timestamp as -1.
+                same = (offset, timestamp) in self._records or (offset, max(timestamp, -1)) in self._records
+                if same or offset < self._floor:
+                    yield span
+                elif self._listed_from(offset) == offset:
+                    self.strangers.append(offset)
+        except RecordsUnreadable:
+            raise _unparsable(header) from None
+
+
+def _body(batch: memoryview, header: BatchHeader) -> bytes:
+    try:
+        return batch_body(batch, 0, header)
+    except RecordsUnreadable:
+        raise _unparsable(header) from None
+
+
+def _unparsable(header: BatchHeader) -> CorruptMessage:
+    return CorruptMessage(f"the records of the batch at offset {header.base_offset} do not parse")

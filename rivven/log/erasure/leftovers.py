@@ -1,0 +1,76 @@
+"""Finds the copies of a partition's records that lie outside its segments, and removes those that may go."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from functools import partial
+
+from rivven.log.checkpoint import PartitionKey
+from rivven.log.context import LogContext
+from rivven.log.cut_files import cut_names
+from rivven.log.erasure.segments import NotYet
+from rivven.log.files import Files
+from rivven.log.partition_log import PartitionLog
+from rivven.log.removal import DAMAGED_SUFFIX
+from rivven.log.segment import base_offset_of
+from rivven.log.threads import on_worker
+
+_WITHOUT_RECORDS = re.compile(
+    r"([0-9]{20}\.(index|timeindex|times|snapshot|txnindex)"
+    r"|partition-notes|remote-start|leader-epochs|never-plain|compaction\.checkpoint)(\.tmp|\.deleted)?"
+)
+_SPENT = re.compile(r"[0-9]{20}\.(log\.deleted|[0-9a-f]+\.cleaned)")
+
+
+async def remove_leftovers(log: PartitionLog) -> None:
+    """Durably removes cut files, deleted segments and unfinished copies. The caller holds the claim.
+
+    Raises NotYet for any other file that may hold records, RivvenError and OSError.
+    """
+    context, first = log.context, log.usable().segments[0].base_offset
+    # The janitor has renamed every deleted segment by the time it lists the directory.
+    names = await on_worker(context.threads, context.janitor, partial(context.files.list, log.path))
+    bases = {name: base for name in names if (base := base_offset_of(name)) is not None}
+    spent = [*cut_names(names), *filter(_SPENT.fullmatch, names), *(n for n in bases if bases[n] < first)]
+    if spent:  # The write-ahead log has a deleted segment's records for as long as its file is there.
+        await context.wal.forget(log.wal_lap)
+    await log.save_file(partial(_remove, names=spent), "remove leftovers")
+    if cut_names(names):
+        log.note_kept(0)
+    if any(
+        name not in bases and name not in spent and not _WITHOUT_RECORDS.fullmatch(name) for name in names
+    ):
+        raise NotYet("the partition's directory has a file that the broker did not make, or is changing")
+
+
+def _remove(files: Files, directory: str, names: Collection[str]) -> None:
+    for name in names:
+        if files.exists(path := f"{directory}/{name}"):
+            files.remove(path)
+    files.sync_directory(directory)
+
+
+async def other_directories(context: LogContext, hosted: Collection[str]) -> dict[str, str]:
+    """By the name of a partition's directory: why a directory beside the `hosted` ones still has its records.
+
+    The directories that it does not name are durably gone. Raises OSError.
+    """
+
+    def job() -> list[str]:
+        names = context.files.list(context.partitions_path)
+        context.files.sync_directory(context.partitions_path)
+        return names
+
+    found = {}
+    for name in set(await on_worker(context.threads, context.janitor, job)).difference(hosted):
+        if name.endswith(DAMAGED_SUFFIX):
+            reason = "a damaged replica is kept until its new one is in sync with another"
+        else:
+            reason = "the directory of a former replica, or a copy of one, is not removed yet"
+        found[re.sub(r"(?<=^.{37})([0-9]+).*", r"\1", name)] = reason
+    return found
+
+
+def directory_name(key: PartitionKey) -> str:
+    return f"{key[0]}-{key[1]}"

@@ -1,0 +1,48 @@
+"""A list of records: pairs of offset and timestamp, i64 big endian, ascending by offset. Pure.
+
+The timestamp tells the listed record from another one that got its offset after an unclean election.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from itertools import starmap
+from struct import Struct
+
+_PAIR = Struct(">qq")
+
+
+def packed(records: Iterable[tuple[int, int]]) -> bytes:
+    return b"".join(starmap(_PAIR.pack, records))
+
+
+def pairs(records: bytes) -> Iterator[tuple[int, int]]:
+    return _PAIR.iter_unpack(records)
+
+
+def offsets(records: bytes) -> list[int]:
+    return [offset for offset, _ in pairs(records)]
+
+
+def count(records: bytes) -> int:
+    return len(records) // _PAIR.size
+
+
+def first_offset(records: bytes) -> int:
+    offset: int = _PAIR.unpack_from(records)[0]
+    return offset
+
+
+def merged(one: bytes, other: bytes) -> bytes:
+    return packed(sorted({*pairs(one), *pairs(other)}))
+
+
+def between(records: bytes, start: int, end: int) -> bytes:
+    """The part of a list with the offsets from `start` to before `end`."""
+    places = range(0, len(records), _PAIR.size)
+    first, stop = (
+        bisect_left(places, offset, key=lambda at: _PAIR.unpack_from(records, at)[0])
+        for offset in (start, end)
+    )
+    return records[first * _PAIR.size : stop * _PAIR.size]

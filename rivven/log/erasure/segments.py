@@ -1,0 +1,180 @@
+"""Finds listed records in a log's segments, and replaces a segment by a copy without them.
+
+A worker process reads and writes at a limited rate. The caller holds the partition's claim, so that neither
+compaction nor re-encryption puts a copy of the old segment in place afterwards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import partial
+
+from rivven.clock import Clock
+from rivven.config.settings import LONG_MAX
+from rivven.errors import CorruptMessage, RivvenError
+from rivven.log.compaction import swap
+from rivven.log.compaction.compactor import Workers
+from rivven.log.compaction.plan import ClosedSegment
+from rivven.log.erasure import listed
+from rivven.log.erasure.batch import Sighting
+from rivven.log.partition_log import PartitionLog
+from rivven.log.reader import first_header_from
+from rivven.log.rewriting_keys import RewritingKeys, SourceFields, plain_target, sealed_target, source_fields
+from rivven.log.scanning import BatchDamaged
+from rivven.log.segment import Segment
+from rivven.log.threads import on_worker
+
+PART_BYTES, PART_BYTES_MIN = 4 << 20, 64 << 10
+"""Bytes per job: one second's worth, within these bounds. A part is synced, which delays commits if large."""
+
+
+class NotYet(RivvenError):
+    """An erasure must wait. The message says for what, and names no path, as tenants read it."""
+
+
+class Throttle:
+    """Keeps all erasure work of a node to one rate, and counts its bytes."""
+
+    def __init__(self, clock: Clock, bytes_per_second: int) -> None:
+        self._clock = clock
+        self.rate = bytes_per_second
+        self.part_bytes = max(PART_BYTES_MIN, min(PART_BYTES, bytes_per_second))
+        self.spent = 0
+        self._free_at = 0.0
+
+    async def spend(self, size: int, began: float) -> None:
+        """Waits until `size` bytes, whose work `began` at that monotonic time, fit the rate."""
+        self.spent += size
+        self._free_at = max(self._free_at, began) + size / self.rate
+        await asyncio.sleep(max(0.0, self._free_at - self._clock.monotonic()))
+
+
+@dataclass(slots=True)
+class Search:
+    """What must go from one partition, and which of its segments were read without finding any of it."""
+
+    floor: int
+    lists: tuple[bytes, ...]
+    clean: set[Segment] = field(default_factory=set)
+    strangers: set[int] = field(default_factory=set)
+
+    def between(self, start: int, end: int) -> bytes:
+        return b"".join(listed.between(each, start, end) for each in self.lists)
+
+    def unread(self, log: PartitionLog) -> Iterator[Segment]:
+        """The segments that may hold something. The bytes that a repair gave up might too."""
+        loaded = log.usable()
+        for number, segment in enumerate(loaded.segments):
+            base, end = segment.base_offset, loaded.end_of(number, log.log_end_offset)
+            if segment in self.clean:
+                continue
+            if segment.holes or (segment.written_position and (base < self.floor or self.between(base, end))):
+                yield segment
+
+
+class SegmentEraser:
+    """Runs on the event loop. Its methods raise NotYet, other RivvenErrors, and OSError."""
+
+    def __init__(
+        self, workers: Workers, keys: RewritingKeys | None, clock: Clock, throttle: Throttle
+    ) -> None:
+        self._workers = workers
+        self._keys = keys
+        self._clock = clock
+        self._throttle = throttle
+
+    async def erase(self, log: PartitionLog, segment: Segment, search: Search) -> None:
+        """Rewrites a segment if it must be, and reads the result again."""
+        if segment.holes or await self.find(log, segment, search):
+            await self._rewrite(log, segment, search)
+            loaded = log.usable()
+            if await self.find(log, loaded.segments[loaded.number_of(segment.base_offset)], search):
+                raise NotYet("a rewritten segment still has a listed record")
+
+    async def find(self, log: PartitionLog, segment: Segment, search: Search) -> Sighting | None:
+        """Reads a segment's file. If nothing must go, the segment counts as clean from now on."""
+        loaded, base = log.usable(), segment.base_offset
+        if segment.retired:
+            raise NotYet("a segment was replaced meanwhile")
+        end = min(loaded.end_of(loaded.number_of(base), LONG_MAX), log.written_end)
+        active = end == log.written_end
+        stored = ClosedSegment(base, end, segment.data.path, segment.written_position, holes=segment.holes)
+        parts = [part for each in search.lists if (part := listed.between(each, base, end))]
+        position, over = 0, not (stored.size_bytes and (parts or base < search.floor))
+        if not over and base >= search.floor:
+            position = await self._position_of(log, segment, min(map(listed.first_offset, parts)))
+        source = None if over else await self._source(log, stored)
+        while not over:
+            began, before, wanted = self._clock.monotonic(), position, (search.floor, b"".join(parts), ())
+            position, over, found, strangers = await self._workers.run(
+                "find_listed", source, position, self._throttle.part_bytes, wanted
+            )
+            await self._throttle.spend(position - before, began)
+            if segment.retired or log.usable() is not loaded:
+                raise NotYet("a segment was replaced meanwhile")
+            if found is not None:
+                return Sighting(*found)
+            search.strangers.update(strangers)
+        # A replica that is behind may still append to its active segment what must go.
+        if not active or (end >= search.floor and not search.between(end, LONG_MAX)):
+            search.clean.add(segment)
+        return None
+
+    async def _position_of(self, log: PartitionLog, segment: Segment, offset: int) -> int:
+        context, loaded = log.context, log.usable()
+        find = partial(first_header_from, context, segment, offset, log.config.index_interval_bytes)
+        written = segment.written_position
+        try:
+            found = await on_worker(context.threads, context.readers, find)
+        except BatchDamaged as error:
+            raise CorruptMessage(f"{segment.data.path}, {error}") from None
+        if not segment.retired and segment is not loaded.active:
+            context.index_memory.touch(segment)
+        return written if found is None else found[0]
+
+    async def _source(self, log: PartitionLog, segment: ClosedSegment) -> SourceFields:
+        context = log.context
+        fields = partial(source_fields, context.files, self._keys, *log.key, [segment])
+        return (await on_worker(context.threads, context.readers, fields))[0]
+
+    async def _rewrite(self, log: PartitionLog, segment: Segment, search: Search) -> None:
+        context, base = log.context, segment.base_offset
+        if not context.accepting or context.files.free_bytes(log.path) < 2 * segment.written_position:
+            raise NotYet("the disk has no room for the copy of a segment")
+        await log.close_segments(base + 1)
+        closed = next((each for each in log.closed_segments() if each.base_offset == base), None)
+        if closed is None or segment.retired:
+            raise NotYet("a segment is not committed to its end yet")
+        source = await self._source(log, closed)
+        path = swap.cleaned_path(log.path, base, secrets.token_hex(8))
+        sealed = source[4] is not None or log.config.encryption_enabled
+        target = sealed_target(self._keys, *log.key, path) if sealed else plain_target(path)
+        needed = tuple(last for last in last_offsets(log) if base <= last < closed.end_offset)
+        wanted = search.floor, search.between(base, closed.end_offset), needed
+        position = written = 0
+        try:
+            while True:
+                began, before = self._clock.monotonic(), position
+                position, written = await self._workers.run(
+                    "erase_part", source, position, target, written, self._throttle.part_bytes, wanted
+                )
+                await self._throttle.spend(position - before, began)
+                if position >= closed.size_bytes:
+                    break
+            # Without a timestamp the copy inherits its file's time, which retention may go by.
+            prepared = swap.PreparedSegment(base, closed.end_offset, written, -1, path, sealed)
+            if segment.retired or not await log.replace_segments([base], prepared):
+                raise NotYet("a segment was replaced meanwhile")
+        except (OSError, RivvenError):
+            await on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
+            raise
+
+
+def last_offsets(log: PartitionLog) -> set[int]:
+    """The last offsets of the batches that a producer's sequence or a consumer's way to the end needs."""
+    ends = log.log_end_offset, log.committed_end, log.stable_end(log.high_watermark())
+    producers = (entry.batches[-1].last_offset for _, entry in log.usable().producers if entry.batches)
+    return {*(end - 1 for end in ends), *producers}
