@@ -396,6 +396,8 @@ storage:
     options: {}
   # The bucket for tiered storage and backups.
   # remote: {bucket: ...}
+  # Speed at which an erasure reads and rewrites segments, and objects in the bucket.
+  erasure_bytes_per_second: 50000000
   # Speed at which all logs are read again in the background and compared with their checksums; 0 for
   # never.
   check_bytes_per_second: 4194304
@@ -503,6 +505,9 @@ broker:
   # delete.topic.enable: true
   # How long a deleted topic can be restored; 0 deletes it at once. Accepts: 0 to 31536000000.
   # delete.topic.grace.ms: 0
+  # How long an order to erase records is visible and can be cancelled, before it starts. Accepts: 0 to
+  # 31536000000.
+  # erasure.wait.ms: 86400000
   # Whether a share group's missing dead-letter topic is created for its first dead letter.
   # errors.deadletterqueue.auto.create.topics.enable: false
   # The prefix that the name of a dead-letter topic must have; empty allows any name. Accepts: at most

@@ -58,6 +58,7 @@ SERIES = [
     ("simulation/balance/test_balance_simulation.py", CLUSTER, 300, 3_000),
     ("simulation/bridges/test_mirror_simulation.py", f"features/bridges {CLUSTER} log", 30, 300),
     ("simulation/compaction/test_compaction_crashes.py", LOG, 1_000, 10_000),
+    ("simulation/erasure/test_erasure_simulation.py", f"features/erasure {CLUSTER} log remote", 25, 500),
     ("simulation/fetch/test_same_answers.py", f"api {CLUSTER} log", 100, 1_000),
     ("simulation/groups/test_consumer_simulation.py", GROUPS, 180, 1_200),
     ("simulation/groups/test_groups_simulation.py", GROUPS, 1_000, 10_000),

@@ -178,6 +178,11 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: Some partitions are not compacted because they are damaged.
+        - alert: RivvenErasureOrdered
+          expr: rivven_erasures_waiting > 0
+          labels: {severity: warning}
+          annotations:
+            summary: An order to erase records waits, and can still be cancelled.
         - alert: RivvenRemoteFault
           expr: rivven_remote_faults > 0
           for: 2m

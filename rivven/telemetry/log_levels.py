@@ -19,6 +19,7 @@ LOGGERS = {
     "rivven.bridges": "bridges",
     "rivven.cluster": "nodes and the controller",
     "rivven.coordinator": "groups and transactions",
+    "rivven.erasure": "orders to erase records",
     "rivven.files": "watched files",
     "rivven.http": "the Admin API and the console",
     "rivven.keys": "encryption at rest",

@@ -107,8 +107,8 @@ class StorageMetrics(Registry):
 
     def watch_erasures(self, count: Callable[[str], float]) -> None:
         """Set the source for the number of erasure orders in a state."""
-        for state in ("waiting", "running"):
-            self._erasures.labelled(state).source = partial(count, state)
+        for state, gauge in self._erasures.items():
+            gauge.source = partial(count, state)
 
     def watch_checking(self, read_bytes: Callable[[], float], damaged: Callable[[], float]) -> None:
         """Set the sources for the totals of the background check."""
@@ -190,9 +190,12 @@ class StorageMetrics(Registry):
             "rivven_disk_free_bytes", "Free bytes of the data directory's disk."
         ).labelled()
 
-        self._erasures = self._gauge(
-            "rivven_erasure_orders", "The cluster's open orders to erase records.", ("state",)
-        )
+        self._erasures = {
+            state: self._read_gauge(
+                f"rivven_erasures_{state}", f"The cluster's erasure orders that are {state}."
+            )
+            for state in ("waiting", "running")
+        }
         self._unreadable = self._read_gauge(
             "rivven_unreadable_batches",
             "Stored batches that no consumer can read; the log of the broker names each with its place.",

@@ -108,6 +108,7 @@ RULES = (
             "rivven.app.storage": "wraps them in SyncGuardedFiles",
             "rivven.log.compaction.jobs": "wraps them with `watched`",
             "rivven.log.encryption.reencryption_jobs": "the same",
+            "rivven.log.erasure.jobs": "the same",
             "rivven.log.*_check_jobs": "only reads",
             "rivven.audit.*": "the same",
             "rivven.app.encryption": "the same",

@@ -66,6 +66,8 @@ PURE = (
     "rivven.core.shares",
     "rivven.log.compaction.plan",
     "rivven.log.compaction.batch",
+    "rivven.log.erasure.batch",
+    "rivven.log.erasure.listed",
     "rivven.log.epochs",
     "rivven.log.index",
     "rivven.log.producers",

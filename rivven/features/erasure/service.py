@@ -26,13 +26,13 @@ from rivven.cluster.metadata.topic_settings import ERASABLE
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.features.erasure.certificates import CertificateShelf, digest_of
-from rivven.features.erasure.routes import (
-    ErasureInfo,
+from rivven.features.erasure.models import (
     ErasureKey,
     ErasureList,
     ErasureRecords,
     ListedRecords,
     OrderedTopic,
+    OrderInfo,
     SearchedPartition,
     State,
 )
@@ -60,7 +60,7 @@ class ErasureService:
     def _family(self) -> ErasureOrders:
         return self._metadata.image.of(ErasureOrders)
 
-    async def order(self, call: AdminRequest) -> ErasureInfo | None:
+    async def order(self, call: AdminRequest) -> OrderInfo | None:
         body, topics = call.body, _topics_of(call)
         for topic in topics:
             _require_erase(call, topic.name)
@@ -95,7 +95,7 @@ class ErasureService:
             ]
         )
 
-    async def info(self, call: AdminRequest) -> ErasureInfo:
+    async def info(self, call: AdminRequest) -> OrderInfo:
         return self._info(await self._named(call))
 
     async def records(self, call: AdminRequest) -> ErasureRecords:
@@ -120,7 +120,7 @@ class ErasureService:
             ]
         )
 
-    async def cancel(self, call: AdminRequest) -> ErasureInfo | None:
+    async def cancel(self, call: AdminRequest) -> OrderInfo | None:
         order = await self._named(call)
         # Whoever may change a topic's settings could hold the order for ever anyway.
         rights = (
@@ -135,7 +135,7 @@ class ErasureService:
         await call.submit(self._metadata, command)
         return None if call.dry_run else self._info(order)
 
-    async def tombstones(self, call: AdminRequest) -> ErasureInfo | None:
+    async def tombstones(self, call: AdminRequest) -> OrderInfo | None:
         order = await self._named(call)
         for topic in [topic for topic in order.topics if topic.compacted] or order.topics:
             _require_erase(call, topic.name)
@@ -175,7 +175,7 @@ class ErasureService:
             raise not_found("no such order; a node keeps only the old certificates of its own time")
         return order
 
-    def _info(self, order: ErasureOrder) -> ErasureInfo:
+    def _info(self, order: ErasureOrder) -> OrderInfo:
         image, status = self._metadata.image, self._family.status[order.key]
         reports = self._family.reports.get(order.key, {})
         state: State = status.state
@@ -207,7 +207,7 @@ class ErasureService:
             )
             for topic in order.topics
         ]
-        return ErasureInfo(
+        return OrderInfo(
             id=order.id,
             state=state,
             requested_by=order.principal,

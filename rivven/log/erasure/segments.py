@@ -7,10 +7,10 @@ compaction nor re-encryption puts a copy of the old segment in place afterwards.
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import count
 
 from rivven.clock import Clock
 from rivven.config.settings import LONG_MAX
@@ -85,6 +85,7 @@ class SegmentEraser:
         self._keys = keys
         self._clock = clock
         self._throttle = throttle
+        self._copies = count()
 
     async def erase(self, log: PartitionLog, segment: Segment, search: Search) -> None:
         """Rewrites a segment if it must be, and reads the result again."""
@@ -149,7 +150,7 @@ class SegmentEraser:
         if closed is None or segment.retired:
             raise NotYet("a segment is not committed to its end yet")
         source = await self._source(log, closed)
-        path = swap.cleaned_path(log.path, base, secrets.token_hex(8))
+        path = swap.cleaned_path(log.path, base, f"e{next(self._copies)}")
         sealed = source[4] is not None or log.config.encryption_enabled
         target = sealed_target(self._keys, *log.key, path) if sealed else plain_target(path)
         needed = tuple(last for last in last_offsets(log) if base <= last < closed.end_offset)

@@ -243,8 +243,7 @@ class Erasing:
 
     async def write_tombstones(self, key, name="c"):
         """The second command: a tombstone for each key whose newest value is the person's."""
-        while self.status(key).state == "waiting":
-            await asyncio.sleep(0.1)
+        await self.until(lambda: self.status(key).state != "waiting", 120)
         person, topic, ranges = self.persons[key], self.image.topics[name], []
         for index in range(topic.partitions):
             while True:

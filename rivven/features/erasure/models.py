@@ -1,0 +1,125 @@
+"""The bodies and answers of the routes of erasure."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Annotated, Literal, Self
+from uuid import UUID
+
+from pydantic import BaseModel, Field, model_validator
+
+from rivven.config.settings import LONG_MAX
+from rivven.http.admin.routes import Input
+
+ORDER_RECORDS_MAX = 20_000
+"""Limit (Admin API): records of one erasure order; the client splits a longer list. Refusal: 422."""
+
+ORDER_PARTITIONS_MAX = 5_000
+"""Limit (Admin API): partitions of one erasure order. Refusal: 422."""
+
+ORDER_TOPICS_MAX = 100
+"""Limit (Admin API): topics of one erasure order. Refusal: 422."""
+
+Offset = Annotated[int, Field(ge=0, lt=LONG_MAX)]
+State = Literal["waiting", "held", "running", "needs_tombstones", "complete", "failed", "cancelled"]
+
+
+class SearchedPartition(Input):
+    partition: int = Field(ge=0, lt=2**31)
+    start: Offset = Field(description="Where the search began. What a copy has below it is removed too.")
+    end: Offset
+    offsets: list[Offset] = Field(default=[], description="Ascending, from `start` to before `end`.")
+    timestamps: list[Annotated[int, Field(ge=-LONG_MAX - 1, le=LONG_MAX)]] = Field(
+        default=[], description="One for each offset. A record with another timestamp stays."
+    )
+
+    @model_validator(mode="after")
+    def _ascends(self) -> Self:
+        if any(one >= other for one, other in pairwise((self.start - 1, *self.offsets, self.end))):
+            raise ValueError("the offsets must ascend, from start to before end")
+        if len(self.offsets) != len(self.timestamps):
+            raise ValueError("each offset needs its timestamp")
+        return self
+
+
+class SearchedTopic(Input):
+    topic: str = Field(pattern="^[a-zA-Z0-9._-]{1,249}$")
+    topic_id: UUID
+    partitions: list[SearchedPartition] = Field(min_length=1)
+
+
+class SearchedTopics(Input):
+    topics: list[SearchedTopic] = Field(max_length=ORDER_TOPICS_MAX)
+
+    @model_validator(mode="after")
+    def _is_bounded(self) -> Self:
+        places = [(topic.topic_id, each.partition) for topic in self.topics for each in topic.partitions]
+        if len(places) > ORDER_PARTITIONS_MAX or self.records > ORDER_RECORDS_MAX:
+            raise ValueError(f"at most {ORDER_RECORDS_MAX} records in {ORDER_PARTITIONS_MAX} partitions")
+        if len(set(places)) < len(places) or len({each.topic_id for each in self.topics}) < len(self.topics):
+            raise ValueError("a topic or a partition is listed twice")
+        return self
+
+    @property
+    def records(self) -> int:
+        return sum(len(each.offsets) for topic in self.topics for each in topic.partitions)
+
+
+class ErasureRequest(SearchedTopics):
+    topics: list[SearchedTopic] = Field(min_length=1, max_length=ORDER_TOPICS_MAX)
+    id: str = Field(pattern="^[0-9a-f]{32}$", description="Random. Repeating an order changes nothing.")
+    ticket: str = Field(default="", max_length=100, description="It is audited, so it must name no person.")
+    undecodable: int = Field(default=0, ge=0, le=LONG_MAX, description="Records that were not searched.")
+    copies: list[Annotated[str, Field(max_length=600)]] = Field(
+        default=[], max_length=50, description="Known copies that the order omits, for the certificate."
+    )
+
+
+class CancelRequest(Input):
+    abandon: bool = Field(default=False, description="Stop an order that has started. It ends as failed.")
+
+
+class OrderedTopic(BaseModel):
+    topic: str
+    topic_id: UUID
+    compacted: bool
+    records: int
+
+
+class OrderInfo(BaseModel):
+    """Times are milliseconds since 1970."""
+
+    id: str
+    state: State
+    requested_by: str
+    requested_ms: int
+    starts_ms: int = Field(description="When it started, or when its wait ends.")
+    finished_ms: int | None
+    ticket: str
+    digest: str
+    records: int
+    topics: list[OrderedTopic]
+    waiting_for: list[int] = Field(description="The nodes that have not confirmed it yet.")
+    problems: list[str]
+    done_bytes: int
+    left_bytes: int
+
+
+class ErasureList(BaseModel):
+    orders: list[OrderInfo]
+
+
+class ListedRecords(BaseModel):
+    topic: str
+    topic_id: UUID
+    compacted: bool
+    partitions: list[SearchedPartition]
+
+
+class ErasureRecords(BaseModel):
+    topics: list[ListedRecords]
+
+
+class ErasureKey(BaseModel):
+    key_id: str
+    pem: str
