@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from io import BytesIO
 from typing import Any, Unpack
 
@@ -115,6 +115,17 @@ def whole_schema(root: Any, others: Iterable[Any]) -> Any:
         walk(other, "")
     defined.clear()
     return walk(root, "")
+
+
+def named_types(node: Any) -> Iterator[dict[str, Any]]:
+    if isinstance(node, dict):
+        if "name" in node and node["type"] in _NAMED:
+            yield node
+        fields = [field["type"] for field in node.get("fields", ())]
+        yield from named_types([node["type"], node.get("items"), node.get("values"), *fields])
+    elif isinstance(node, list):
+        for branch in node:
+            yield from named_types(branch)
 
 
 def _full_name(name: str, space: str | None) -> str:

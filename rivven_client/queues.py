@@ -27,7 +27,7 @@ from rivven_client.topics import (
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 _COPY = "errors.deadletterqueue.copy.record.enable"
-_TAKES_LETTERS = "errors.deadletterqueue.group.enable"
+TAKES_LETTERS = "errors.deadletterqueue.group.enable"
 _START, _ISOLATION = "share.auto.offset.reset", "share.isolation.level"
 _DELIVERIES = "share.delivery.count.limit"
 _DAY_MS = 86_400_000
@@ -100,15 +100,18 @@ def create_queue(
 
 def dead_letter_prefix(connection: Connection) -> str:
     """What dead-letter topics must begin with, or the default if the caller may not see that."""
+    return broker_setting(connection, f"{DEAD_LETTER_TOPIC}.prefix") or "dlq."
+
+
+def broker_setting(connection: Connection, name: str) -> str | None:
+    """A setting of the first node, or None if the caller may not see it."""
     from confluent_kafka.admin import AclOperation, ConfigResource
 
     if AclOperation.DESCRIBE_CONFIGS not in allowed_on_cluster(connection):
-        return "dlq."
+        return None
     node = ConfigResource(ConfigResource.Type.BROKER, str(cluster_info(connection).nodes[0][0]))
-    entry = connection.read(lambda admin: admin.describe_configs([node])[node]).get(
-        f"{DEAD_LETTER_TOPIC}.prefix"
-    )
-    return str(entry.value if entry and entry.value else "dlq.")
+    entry = connection.read(lambda admin: admin.describe_configs([node])[node]).get(name)
+    return str(entry.value) if entry and entry.value else None
 
 
 def lacking_settings(own: Mapping[str, str], everything: Mapping[str, str]) -> dict[str, str]:
@@ -174,13 +177,13 @@ def _plan_topic(
     except Refused as refusal:
         if refusal.kind is not FailureKind.NOT_FOUND:
             raise
-        fixed = {**given, _TAKES_LETTERS: "true"} if takes_letters else given
+        fixed = {**given, TAKES_LETTERS: "true"} if takes_letters else given
         found = _permitted(connection, name, 1 if takes_letters else partitions, copies, defaults, fixed)
         report.new_topics[name] = found
     else:
         found = topic_settings(connection, name)[1]
-        if takes_letters and found.get(_TAKES_LETTERS) != "true":
-            command = f"rivven topic alter {name} --set {_TAKES_LETTERS}=true"
+        if takes_letters and found.get(TAKES_LETTERS) != "true":
+            command = f"rivven topic alter {name} --set {TAKES_LETTERS}=true"
             raise Refused(f"{name} exists, and takes no dead letters: run `{command}`", FailureKind.INVALID)
         report.not_applied += [key for key, value in given.items() if found.get(key) != value]
         if partitions not in (None, count):

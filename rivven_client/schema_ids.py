@@ -34,3 +34,17 @@ def split_id(
         return None
     schema_id = int.from_bytes(marked[1:size], "big") if size == 5 else UUID(bytes=marked[1:size])
     return schema_id, content[size:] if header is None else header[size:] + content
+
+
+def split_indexes(content: bytes) -> tuple[tuple[int, ...], bytes] | None:
+    """Protobuf's message indexes are a count and that many numbers, all of them zigzag varints."""
+    numbers: list[int] = []
+    number = shift = 0
+    for size, byte in enumerate(content[:64], 1):
+        number, shift = number | (byte & 0x7F) << shift, shift + 7
+        if byte < 0x80:
+            numbers.append(number >> 1)
+            number = shift = 0
+            if len(numbers) > numbers[0]:
+                return tuple(numbers[1:]) or (0,), content[size:]
+    return None

@@ -10,7 +10,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from rivven_client.avro_format import Avro, whole_schema
+from rivven_client.avro_format import Avro, named_types, whole_schema
 from rivven_client.failures import WrongArgument
 from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, UNKNOWN, Type, decimal, merged, struct
 
@@ -48,7 +48,7 @@ class AvroVersions:
 
     def add(self, text: str, references: list[tuple[str, str]]) -> tuple[Type, Callable[[bytes], Any]]:
         root = whole_schema(json.loads(text), [json.loads(other) for _, other in references])
-        named = {node["name"]: node for node in _named(root)}
+        named = {node["name"]: node for node in named_types(root)}
         for record in named.values():
             self._rename(record)
         kind, load = _type(root, named, ()), Avro().reader(json.dumps(root), list)
@@ -75,17 +75,6 @@ def _defaults(record: dict[str, Any]) -> Iterator[tuple[str, Any]]:
             alone = whole_schema({"type": "record", "name": "rivven.Default", "fields": [field]}, [record])
             with suppress(WrongArgument):  # fastavro cannot write a default of bytes.
                 yield from Avro().reader(json.dumps(alone), list)(Avro(alone).encode({})).items()
-
-
-def _named(node: Any) -> Iterator[dict[str, Any]]:
-    if isinstance(node, dict):
-        if "name" in node and node["type"] in ("record", "error", "enum", "fixed"):
-            yield node
-        fields = [field["type"] for field in node.get("fields", ())]
-        yield from _named([node["type"], node.get("items"), node.get("values"), *fields])
-    elif isinstance(node, list):
-        for branch in node:
-            yield from _named(branch)
 
 
 def _type(node: Any, named: dict[str, Any], within: tuple[str, ...]) -> Type:

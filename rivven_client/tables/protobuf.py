@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-import re
-from base64 import b64decode
 from collections.abc import Callable
 from datetime import UTC
 from decimal import Decimal
 from functools import partial
-from importlib import import_module
 from operator import attrgetter
 from typing import Any
 
 import pyarrow as pa
 from google.protobuf.descriptor import FieldDescriptor as Field
-from google.protobuf.descriptor_pb2 import FileDescriptorProto
-from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message_factory import GetMessageClass
-from google.protobuf.text_format import Parse
 
+from rivven_client.protobuf_files import message_in
 from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, Type, struct
 
 Reading = tuple[Type, Callable[[Any], Any]]
@@ -45,14 +40,6 @@ _WELL_KNOWN: dict[str, Reading] = {
     # Each value has its own scale, so no decimal type holds them all.
     "confluent.type.Decimal": (TEXT, lambda n: Decimal(f"{int.from_bytes(n.value, signed=True)}e{-n.scale}")),
 }
-_CONFLUENT = {
-    "confluent/meta.proto": "",  # It only declares options.
-    "confluent/types/decimal.proto": 'dependency: "confluent/type/decimal.proto" public_dependency: 0',
-    "confluent/type/decimal.proto": """message_type {name: "Decimal" field: [
-        {name: "value" number: 1 type: TYPE_BYTES}, {name: "scale" number: 3 type: TYPE_INT32}]}""",
-    "confluent/type/variant.proto": """message_type {name: "Variant" field: [
-        {name: "metadata" number: 1 type: TYPE_BYTES}, {name: "value" number: 2 type: TYPE_BYTES}]}""",
-}
 
 
 class ProtobufVersions:
@@ -64,12 +51,7 @@ class ProtobufVersions:
 
     def add(self, text: str, references: list[tuple[str, str]], indexes: tuple[int, ...]) -> Reading:
         """The texts are serialized descriptors in base64, and `indexes` lead to the message."""
-        pool, self._read = DescriptorPool(), dict(_WELL_KNOWN)
-        file = _add_file(pool, "<schema>", {**dict(references), "<schema>": text}, set())
-        name, messages = file.package, file.message_type
-        for index in indexes:
-            name, messages = f"{name}.{messages[index].name}", messages[index].nested_type
-        described = pool.FindMessageTypeByName(name.lstrip("."))
+        described, self._read = message_in(text, references, indexes), dict(_WELL_KNOWN)
         (kind, convert), parse = self._message(described, 0), GetMessageClass(described).FromString
         return kind, lambda payload: convert(parse(payload))
 
@@ -110,21 +92,3 @@ class ProtobufVersions:
             names = {value.number: value.name for value in field.enum_type.values}
             return TEXT, lambda number: names.get(number, number)
         return pa.binary() if field.type == Field.TYPE_BYTES else _SCALARS[field.cpp_type], lambda same: same
-
-
-def _add_file(pool: Any, name: str, texts: dict[str, str], added: set[str]) -> FileDescriptorProto:
-    """Adds a file after those that it imports. Clients import some files without registering them."""
-    if name in texts:
-        file = FileDescriptorProto.FromString(b64decode(texts[name]))
-    elif found := re.fullmatch(r"google/(protobuf|type)/([a-z_]+)\.proto", name):
-        module = import_module(f"google.{found[1]}.{found[2]}_pb2")
-        file = FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
-    else:
-        file = Parse(_CONFLUENT[name], FileDescriptorProto(package="confluent.type", syntax="proto3"))
-    file.name = name
-    added.add(name)
-    for needed in file.dependency:
-        if needed not in added:
-            _add_file(pool, needed, texts, added)
-    pool.Add(file)
-    return file

@@ -50,6 +50,10 @@ class MaskedTopic(Exception):
         self.left = left
 
 
+class OutOfRange(ClientFailed):
+    """The offset that a read has come to is no longer in its partition."""
+
+
 class _Received(msgspec.Struct):
     """A part of librdkafka's statistics. `rxmsg_bytes` has keys and values, but no headers."""
 
@@ -89,7 +93,9 @@ class _Appetite:
 class RangeReader:
     """Several reads may run at once, each with its own consumer. They raise ClientFailed."""
 
-    def __init__(self, connection: Connection, progress: OnProgress) -> None:
+    def __init__(self, connection: Connection, progress: OnProgress, *, aborted: bool = False) -> None:
+        """With `aborted`, it also reads the records of aborted transactions."""
+        self._settings = _SETTINGS | ({"isolation.level": "read_uncommitted"} if aborted else {})
         self.connection, self._progress = connection, progress
         self.stopped = threading.Event()
         self._appetites: dict[str, _Appetite] = {}
@@ -107,7 +113,7 @@ class RangeReader:
 
         while left:  # Only a new consumer can have other sizes.
             sizes = appetite.settings()
-            settings = {**_SETTINGS, **sizes, "throttle_cb": self.connection.throttled}
+            settings = {**self._settings, **sizes, "throttle_cb": self.connection.throttled}
             if client_id:
                 settings |= {
                     "client.id": client_id,
@@ -175,9 +181,7 @@ def _without_events(messages: list[Any], topic: str) -> tuple[list[Any], dict[in
         if error.name() == "_PARTITION_EOF":
             ends[event.partition()] = event.offset()
         elif error.name() == "_AUTO_OFFSET_RESET":
-            raise ClientFailed(
-                f"{topic}: records were deleted during the query; run it again, or start later"
-            )
+            raise OutOfRange(f"{topic}: records were deleted during the query; run it again, or start later")
         elif not error.retriable() and error.name() != "GROUP_AUTHORIZATION_FAILED":
             raise KafkaException(error)
     return [each for each in messages if not each.error()] if events else messages, ends

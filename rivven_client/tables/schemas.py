@@ -12,7 +12,7 @@ from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.registry import RegistryApi, context_of
 from rivven_client.schema_formats import library
-from rivven_client.schema_ids import SchemaId
+from rivven_client.schema_ids import SchemaId, split_indexes
 from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, decoded_json, merged, widened
 from rivven_client.tables.json_schema import declared_type
 
@@ -121,8 +121,10 @@ class TopicSchemas:
         schema = self._schemas[schema_id]
         if isinstance(schema, str):
             raise Undecodable(schema)
-        indexes, payload = _split_indexes(content) if schema.format == "PROTOBUF" else ((), content)
-        return schema, (schema_id, indexes), payload
+        found = split_indexes(content) if schema.format == "PROTOBUF" else ((), content)
+        if found is None:
+            raise Undecodable("it names no message of its schema")
+        return schema, (schema_id, found[0]), found[1]
 
     def _fetch(self, schema_id: SchemaId) -> _Registered | str:
         try:
@@ -134,17 +136,3 @@ class TopicSchemas:
                 raise ClientFailed(reason, failure.kind) from None
             return reason
         return _Registered(found["schemaType"], found["schema"], references)
-
-
-def _split_indexes(content: bytes) -> tuple[tuple[int, ...], bytes]:
-    """Protobuf's message indexes are a count and that many numbers, all of them zigzag varints."""
-    numbers: list[int] = []
-    number = shift = 0
-    for size, byte in enumerate(content[:64], 1):
-        number, shift = number | (byte & 0x7F) << shift, shift + 7
-        if byte < 0x80:
-            numbers.append(number >> 1)
-            number = shift = 0
-            if len(numbers) > numbers[0]:
-                return tuple(numbers[1:]) or (0,), content[size:]
-    raise Undecodable("it names no message of its schema")
