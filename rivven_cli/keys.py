@@ -35,7 +35,15 @@ LONG_SECONDS = 130.0
 """The timeout of calls that use the key provider once for each topic. The broker answers within 120 s."""
 
 SIGNERS = ("audit", "erasure")
-SECRETS = ("token-hash", "scram-decoy", "token-signing", "mask-token", "wasm-signing", "bridge-sealing")
+SECRETS = (
+    "token-hash",
+    "scram-decoy",
+    "token-signing",
+    "mask-token",
+    "wasm-signing",
+    "bridge-sealing",
+    "record-erasure",
+)
 
 _KEK_COLUMNS = (
     "name",

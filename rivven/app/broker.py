@@ -81,8 +81,8 @@ class Broker:
         s.authentication.start(s.sessions, s.tasks)
         s.admission = build_admission(s.config)
         follow_connection_limits(s.config, s.metadata, s.admission)
-        permanent = f.tiered_storage.secret, f.erasure.secret
-        start_tokens(s, (f.data_rules.secret, f.transforms.secret, f.bridges.secret), permanent)
+        rotated = f.data_rules.secret, f.transforms.secret, f.bridges.secret, f.erasure.secret
+        start_tokens(s, rotated, f.tiered_storage.secret)
         f.tiered_storage.start_backup()
         users = s.authentication.users  # The token of a transform can depend on a role.
         s.roles = open_roles(

@@ -36,6 +36,7 @@ from rivven.keys.secret_sharing import sealed_secret
 from rivven.keys.secrets import (
     BRIDGE_SEALING,
     MASK_TOKEN,
+    RECORD_ERASURE,
     SCRAM_DECOY,
     TOKEN_HASH,
     TOKEN_SIGNING,
@@ -113,7 +114,7 @@ def _take_over_security(
         image.apply(AuditHeadKept(head.sequence, head.hash, node.member))
     image.apply(sealed_secret(TOKEN_HASH, token_key(storage.secrets), links))
     image.apply(sealed_secret(SCRAM_DECOY, decoy_key(storage.secrets), links))
-    for name in (TOKEN_SIGNING, MASK_TOKEN, WASM_SIGNING, BRIDGE_SEALING):
+    for name in (TOKEN_SIGNING, MASK_TOKEN, WASM_SIGNING, BRIDGE_SEALING, RECORD_ERASURE):
         if secret := optional_secret(storage.secrets, name):
             image.apply(sealed_secret(name, secret, links))
     if (encryption := storage.encryption) is not None:

@@ -31,7 +31,7 @@ def open_users(s: Services) -> None:
     s.on_stop(Stage.REQUESTS, s.authentication.close)
 
 
-def start_tokens(s: Services, rotated: tuple[AgreedSecret, ...], permanent: tuple[AgreedSecret, ...]) -> None:
+def start_tokens(s: Services, rotated: tuple[AgreedSecret, ...], permanent: AgreedSecret) -> None:
     """Starts API tokens, and shares the broker's and the features' secrets with the other nodes."""
     keys = s.token_keys = TokenHashKeys(token_key(s.storage.secrets))
     tokens = open_tokens(keys, s.authentication, s.metadata, s.sessions, s.clock, s.tasks)
@@ -41,7 +41,7 @@ def start_tokens(s: Services, rotated: tuple[AgreedSecret, ...], permanent: tupl
     sharing = None
     if s.cluster:
         sharing = s.cluster.share_identity(
-            s.metadata, s.authentication, keys, tokens, signing, (*rotated, *permanent)
+            s.metadata, s.authentication, keys, tokens, signing, (*rotated, permanent)
         )
     s.secret_rotation = SecretRotation(
         s.storage.secrets,

@@ -29,7 +29,7 @@ _IF_UNREADABLE: Final = {
     WASM_SIGNING: f"{_RESTORE_OR_ROTATE}: all runners must then pin the new key",
     BRIDGE_SEALING: f"{_RESTORE_OR_ROTATE}: bridges then need their credentials again",
     BACKUP_SEALING: "restore the file from the key store's own backup",
-    RECORD_ERASURE: "restore the file from the key store's own backup, or from another node",
+    RECORD_ERASURE: f"{_RESTORE_OR_ROTATE}: certificates then get a new public key",
 }
 
 

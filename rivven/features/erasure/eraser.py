@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 TURN_SECONDS = 5
 """A tenant's turn ends with the segment or piece in which it has used this many seconds of the rate."""
 PAUSE_SECONDS, PAUSE_SECONDS_LONGEST = 0.2, 10.0
-"""The pause between rounds. It doubles while they change nothing, and a commit ends it."""
+"""The pause between rounds. It doubles while they have little to do, and a commit ends it."""
 FAILURE_SECONDS, FAILURE_SECONDS_LONGEST = 1.0, 300.0
 """The backoff of a partition after an error, as each attempt may copy a segment in vain."""
 SETTLE_SECONDS_LEAST, SETTLE_SECONDS = 2.0, 600.0
@@ -126,7 +126,7 @@ class Eraser:
                 due = await self._round()
             except (RivvenError, OSError) as error:
                 _log.debug("erasure is tried again: %s", error)
-            busy = self._tools.throttle.spent > spent
+            busy = self._tools.throttle.spent - spent >= self._tools.throttle.rate
             pause = PAUSE_SECONDS if busy else min(2 * pause, PAUSE_SECONDS_LONGEST)
             await asyncio.sleep(PAUSE_SECONDS)
             await wait_for_event(self._changed, pause if due else None)

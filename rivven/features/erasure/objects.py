@@ -143,6 +143,7 @@ class ObjectErasure:
         if left := self._of_the_search(found - listed - replaced.listed):
             self._replaced = Replaced(left, listed, self._clock.monotonic() + self._settle_seconds)
             raise NotYet("the bucket still lists an old object")
+        self.remote.reader.forget(0, self._end)  # A download of an old piece may have ended meanwhile.
         self._done = True
 
     def _of_the_search(self, keys: set[str]) -> set[str]:

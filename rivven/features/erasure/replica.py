@@ -83,6 +83,8 @@ class ReplicaErasure:
         self.done_bytes = 0
         self._clean: LoadedLog | None = None
         """The open log that was found clean. A truncation or a new copy replaces that object."""
+        self._tombstone: Sighting | None = None
+        """The first tombstone that was found. Nothing is read again until it expires."""
         self._last_pass: tuple[object, float, float] = None, 0.0, 0.0
         """What the last forced compaction was to change, when the next may try, and the pause until then."""
 
@@ -195,6 +197,8 @@ class ReplicaErasure:
         values of a key this replica holds, so nothing is removed by offset but what lies below the start."""
         tools = self._tools
         end = min(max(part.end for part in self._parts), log.log_end_offset)
+        if self._tombstone is not None and log.config.compacted:
+            self._check_expired(log, self._tombstone)
         while has_time():
             hidden = Search(self._search.floor, ())
             for segment in list(hidden.unread(log)):
@@ -209,6 +213,7 @@ class ReplicaErasure:
                 if not any(part.certifies for part in self._parts):
                     return True
                 raise NotYet("the topic is no longer compacted")
+            self._tombstone = found if found is not None and found.tombstone else None
             if found is not None:
                 self._check_expired(log, found)
             await self._force(log, end, (reached, found), again=whole)

@@ -38,19 +38,17 @@ class ErasureSchedule:
         self._in_charge = in_charge
         self._record = record
         self._ages = Ages(clock)
-        self._states: dict[str, str] = {}
 
     def announce(self, events: tuple[Any, ...]) -> None:
         """Call this with every commit."""
         family = self._metadata.image.of(ErasureOrders)
         for event in events:
-            if isinstance(event, ErasureOrder | ErasureStatus) and event.key in family.orders:
-                order, status = family.orders[event.key], family.status[event.key]
-                if self._states.get(order.key) != status.state:
-                    self._states[order.key] = status.state
-                    self._tell(order, status)
-                if not status.open:
-                    del self._states[order.key]
+            # An order is written again with its tombstones, and a running one's status with a failure.
+            if isinstance(event, ErasureStatus) and event.key in family.orders:
+                if not (event.open and event.failure):
+                    self._tell(family.orders[event.key], event)
+            elif isinstance(event, ErasureOrder) and family.status.get(event.key) == ErasureStatus(event.key):
+                self._tell(event, family.status[event.key])
 
     def _tell(self, order: ErasureOrder, status: ErasureStatus) -> None:
         names = [topic.name for topic in order.topics]

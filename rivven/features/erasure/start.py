@@ -26,7 +26,7 @@ class ErasureFeature:
 
     @cached_property
     def secret(self) -> AgreedSecret:
-        """The key that signs certificates. It is never rotated, so one public key verifies them all."""
+        """The key that signs certificates. After a rotation, those in the metadata are signed anew."""
         return self._s.agreed_secret(RECORD_ERASURE, "sign the certificates of erasures")
 
     @cached_property

@@ -31,7 +31,8 @@ def routes(service: SecretService) -> list[Route]:
             Reach.OPERATOR,
             Permission(Operation.ALTER),
             rotate,
-            "Make token-hash, scram-decoy, token-signing, mask-token, wasm-signing or bridge-sealing anew",
+            "Make token-hash, scram-decoy, token-signing, mask-token, wasm-signing, bridge-sealing or"
+            " record-erasure anew",
             RotatedSecretInfo,
             status=201,
             audited="key_change",

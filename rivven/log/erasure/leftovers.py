@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from contextlib import suppress
 from functools import partial
 
 from rivven.log.checkpoint import PartitionKey
@@ -35,7 +36,7 @@ async def remove_leftovers(log: PartitionLog) -> None:
     spent = [*cut_names(names), *filter(_SPENT.fullmatch, names), *(n for n in bases if bases[n] < first)]
     if spent:  # The write-ahead log has a deleted segment's records for as long as its file is there.
         await context.wal.forget(log.wal_lap)
-    await log.save_file(partial(_remove, names=spent), "remove leftovers")
+    await on_worker(context.threads, context.janitor, partial(_remove, context.files, log.path, spent))
     if cut_names(names):
         log.note_kept(0)
     if any(
@@ -46,8 +47,8 @@ async def remove_leftovers(log: PartitionLog) -> None:
 
 def _remove(files: Files, directory: str, names: Collection[str]) -> None:
     for name in names:
-        if files.exists(path := f"{directory}/{name}"):
-            files.remove(path)
+        with suppress(FileNotFoundError):  # The delay of a deleted segment may have ended.
+            files.remove(f"{directory}/{name}")
     files.sync_directory(directory)
 
 
