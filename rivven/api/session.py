@@ -191,6 +191,7 @@ class Session:
             mechanism=mechanism,
             tls=self.listener.tls,
             scope=identity.scope,
+            token_id=identity.credential.token_id,
         )
         if self.listener.by_server_name and identity.principal.realm:
             tenant, _, namespace = identity.principal.realm.partition("/")

@@ -75,6 +75,9 @@ AUDIT_TOPIC_CONFIGS = {"cleanup.policy": "delete", "retention.ms": str(30 * 86_4
 KEY_DIRECTORY = "audit"
 """The data directory's subfolder for the public keys and, by default, the audit log."""
 
+PAUSE_MARK = "paused"
+"""An empty file there: the broker has run without its audit file. The next start event says so."""
+
 
 class Auditing:
     """Owns the audit trail between `start` and `close`. Use it only on the event loop."""
@@ -90,6 +93,7 @@ class Auditing:
         self._started = False
         self._announced = False
         self._member = 0
+        self._pause_mark = str(config.data_dir / KEY_DIRECTORY / PAUSE_MARK)
         self._signer: Signer | None = None
         self._loading = asyncio.Lock()
         metrics.watch_audit(
@@ -152,6 +156,8 @@ class Auditing:
 
     async def start(self) -> None:
         """Open the outputs and record the start. Raises StartFailed."""
+        if not (self._config.audit.enabled and self._has_file):
+            self._mark_pause()
         if not self._config.audit.enabled:
             return
         try:
@@ -165,6 +171,16 @@ class Auditing:
                 ExitCode.DATA_DIRECTORY,
             ) from None
         self._started = True
+
+    def _mark_pause(self) -> None:
+        """Otherwise the trail would show this run as a time in which the broker was stopped."""
+        directory = posixpath.dirname(self._pause_mark)
+        try:
+            if self._files.exists(directory) and not self._files.exists(self._pause_mark):
+                self._files.open(self._pause_mark, "create")
+                self._files.sync_directory(directory)
+        except OSError as error:
+            _log.error("the audit trail will not show that it was off: %s", why_failed(error))
 
     async def serve_topics(self, metadata: MetadataService, storage: Storage) -> None:
         """Let required topics use the disk reserve. Call this before their partitions are opened."""
@@ -285,7 +301,9 @@ class Auditing:
     def ready(self, facts: Mapping[str, Fact]) -> None:
         """Record the broker's start event. Called once the listeners accept clients."""
         self._announced = self._started
-        self.trail.event(AuditEvent(LIFECYCLE, "start", "broker", details=facts))
+        paused = self._files.exists(self._pause_mark)
+        details = {"events": self.trail.types, "after_pause": paused, **facts}
+        self.trail.event(AuditEvent(LIFECYCLE, "start", "broker", details=details))
 
     async def sign(self, secrets: Secrets) -> None:
         """Load or create the signing key, and sign audit checkpoints from then on."""
@@ -340,6 +358,9 @@ class Auditing:
         if self._started:
             self._started = False
             await self.trail.close(AuditEvent(LIFECYCLE, "stop", "broker"))
+            if self._announced and self._has_file:
+                with suppress(OSError):
+                    self._files.remove(self._pause_mark)
 
 
 async def _audit_topic(metadata: MetadataService, name: str) -> Topic:

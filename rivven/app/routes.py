@@ -31,6 +31,7 @@ from rivven.features.tiered_storage.backup import routes as remote
 from rivven.features.transforms.routes import transforms, wasm
 from rivven.http.admin import (
     audit,
+    audit_report,
     authz,
     broker,
     clocks,
@@ -83,6 +84,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *caches.routes(features.caches.entry),
         *_security(services),
         *audit.routes(services.audit, features.tenants.trails),
+        *audit_report.routes(services),
         *authz.routes(explainer, services.realms),
         *denials.routes(services, explainer),
         *rbac.routes(services.realms),

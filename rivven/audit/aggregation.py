@@ -31,6 +31,7 @@ from rivven.audit.events import (
     resource_text,
     subject_details,
 )
+from rivven.protocol.namespaces import tenant_of
 from rivven.text import cut_short
 from rivven.types import ANONYMOUS, WILDCARD, Operation, ResourceType
 
@@ -58,6 +59,9 @@ LINE_BYTES: Final = 600
 
 ESCAPED_BYTES: Final = 6
 """The size of a character that JSON must escape."""
+
+EARLY_LINE_MS: Final = 2
+"""The pause that each count costs which a report has fetched early, so that reports cannot flood a trail."""
 
 Key = tuple[object, ...]
 
@@ -90,6 +94,7 @@ class _Kind(Struct, frozen=True, gc=False):
     tls: object
     client_id: str
     scope: object
+    token_id: str
     operation: Operation
     resource_type: ResourceType
     resource_name: str
@@ -124,6 +129,8 @@ class Decisions:
         self._together: dict[Key, _Count] = {}
         self._spent: dict[Key, int] = {}
         """The audit bytes spent since the last `renew`, by principal and outcome."""
+        self._early: dict[str, tuple[int, int]] = {}
+        """By tenant: when its counts were last fetched early, and when that may happen again."""
 
     def renew(self) -> None:
         """Reset every principal's allowance of individual lines. This is called once a minute."""
@@ -157,6 +164,21 @@ class Decisions:
         ended = [self._counts.values(), self._together.values()]
         self._counts, self._together, self._by_subject = {}, {}, {}
         return self._events(ended)
+
+    def early_counts(self, tenant: str, now_ms: int) -> tuple[Iterator[AuditEvent], int]:
+        """Returns the counts so far of a tenant or the root, and the time up to which they are complete."""
+        last_ms, next_ms = self._early.get(tenant, (0, 0))
+        if last_ms <= now_ms < next_ms:
+            return iter(()), last_ms
+        due = [
+            (count, count.count - count.reported)
+            for count in chain(self._counts.values(), self._together.values())
+            if count.count > count.reported and tenant_of(count.subject.principal.realm) == tenant
+        ]
+        for count, _ in due:
+            count.reported = count.count
+        self._early[tenant] = now_ms, now_ms + len(due) * EARLY_LINE_MS
+        return (_event(count, number, first_use=False) for count, number in due), now_ms
 
     @staticmethod
     def _events(ended: Iterable[Iterable[_Count]]) -> Iterator[AuditEvent]:
@@ -254,6 +276,7 @@ def _key(subject: Asking, action: Asked, decision: Decided) -> _Kind:
         subject.tls,
         subject.client_id,
         subject.scope,
+        subject.token_id,
         action.operation,
         action.resource_type,
         action.resource_name,

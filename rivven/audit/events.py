@@ -130,6 +130,8 @@ class Asking(Protocol):
     def client_id(self) -> str: ...
     @property
     def scope(self) -> tuple[str, ...] | None: ...
+    @property
+    def token_id(self) -> str: ...
 
 
 def principal_text(principal: Principal) -> str:
@@ -196,12 +198,13 @@ def operation_of(action: str, resource: str) -> tuple[Operation, ResourceType, s
 
 
 def subject_details(subject: Asking) -> dict[str, Fact]:
-    """Returns the subject's attributes that policies can use and an event has no fixed field for."""
+    """Returns the subject's attributes that an event has no fixed field for."""
     return {
         "groups": subject.groups,
         "tls": subject.tls,
         "client_id": subject.client_id,
         "scope": subject.scope,
+        "token_id": subject.token_id or None,
     }
 
 

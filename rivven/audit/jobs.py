@@ -1,4 +1,4 @@
-"""Searches and verifies the files of a running broker's trail, as bounded jobs of a worker process."""
+"""Searches, reads and verifies the files of a running broker's trail, as bounded jobs of a worker process."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from typing import Any
 
 from msgspec import msgpack
 
+from rivven.audit.chain import line_hash
 from rivven.audit.event_reader import EventFilter, parse
+from rivven.audit.events import json_line
 from rivven.audit.pasted_tokens import tokens_in
 from rivven.audit.tail import read_first
 from rivven.audit.verify import READ_BYTES, UNFINISHED, Verifier, chain_files
@@ -17,6 +19,7 @@ from rivven.log.files import File, Files, OsFiles
 
 SEARCH_BYTES_MAX = 32 << 20
 TOKENS_MAX = 1_000
+PAGE_BYTES = 2 << 20
 VERIFY_BYTES_MAX = 512 << 20
 
 
@@ -68,6 +71,52 @@ def _backwards(file: File, end: int) -> Iterator[tuple[int, bytes]]:
         for line in reversed(lines[1:] if start and len(lines) > 1 else lines):
             end -= len(line)
             yield end, line
+
+
+def read_trail(path: str, since: str, cursor: str, root_only: bool) -> dict[str, Any]:
+    """The lines from `cursor` on, or from the file that holds the time `since`. `next` is None at the end."""
+    files = OsFiles()
+    while True:
+        paths = chain_files(files, path)
+        with suppress(FileNotFoundError):
+            lines, following = _page(files, paths, since, cursor)
+            if paths == chain_files(files, path):  # A rotation would make it skip lines.
+                shown = _without_tenants(lines) if root_only else lines
+                return {"lines": b"\n".join(shown).decode("ascii", "replace"), "next": following}
+        if paths == chain_files(files, path):
+            return {"lines": "", "next": None}
+
+
+def _page(files: Files, paths: list[str], since: str, cursor: str) -> tuple[list[bytes], str | None]:
+    firsts = [(first, name) for name in paths if (first := read_first(files.open(name, "read")))]
+    begun = max((first.sequence for first, _ in firsts if first.timestamp < since), default=0)
+    sequence, position = map(int, cursor.split("-")) if cursor else (begun, 0)
+    for first, name in firsts:
+        if first.sequence >= sequence:
+            start = position if first.sequence == sequence else 0
+            data = files.open(name, "read").read(PAGE_BYTES, start)
+            if end := data.rfind(b"\n") + 1:
+                last = name == firsts[-1][1] and len(data) < PAGE_BYTES
+                return data[: end - 1].split(b"\n"), None if last else f"{first.sequence}-{start + end}"
+    return [], None
+
+
+def _without_tenants(lines: list[bytes]) -> Iterator[bytes]:
+    """Replaces each unbroken run of tenants' lines by one that says how it continues the chain."""
+    of_root, run = EventFilter(root_only=True), dict[str, Any]()
+    for line in lines:
+        event = parse(line) or {}
+        shown, link = bool(event) and of_root.matches(event), (event.get("sequence"), event.get("previous"))
+        if run and (shown or link != (run["next_sequence"], run["hash"])):
+            yield json_line(run)
+            run = {}
+        if shown or type(link[0]) is not int:
+            yield line if shown else b"?"
+        else:
+            run = run or {"event_type": "hidden", "sequence": link[0], "previous": link[1]}
+            run |= {"next_sequence": link[0] + 1, "hash": line_hash(line)}
+    if run:
+        yield json_line(run)
 
 
 def verify_trail(path: str, keys_path: str, head: str) -> dict[str, Any]:

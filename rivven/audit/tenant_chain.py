@@ -12,7 +12,7 @@ from typing import Final
 
 from rivven.audit.chain import Chain, Head, line_hash
 from rivven.audit.event_reader import parse
-from rivven.audit.events import AUDIT, FAILURE, LIFECYCLE, AuditEvent, Fact
+from rivven.audit.events import AUDIT, FAILURE, LIFECYCLE, AuditEvent, Fact, timestamp
 from rivven.audit.signing import Signer
 from rivven.audit.tail import numbered
 
@@ -60,7 +60,9 @@ class TenantChain:
             details: dict[str, Fact] = {"key": signer.key_id, "node": self.node_id}
             notes.append(AuditEvent(AUDIT, "checkpoint", details=details))
         if self.lost:
-            notes.append(AuditEvent(AUDIT, "gap", result=FAILURE, details={"count": self.lost}))
+            # The line is dated like the oldest waiting event, but the lost ones came later.
+            details = {"count": self.lost, "until": timestamp(now_ms)}
+            notes.append(AuditEvent(AUDIT, "gap", result=FAILURE, details=details))
             self.lost = 0
         began_ms = self.waiting[0][1] if self.waiting else now_ms
         lines = [self._line(note, began_ms, signer, signed=True) for note in notes]

@@ -319,6 +319,25 @@ class AuditTrail:
         except AuditUnavailable:
             return self._settled
 
+    async def catch_up(self) -> tuple[int, int]:
+        """Record the root's counts so far, for a report.
+
+        Returns a time, and the number of lines that the chain needs to hold all events before that time.
+        """
+        complete_ms = self._clock.now_ms()
+        if self._chain is not None and self.backlog < self._settings.backlog_max:
+            counts, complete_ms = self._decisions.early_counts("", complete_ms)
+            self._counted.append(counts)
+            await self._chain_all()
+        needed = self.head.next_sequence + len(self._pending) + bool(self._gap)
+        await self.stored_head()
+        return complete_ms, needed
+
+    @property
+    def types(self) -> list[str]:
+        """The types of events that `audit.events` has chosen."""
+        return sorted(self._settings.types)
+
     # -- chaining --------------------------------------------------------------------------------------------
 
     def _take(self, event: AuditEvent) -> None:

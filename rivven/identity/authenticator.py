@@ -53,6 +53,12 @@ class Credential:
     consent: Consent | None = None
 
     @property
+    def token_id(self) -> str:
+        """The id of the API token that was presented or exchanged, or "" for another credential."""
+        presented = self.origin or self
+        return presented.id if presented.kind == "token" else ""
+
+    @property
     def for_kafka_only(self) -> str:
         """Returns "transform" or "bridge" if the token is limited to records and offsets, else ""."""
         return "transform" if self.transform else "bridge" if self.consent else ""

@@ -58,6 +58,7 @@ JOBS = {
     "sample_value": "rivven.schemas.jobs",
     "resolves_to": "rivven.schemas.jobs",
     "search_trail": "rivven.audit.jobs",
+    "read_trail": "rivven.audit.jobs",
     "find_tokens": "rivven.audit.jobs",
     "verify_trail": "rivven.audit.jobs",
 }

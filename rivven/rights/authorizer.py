@@ -51,6 +51,8 @@ class Subject:
     tls: bool = False
     client_id: str = ""
     scope: tuple[str, ...] | None = None
+    token_id: str = ""
+    """The API token of the login, for the audit trail. No decision depends on it."""
     key: tuple[str, ...] = field(init=False, compare=False, repr=False, default=())
     session_key: tuple[object, ...] = field(init=False, compare=False, repr=False, default=())
 

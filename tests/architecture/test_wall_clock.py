@@ -48,6 +48,7 @@ JUDGE_BY_THE_DATE = {
         audit.file_sink core.ages core.agreed_clock features.bridges.partition_mirror groups.offsets
         groups.share.groups log.compaction.compactor log.retention records.cache_entries
         transactions.markers""",
+    "pauses between early counts; too early does no harm": "audit.aggregation",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
         cluster.metadata.remote_folders keys.keks log.partition_log log.writer remote.head_writer""",

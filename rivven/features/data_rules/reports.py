@@ -46,6 +46,8 @@ class Reports:
         self._trail = trail
         self._metrics = metrics
         self._counts: dict[tuple[object, ...], tuple[AuditEvent, list[int]]] = {}
+        self._unmasked: dict[tuple[object, str, str], list[int]] = {}
+        """The counters of unmasked reads, so that a repeated one builds no event."""
         self._shares = Ledger()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -97,11 +99,18 @@ class Reports:
             }
             self.count(_event(subject, topic, "detect", SUCCESS, **details), count)
 
-    def unmasked_by_export(self, subject: Subject, topic: str, rule: str) -> None:
-        """Audits an unmasking that an export permits. No authorizer decides it, so none audits it."""
-        self.count(_event(subject, topic, "unmask", ALLOWED, rule=rule), 1)
+    def unmasked(self, subject: Subject, topic: str, rule: str) -> None:
+        """Audits a read without a mask. Decisions about `unmask` name no topic, and exports need none."""
+        read = subject.principal, topic, rule
+        if (counter := self._unmasked.get(read)) is not None:
+            counter[0] += 1
+            return
+        counter = self.count(_event(subject, topic, "unmask", ALLOWED, rule=rule), 1)
+        if len(self._unmasked) < KINDS_MAX:
+            self._unmasked[read] = counter
 
-    def count(self, event: AuditEvent, count: int) -> None:
+    def count(self, event: AuditEvent, count: int) -> list[int]:
+        """Returns the counter of the event's kind, which lasts until the period ends."""
         who = event.tenant, event.namespace, event.principal
         key: tuple[object, ...] = (*who, event.resource, event.action, *event.details.values())
         if key not in self._counts and not self._shares.fits(event.tenant or who, 1, KINDS_MAX):
@@ -109,18 +118,20 @@ class Reports:
             event = replace(event, resource="topic:*", reason="counted together", details={})
         if (known := self._counts.get(key)) is not None:
             known[1][0] += count
-            return
+            return known[1]
         self._counts[key] = event, [0]
         self._shares.add(event.tenant or who)
         self._audit(event, count)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(PERIOD_SECONDS, self.flush)
+        return self._counts[key][1]
 
     def flush(self) -> None:
         """Ends the period, and audits the counts that have accumulated in it."""
         if self._timer is not None:
             self._timer.cancel()
         counts, self._counts, self._shares, self._timer = self._counts, {}, Ledger(), None
+        self._unmasked = {}
         for event, (count,) in counts.values():
             if count:
                 self._audit(event, count)

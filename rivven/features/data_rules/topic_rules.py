@@ -91,7 +91,13 @@ class TopicRules:
     def masks_for(self, access: Access, *, audited: bool) -> tuple[DataRule, ...]:
         """Returns the masks that a reader in the topic's namespace may not lift. No denial is audited."""
         may = access.probe if audited else access.sees
-        return tuple([rule for rule in self.masks if not may(Operation.UNMASK, ResourceType.RULE, rule.name)])
+        kept = []
+        for rule in self.masks:
+            if not may(Operation.UNMASK, ResourceType.RULE, rule.name):
+                kept.append(rule)
+            elif audited and access.subject is not None:
+                self._enforcer.reports.unmasked(access.subject, self._topic, rule.name)
+        return tuple(kept)
 
     def masks_through(
         self, export: TopicExport | None, reader: Subject | None = None
@@ -100,7 +106,7 @@ class TopicRules:
         lifted = () if export is None else export.unmask
         for rule in self.masks:
             if reader is not None and rule.name in lifted:
-                self._enforcer.reports.unmasked_by_export(reader, self._topic, rule.name)
+                self._enforcer.reports.unmasked(reader, self._topic, rule.name)
         return tuple(rule for rule in self.masks if rule.name not in lifted)
 
     async def trial_read(self, masks: tuple[DataRule, ...], data: Buffer, mark: str = "") -> Masked:

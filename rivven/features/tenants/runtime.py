@@ -19,6 +19,7 @@ class TenantRuntime:
         self._encrypts = s.config.storage.encryption.enabled
         trails = TenantTrails(s)
         self.trails = TenantTrailReader(s.metadata, trails.topics)
+        self.catch_up = trails.catch_up
         self._deleter = RealmDeleter(s, trails.forget_ended)
         self._keys: TenantKeys | None = None
         if s.storage.encryption is not None:

@@ -24,6 +24,7 @@ class TenantsFeature:
         self._s = s
         self._usage: NodeUsage | None = None
         s.relay_handlers["stored-names"] = lambda _asked: self._own_id_conflicts()
+        s.relay_handlers["catch-up"] = lambda asked: self.runtime.catch_up(asked.tenant)
 
     def open_policies(self) -> None:
         """Raises StartFailed for Cedar policies that cannot be used, even while there is no tenant."""

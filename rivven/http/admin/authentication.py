@@ -145,14 +145,12 @@ class RequestAuthentication:
         if isinstance(step, Authenticated):
             if not peer.trusted:
                 trust(peer, step.principal)
-                self._record(
-                    SUCCESS, mechanism, peer, principal_text(step.principal), "", step.principal.realm
-                )
+                self._record(mechanism, peer, step.principal.realm, step)
                 self._metrics.authenticated(mechanism)
             return step
         reason = step.reason if isinstance(step, Rejected) else "the conversation needs a second message"
         self._metrics.authentication_failed(mechanism)
-        self._record(FAILURE, mechanism, peer, "", reason, login.realm if login else "")
+        self._record(mechanism, peer, login.realm if login else "", reason=reason)
         _log.warning("authentication from %s on admin by %s failed: %s", peer.host, mechanism, reason)
         delay = self._admission.authentication_failed(peer.host, self._clock.monotonic())
         if self._admission.hold_failure(peer.host):
@@ -165,19 +163,20 @@ class RequestAuthentication:
         raise unauthenticated()
 
     def _record(
-        self, result: str, mechanism: str, peer: HttpPeer, principal: str, reason: str, realm: str
+        self, mechanism: str, peer: HttpPeer, realm: str, who: Authenticated | None = None, reason: str = ""
     ) -> None:
         """Record every failure, and the first success of each connection."""
         if self._trail is not None:
             event = AuditEvent(
                 AUTHENTICATION,
                 "login",
-                result=result,
-                principal=principal,
+                result=SUCCESS if who else FAILURE,
+                principal=principal_text(who.principal) if who else "",
                 reason=reason,
                 client_ip=peer.host,
                 listener="admin",
                 mechanism=mechanism,
+                details={"token_id": who.credential.token_id or None} if who else {},
             )
             self._trail.event(in_realm(event, realm))
 

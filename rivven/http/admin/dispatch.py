@@ -99,6 +99,7 @@ class AdminDispatch:
                 tls=peer.tls,
                 client_id=cut_short(user_agent, CLIENT_ID_LENGTH_MAX),
                 scope=identity.scope,
+                token_id=identity.credential.token_id,
             )
         return self.authorize(route, subject, identity, parameters)
 

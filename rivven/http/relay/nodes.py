@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from uuid import UUID
 
-from msgspec import Struct, msgpack
+from msgspec import Struct, msgpack, structs
 
 from rivven.api.dispatch import Dispatch
 from rivven.api.gate import NotAuthenticated
@@ -103,6 +103,20 @@ class FindTokens(Struct, tag="tokens"):
 
 class VerifyAudit(Struct, tag="verify"):
     pass
+
+
+class ReadAudit(Struct, tag="read-audit"):
+    """Reads a page of the node's own audit files. The fields are the arguments of `read_trail`."""
+
+    since: str
+    cursor: str
+    root_only: bool
+
+
+class CatchUpTrail(Struct, tag="catch-up"):
+    """Has the node store all that it owes a tenant's trail. The answer is the time up to which it has."""
+
+    tenant: str
 
 
 class ListExpiries(Struct, tag="expiries"):
@@ -209,6 +223,8 @@ Question = (
     | FindCacheKey
     | SearchAudit
     | VerifyAudit
+    | ReadAudit
+    | CatchUpTrail
     | FindTokens
     | ListExpiries
     | ListSessions
@@ -288,7 +304,7 @@ class NodeRelay:
             shown = (each for each in self._sessions.all() if not (question.root_only and _of_a_tenant(each)))
             found, position = await paged(shown, _session_key, ListQuery(**question.query))
             return {"items": [session_info(session).model_dump() for session in found], **position}
-        if isinstance(question, SearchAudit | VerifyAudit | FindTokens):
+        if isinstance(question, SearchAudit | VerifyAudit | FindTokens | ReadAudit):
             return await self._about_the_trail(question)
         answer = self._handlers[str(question.__struct_config__.tag)](question)
         return await answer if inspect.isawaitable(answer) else answer
@@ -303,12 +319,14 @@ class NodeRelay:
                 self._trail.event(by_operator(event, realm))
         return self._sessions.kill(question.id, question.reason)
 
-    async def _about_the_trail(self, question: SearchAudit | VerifyAudit | FindTokens) -> Any:
+    async def _about_the_trail(self, question: SearchAudit | VerifyAudit | FindTokens | ReadAudit) -> Any:
         if self._audit_files is None:
             raise RivvenError("this node keeps no audit file; see audit.output", ErrorCode.RESOURCE_NOT_FOUND)
         path, keys = self._audit_files
         if isinstance(question, FindTokens):
             return await self.workers.run("find_tokens", path, question.cursor)
+        if isinstance(question, ReadAudit):
+            return await self.workers.run("read_trail", path, *structs.astuple(question))
         if isinstance(question, SearchAudit):
             await self._trail.stored_head()
             wanted = msgpack.encode(question.wanted)

@@ -112,7 +112,10 @@ def test_what_is_withheld_or_unmasked_is_audited_and_being_masked_is_no_denial(w
         w.broker, lambda e: (e["action"], e["resource"]) == ("withhold", f"topic:{topic}")
     )
     assert (event["principal"], event["details"]) == (analyst, {"rule": "cards", "count": planted.withheld})
-    used = trail.wait_for(w.broker, lambda e: (e["action"], e["principal"]) == ("unmask", billing))
+    [read] = trail.wait_for(w.broker, lambda e: (e["action"], e["resource"]) == ("unmask", f"topic:{topic}"))
+    assert (read["principal"], read["details"]) == (billing, {"rule": "cards", "count": 1})
+    decided = ("authorization", "unmask", billing)
+    used = trail.wait_for(w.broker, lambda e: (e["event_type"], e["action"], e["principal"]) == decided)
     assert {(each["resource"], each["result"]) for each in used} == {("rule:cards", "allowed")}
     assert not [e for e in trail.events(w.broker) if (e["action"], e["principal"]) == ("unmask", analyst)]
 

@@ -74,6 +74,7 @@ OTHERS = {
     "tls": False,
     "client_id": "x",
     "scope": ("role:reader",),
+    "token_id": "t",
 }
 
 

@@ -16,7 +16,7 @@ from rivven.protocol.namespaces import realm_of, tenant_of
 
 
 def with_tenant_key(command: Any, image: MetadataImage) -> Any:
-    """Returns the command with its tenant's encryption configs. Raises if another owns the key."""
+    """Returns the command with the configs that its tenant forces. Raises if another owns the key."""
     if isinstance(command, CreateTenant) and (key := command.tenant.key):
         taken = any(topic.configs.get(KEY_SETTING) == key for topic in image.topics_by_id.values())
         if taken and command.tenant.name not in image.realms.tenants:
@@ -38,6 +38,8 @@ def with_tenant_key(command: Any, image: MetadataImage) -> Any:
         if name not in forced or asked[name] != forced[name]:
             raise InvalidConfig(f"{name}: the operator sets the encryption of a tenant's topics")
     if isinstance(command, CreateTopic):
+        if command.internal:  # Only the controller is sure to know the tenant's present limits.
+            forced |= tenant.trail_limits
         others = (pair for pair in command.configs if pair[0] not in forced)
         return replace(command, configs=(*others, *forced.items()))
     if (topic := image.topics.get(command.name)) is not None and topic.internal:

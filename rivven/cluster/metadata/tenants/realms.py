@@ -34,7 +34,8 @@ from rivven.cluster.metadata.tenants.idp_issuers import IdpIssuers
 from rivven.cluster.metadata.tenants.rule_versions import rules_version
 from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.metadata.topic_names import TRAIL_TOPIC
+from rivven.cluster.metadata.topics import Topic, TopicConfigsChanged, Topics
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.users import ScramCredentials, UserSettingsFamily, deleted_users
 from rivven.cluster.metadata.wasm import CODE_BYTES_MAX, WasmModules
@@ -89,6 +90,18 @@ Limit (Tenants): allowed networks of a tenant. Refusal: 422.
 
 KEY_CHARACTERS_MAX = 256
 """Limit (Tenants): name of a tenant's key, in characters. Refusal: 422."""
+
+TRAIL_DAYS_MAX = 3_660
+"""Limit (Tenants): age up to which a tenant's audit trail is kept, in days. Refusal: 422."""
+
+TRAIL_BYTES_MAX = 64 << 30
+"""Limit (Tenants): size up to which a tenant's audit trail is kept, in bytes. Refusal: 422."""
+
+TRAIL_BYTES_MIN = 32 << 20
+"""One segment of the trail's topic."""
+
+TRAIL_LIMITS_LEVEL = 9
+"""From this level on, every node understands a tenant's own limits of its audit trail."""
 
 DEFAULT_NAMESPACE = "default"
 
@@ -151,6 +164,13 @@ class Tenant(Struct, frozen=True, omit_defaults=True):
     display_name: str = ""
     regions: tuple[str, ...] = ()
     """The regions in which the tenant's data may be stored. Empty means anywhere."""
+    audit_days: int = 30
+    audit_bytes: int = 256 << 20
+
+    @property
+    def trail_limits(self) -> dict[str, str]:
+        """The retention of the tenant's audit topic, which counts against no quota."""
+        return {"retention.ms": str(self.audit_days * 86_400_000), "retention.bytes": str(self.audit_bytes)}
 
 
 class Namespace(Struct, frozen=True, omit_defaults=True):
@@ -225,6 +245,8 @@ class ChangeTenant(Struct, frozen=True):
     invitation: Invitation | None = None
     number: int | None = None
     regions: tuple[str, ...] | None = None
+    audit_days: int | None = None
+    audit_bytes: int | None = None
 
 
 class CreateNamespace(Struct, frozen=True):
@@ -557,6 +579,7 @@ class Realms:
             networks=_checked_networks(asked.networks),
             regions=checked_regions(asked.regions, image, f"tenant {asked.name}"),
         )
+        _check_trail(tenant, image.of(Nodes))
         _check_quota(tenant, "namespaces", 1)
         self._check_namespaces()
         default = Namespace(f"{tenant.name}/{DEFAULT_NAMESPACE}", tenant.number + 1)
@@ -597,7 +620,10 @@ class Realms:
             invitation=command.invitation or tenant.invitation,
             display_name=tenant.display_name if command.display_name is None else command.display_name,
             quotas=changed_quotas(tenant.quotas, command.quotas, of_tenant=True),
+            audit_days=tenant.audit_days if command.audit_days is None else command.audit_days,
+            audit_bytes=tenant.audit_bytes if command.audit_bytes is None else command.audit_bytes,
         )
+        _check_trail(changed, image.of(Nodes))
         if command.key_rotation_days is not None:
             changed = replace(changed, key_rotation_days=_checked_days(command.key_rotation_days or None))
         if command.networks is not None:
@@ -609,7 +635,14 @@ class Realms:
         if changed == tenant:
             return (), tenant
         self.check_open(tenant.name)
-        return (changed,), changed
+        default = self.namespaces[f"{tenant.name}/{DEFAULT_NAMESPACE}"]
+        trail = image.of(Topics).by_name.get(default.prefix + TRAIL_TOPIC)
+        if trail is None or changed.trail_limits == tenant.trail_limits:
+            return (changed,), changed
+        return (
+            changed,
+            TopicConfigsChanged(trail.topic_id, {**trail.configs, **changed.trail_limits}),
+        ), changed
 
     def _create_namespace(self, command: CreateNamespace) -> Decided:
         tenant, _, name = command.name.partition("/")
@@ -780,6 +813,15 @@ def changed_quotas(
             raise InvalidRequest(f"the quota {name} is a whole number from 0 and below 2^63")
         quotas[name] = float(value)
     return dict(sorted(quotas.items()))
+
+
+def _check_trail(tenant: Tenant, nodes: Nodes) -> None:
+    if not 0 < tenant.audit_days <= TRAIL_DAYS_MAX:
+        raise InvalidRequest(f"audit_days is 1 to {TRAIL_DAYS_MAX}")
+    if not TRAIL_BYTES_MIN <= tenant.audit_bytes <= TRAIL_BYTES_MAX:
+        raise InvalidRequest(f"audit_bytes is {TRAIL_BYTES_MIN >> 20}MiB to {TRAIL_BYTES_MAX >> 30}GiB")
+    if tenant.trail_limits != Tenant("").trail_limits:
+        nodes.require_level(TRAIL_LIMITS_LEVEL, "a tenant's own audit_days and audit_bytes")
 
 
 def _checked_days(days: int | None) -> int | None:

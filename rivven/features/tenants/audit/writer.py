@@ -11,32 +11,28 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from rivven.app.services import Services, Stage
 from rivven.audit.aggregation import Decisions
-from rivven.audit.events import Asked, Asking, AuditEvent, Decided
+from rivven.audit.events import LIFECYCLE, Asked, Asking, AuditEvent, Decided
 from rivven.audit.requests import current_request_id
 from rivven.audit.signing import Signer
 from rivven.audit.tenant_chain import STOP, TenantChain
 from rivven.audit.trail import PERIOD_SECONDS
 from rivven.cluster.metadata.audit_heads import AuditHeads, AuditKey, KeepAuditKey
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
+from rivven.cluster.metadata.tenants.realms import Tenant
 from rivven.core.shares import room
 from rivven.core.tasks import wait_for_event
 from rivven.core.turns import pausing
-from rivven.errors import RivvenError
+from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
 
 _log = logging.getLogger("rivven.audit")
 
-TOPIC_CONFIGS = {
-    "cleanup.policy": "delete",
-    "retention.ms": str(30 * 86_400_000),
-    "retention.bytes": str(256 << 20),
-    "segment.bytes": str(32 << 20),
-}
-"""An audit topic does not count against the tenant's quotas, so it has its own retention limits."""
+TOPIC_CONFIGS = {"cleanup.policy": "delete", **Tenant("").trail_limits, "segment.bytes": str(32 << 20)}
+"""The controller puts the tenant's own limits in the place of these, unless it runs an older version."""
 
 TENANT_EVENTS_MAX = 5_000
 """Limit (Admin API): events queued for one tenant's audit trail. Refusal: further events are only counted."""
@@ -56,6 +52,7 @@ LINGER_SECONDS = 0.2
 
 CHANGE_SECONDS_MAX = 0.5
 STOP_SECONDS_MAX = 2.0
+CATCH_UP_SECONDS_MAX = 5.0
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.05, 5.0
 
 
@@ -80,6 +77,7 @@ class TenantTrails:
         self._waiting = 0
         self._decisions = Decisions(each=s.config.audit.allowed == "each")
         self._announcing = asyncio.Lock()
+        self._recording: set[asyncio.Task[None]] = set()
         s.trail.tenants = self
         # Session ids have sixteen digits, because the CLI of earlier releases parses them as numbers.
         s.sessions.drawn_id = lambda: str(10**15 + int.from_bytes(os.urandom(8)) % (9 * 10**15))
@@ -141,8 +139,11 @@ class TenantTrails:
             self._end_period()
 
     def _end_period(self) -> asyncio.Task[None]:
-        """Audits the period's decision counts, to the current tenants and never to recreated ones."""
-        image, counts = self._s.metadata.image, self._decisions.counts()
+        return self._record(self._decisions.counts())
+
+    def _record(self, counts: Iterator[AuditEvent]) -> asyncio.Task[None]:
+        """Audits counts of decisions, to the current tenants and never to recreated ones."""
+        image = self._s.metadata.image
         topics = {tenant: audit_topic_of(image, tenant) for tenant in image.realms.tenants}
 
         async def record() -> None:
@@ -150,7 +151,24 @@ class TenantTrails:
                 self._take(event, topics.get(event.tenant))
                 self._s.trail.record(event)
 
-        return self._s.tasks.spawn(record(), "counts of tenants' decisions")
+        task = self._s.tasks.spawn(record(), "counts of tenants' decisions")
+        self._recording.add(task)
+        task.add_done_callback(self._recording.discard)
+        return task
+
+    async def catch_up(self, tenant: str) -> int:
+        """Stores a tenant's events and counts so far, and returns up to when. Raises RivvenError."""
+        counts, complete_ms = self._decisions.early_counts(tenant, self._s.clock.now_ms())
+        await asyncio.wait({self._record(counts), *self._recording})
+        topic = audit_topic_of(self._s.metadata.image, tenant)
+        # Only with its first line after a start does a node notice that a crash may have lost events.
+        resume = AuditEvent(LIFECYCLE, "resume", "broker", tenant=tenant)
+        outbox = self._outboxes.get(topic or "") or self._take(resume, topic)
+        if outbox is not None and outbox.sending is not None and outbox.hurry is not None:
+            outbox.hurry.set()
+            if (await asyncio.wait([outbox.sending], timeout=CATCH_UP_SECONDS_MAX))[1]:
+                raise RivvenError("the tenant's trail is behind", ErrorCode.REQUEST_TIMED_OUT)
+        return complete_ms
 
     def forget_ended(self) -> None:
         """Drops the state of deleted tenants, so a recreated tenant inherits no counts or first uses."""

@@ -72,6 +72,8 @@ class TenantInfo(BaseModel):
     key_rotation_days: int | None
     networks: list[str]
     regions: list[str]
+    audit_days: int = Field(description="How long its own audit trail is kept.")
+    audit_bytes: int = Field(description="The size beyond which the trail's oldest lines go earlier.")
     invitation_expires_at_ms: int | None = Field(description="Null unless an invitation is unused.")
 
 
@@ -95,6 +97,8 @@ class NewTenant(AdminRecovery):
     key_rotation_days: int | None = None
     networks: Networks = []
     regions: Regions = []
+    audit_days: int | None = Field(default=None, description="The age of its audit trail; 30 by default.")
+    audit_bytes: int | None = Field(default=None, description="The size of that trail; 256 MiB by default.")
 
 
 class TenantChange(Input):
@@ -105,6 +109,8 @@ class TenantChange(Input):
     key_rotation_days: int | None = Field(default=None, description="0 gives it the broker's value.")
     networks: Networks | None = None
     regions: Regions | None = None
+    audit_days: int | None = None
+    audit_bytes: int | None = None
 
 
 class TenantEntered(WayIn):
@@ -145,6 +151,7 @@ class TenantRoutes:
             key_rotation_days=body.key_rotation_days,
             networks=tuple(body.networks),
             regions=self._regions(call, body.name),
+            **body.model_dump(include={"audit_days", "audit_bytes"}, exclude_none=True),
         )
         # Validate first: hashing a password takes a second, and an older controller must not get the command.
         image.realms.decide(CreateTenant(tenant), image, call.now_ms)
@@ -173,6 +180,8 @@ class TenantRoutes:
             networks=None if body.networks is None else tuple(body.networks),
             display_name=body.display_name,
             regions=None if body.regions is None else self._regions(call, call.path["tenant"]),
+            audit_days=body.audit_days,
+            audit_bytes=body.audit_bytes,
         )
         return self._shown(await self._metadata.submit(command))
 
@@ -205,6 +214,8 @@ class TenantRoutes:
             key_rotation_days=tenant.key_rotation_days,
             networks=list(tenant.networks),
             regions=list(tenant.regions),
+            audit_days=tenant.audit_days,
+            audit_bytes=tenant.audit_bytes,
             invitation_expires_at_ms=tenant.invitation.expires_at_ms if tenant.invitation else None,
         )
 
@@ -291,7 +302,7 @@ def _changes(tenants: TenantRoutes, changes: Callable[..., Route], one: str) -> 
             "PATCH",
             one,
             tenants.change,
-            "Change a tenant's quotas, networks and regions",
+            "Change a tenant's quotas, networks, regions and the limits of its trail",
             TenantInfo,
             request=TenantChange,
             facts=lambda call: call.body.model_dump(exclude_defaults=True) | quota_facts(call),

@@ -158,6 +158,8 @@ CASES = {
     "GET /v1/audit/exposed-tokens": {},
     "GET /v1/audit/lines": {},
     "GET /v1/audit/keys": {},
+    "GET /v1/audit/coverage": {},
+    "GET /v1/audit/grants": {},
     "GET /v1/audit/verification": {},
     "GET /console/api/audit": {},
     "GET /console/api/audit/verification": {},
@@ -281,7 +283,7 @@ NEED_A_GRACE_PERIOD = {f"POST /v1/deleted-topics/{{topic}}/{verb}" for verb in (
 TRAILS = {
     "GET /console/api/history",
     "GET /v1/authz/denials",
-    *(f"GET /v1/audit/{part}" for part in ("events", "lines", "verification", "exposed-tokens")),
+    *(f"GET /v1/audit/{part}" for part in ("events", "lines", "verification", "exposed-tokens", "coverage")),
     *("GET /console/api/audit", "GET /console/api/audit/verification"),
 }
 """Their answers depend on the moment, so they are only searched. The whole trail is compared at the end."""
@@ -319,6 +321,7 @@ OPERATORS = {
     "GET /v1/metadata",
     "GET /v1/metadata/changes",
     "GET /v1/audit/head",
+    "GET /v1/audit/file",
     "GET /v1/policies",
     "GET /v1/remote",
     "POST /v1/remote/verify",

@@ -290,3 +290,25 @@ def test_an_image_with_tenants_is_freed_without_a_collection(machine):
         assert image() is None
     finally:
         gc.enable()
+
+
+def test_the_trail_has_its_tenants_limits_whenever_it_is_made(machine):
+    run(machine, CreateTenant(Tenant("acme", audit_days=2)))
+    name = machine.image.realms.namespaces["acme/default"].prefix + "__rivven_audit"
+    run(machine, CreateTopic(name, uuid4(), 1, configs=(("retention.ms", "5"),), internal=True))
+    assert machine.image.topics[name].configs["retention.ms"] == "172800000"
+    run(machine, ChangeTenant("acme", audit_bytes=1 << 30))
+    limits = {"retention.ms": "172800000", "retention.bytes": str(1 << 30)}
+    assert restored(machine).image.topics[name].configs == limits
+    for wrong in {"audit_days": 0}, {"audit_days": 3_661}, {"audit_bytes": -1}, {"audit_bytes": 1 << 40}:
+        refusal(machine, ChangeTenant("acme", **wrong), ErrorCode.INVALID_REQUEST)
+        refusal(machine, CreateTenant(Tenant("zeta", **wrong)), ErrorCode.INVALID_REQUEST)
+
+
+def test_own_limits_of_a_trail_wait_for_older_nodes(machine):
+    level = realms.TRAIL_LIMITS_LEVEL - 1
+    machine.apply(ClusterChanged(level, 0))
+    machine.apply(NodeChanged(Node(1, 1, "a", "a:1", levels=(1, level))))
+    run(machine, CreateTenant(Tenant("acme")))
+    for command in ChangeTenant("acme", audit_days=62), CreateTenant(Tenant("zeta", audit_bytes=1 << 30)):
+        refusal(machine, command, ErrorCode.UNSUPPORTED_VERSION)

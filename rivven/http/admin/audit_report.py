@@ -1,0 +1,234 @@
+"""Routes that give `rivven audit report` its facts. The client makes the report."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from rivven.api.rules import Permission, Reach
+from rivven.audit.events import action_word, resource_text, timestamp
+from rivven.cluster.metadata.acls import Acls
+from rivven.cluster.metadata.family import Image
+from rivven.cluster.metadata.roles import Roles
+from rivven.cluster.metadata.transforms import Transforms
+from rivven.core.actions import Permit
+from rivven.core.turns import this_turn
+from rivven.errors import RivvenError
+from rivven.http.admin.audit import managed_tenant, root_only
+from rivven.http.admin.pages import Listing, PageQuery, page
+from rivven.http.admin.routes import AdminRequest, Route
+from rivven.http.admin.services import AdminServices
+from rivven.rights.acl import describe_rule
+from rivven.rights.cedar.engine import CedarAuthorizer
+from rivven.rights.roles import member_text, rules_of
+from rivven.types import KAFKA_OPERATIONS, WILDCARD, AclBinding, Operation, PatternType, ResourceType
+from rivven.types import Permission as Effect
+
+
+class TrailCoverage(BaseModel):
+    """How far the trail is complete, now that the waiting counts are in it."""
+
+    tenant: str = Field(description="Whose trail it is; empty for the operator's.")
+    complete_until: str
+    next_sequence: int = Field(default=0, description="This node's files must reach it to be complete.")
+    events: list[str] = Field(default=[], description="The types that this node records at present.")
+    nodes: dict[int, bool] = Field(default={}, description="For a tenant: whether each has stored its lines.")
+    all_tokens: bool = Field(description="Whether `GET /v1/tokens` shows you the tokens of all owners.")
+
+
+class FileQuery(BaseModel):
+    """Where to begin."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    since: str = Field(default="", max_length=40, description="As in the lines. Older files are left out.")
+    after: str = Field(default="", pattern=r"^([0-9]{1,18}-[0-9]{1,15})?$", description="The last `next`.")
+
+
+class FileLines(BaseModel):
+    """A part of this node's trail. Without Alter, a line of the type `hidden` stands for tenants' lines."""
+
+    lines: str = Field(description="Exactly as they were hashed, with a newline between them.")
+    next: str | None
+
+
+class AllowedActions(BaseModel):
+    """Actions on a resource, or on all whose text begins so, in the words of the trail."""
+
+    actions: list[str]
+    resource: str
+    prefix: bool
+
+
+class GrantInfo(BaseModel):
+    """Something that gives access."""
+
+    kind: str = Field(description="acl, role (a membership), permission (of a role), policy or transform.")
+    namespace: str = Field(description="Empty in the root, and for a whole tenant.")
+    holder: str = Field(description="user:NAME, group:NAME, role:NAME, or the id of a transform's token.")
+    name: str = Field(description="For an ACL or a policy, the `rule` that decisions have in the trail.")
+    source: str
+    allows: list[AllowedActions]
+
+
+class _Given(NamedTuple):
+    kind: str
+    namespace: str
+    holder: str
+    name: str
+    source: str = "metadata"
+    allows: AclBinding | Permit | None = None
+
+
+async def _coverage(services: AdminServices, call: AdminRequest) -> TrailCoverage:
+    from rivven.http.relay.nodes import CatchUpTrail
+
+    sees = call.access.sees
+    all_tokens = sees(Operation.DESCRIBE_TOKENS, ResourceType.USER, WILDCARD) or sees(
+        Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, WILDCARD
+    )
+    if call.realm is None:
+        complete_ms, needed = await services.audit.trail.catch_up()
+        return TrailCoverage(
+            tenant="",
+            complete_until=timestamp(complete_ms),
+            next_sequence=needed,
+            events=services.audit.trail.types,
+            all_tokens=all_tokens,
+        )
+    tenant, relay, nodes = managed_tenant(call), services.nodes(), services.metadata.image.nodes
+
+    async def caught_up(node: int) -> int:
+        try:
+            up = node == relay.node_id or node in nodes.alive
+            return int(await relay.ask(node, CatchUpTrail(tenant))) if up else 0
+        except RivvenError:
+            return 0
+
+    ids = sorted({relay.node_id, *(key for key, node in nodes.by_id.items() if node.software)})
+    times = await asyncio.gather(*map(caught_up, ids))
+    return TrailCoverage(
+        tenant=tenant,
+        complete_until=timestamp(min(filter(None, times), default=call.now_ms)),
+        nodes=dict(zip(ids, map(bool, times), strict=True)),
+        all_tokens=all_tokens,
+    )
+
+
+async def _file(services: AdminServices, call: AdminRequest) -> FileLines:
+    from rivven.http.relay.nodes import ReadAudit
+
+    relay = services.nodes()
+    asked = ReadAudit(call.query.since, call.query.after, root_only(call))
+    return FileLines(**await relay.ask(relay.node_id, asked))
+
+
+async def _grants(services: AdminServices, call: AdminRequest) -> Listing[GrantInfo]:
+    kept: list[tuple[str, _Given]] = []
+    async for some in this_turn().slices(_all_given(services, call), 200):
+        keyed = ((hashlib.sha256(ascii(each[:5]).encode()).hexdigest(), each) for each in some)
+        kept += (each for each in keyed if each[0] > call.query.after)
+        if len(kept) > 2 * call.query.limit:
+            kept = sorted(dict(kept).items())[: call.query.limit + 1]
+    return page(dict(kept).items(), lambda each: each[0], lambda each: _shown(each[1]), call.query)
+
+
+def _all_given(services: AdminServices, call: AdminRequest) -> Iterator[_Given]:
+    """Each collection is copied before it is walked, because the metadata may change between two items."""
+    image, roles = services.metadata.image, (call.realm or services).roles
+    namespaces = image.realms.namespaces_of(managed_tenant(call)) if call.realm else []
+    for role in roles.roles():
+        yield from _permissions("", role.name, role.permits, role.source)
+    for each in roles.bindings():
+        yield _Given("role", "", member_text(each.member), f"role:{each.role}", each.source)
+    if call.realm is None:
+        yield from _acls_and_transforms("", image)
+        for engine in services.chain.engines.values():
+            for policy in engine.policies if isinstance(engine, CedarAuthorizer) else ():
+                if policy.permits:
+                    yield _Given("policy", "", "", policy.rule, "file")
+    for namespace in namespaces:
+        if (inner := image.realms.images.get(namespace.name)) is not None:
+            short, store = namespace.name.partition("/")[2], inner.of(Roles)
+            for name, stored in list(store.roles.items()):
+                yield from _permissions(short, name, stored.permits, "metadata")
+            for name, member in list(store.bindings()):
+                yield _Given("role", short, member_text(member), f"role:{name}")
+            yield from _acls_and_transforms(short, inner)
+
+
+def _permissions(namespace: str, role: str, permits: Iterable[Permit], source: str) -> Iterator[_Given]:
+    for permit in permits:
+        name = f"{','.join(permit.actions)} on {permit.resource}"
+        yield _Given("permission", namespace, f"role:{role}", name, source, permit)
+
+
+def _acls_and_transforms(namespace: str, image: Image) -> Iterator[_Given]:
+    for acl in image.of(Acls).bindings:
+        if acl.permission is Effect.ALLOW:
+            yield _Given("acl", namespace, member_text(acl.principal), describe_rule(acl), allows=acl)
+    for transform in list(image.of(Transforms).by_name.values()):
+        for deployed in filter(None, (transform.current, transform.fallback)):
+            yield _Given("transform", namespace, deployed.token_id, "")
+
+
+def _shown(given: _Given) -> GrantInfo:
+    if isinstance(given.allows, Permit):
+        rules = [rule for rule, _ in rules_of("", [given.allows], in_namespace=True)]
+    else:
+        rules = [] if given.allows is None else [given.allows]
+    return GrantInfo(**{**given._asdict(), "allows": list(map(_allowed, rules))})
+
+
+def _allowed(rule: AclBinding) -> AllowedActions:
+    kind, literal = rule.resource_type, rule.pattern_type is PatternType.LITERAL
+    every = literal and rule.resource_name == WILDCARD
+    operations = KAFKA_OPERATIONS if rule.operation is Operation.ALL else (rule.operation,)
+    resource = resource_text(kind, "" if every else rule.resource_name)
+    return AllowedActions(
+        actions=[action_word(operation, kind) for operation in operations],
+        resource="cluster" if kind is ResourceType.CLUSTER else resource,
+        prefix=every or not literal,
+    )
+
+
+def routes(services: AdminServices) -> list[Route]:
+    look = Permission(Operation.DESCRIBE)
+    return [
+        Route(
+            "GET",
+            "/v1/audit/coverage",
+            Reach.TENANT,
+            look,
+            partial(_coverage, services),
+            "Record the waiting counts, and say how far the trail of this node or of a tenant is complete",
+            TrailCoverage,
+            in_realms=True,
+        ),
+        Route(
+            "GET",
+            "/v1/audit/file",
+            Reach.OPERATOR,
+            look,
+            partial(_file, services),
+            "The lines of this node's audit files, the oldest first",
+            FileLines,
+            query=FileQuery,
+        ),
+        Route(
+            "GET",
+            "/v1/audit/grants",
+            Reach.TENANT,
+            look,
+            partial(_grants, services),
+            "What gives access in the root or in a tenant, in the words of the trail",
+            Listing[GrantInfo],
+            query=PageQuery,
+            in_realms=True,
+        ),
+    ]
