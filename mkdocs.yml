@@ -140,6 +140,7 @@ nav:
       - reference/interop.md
       - reference/tool-rights.md
       - reference/authentication.md
+      - reference/audit-report.md
       - reference/tls.md
       - reference/encryption.md
       - reference/data-rules.md

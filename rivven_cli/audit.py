@@ -1,4 +1,4 @@
-"""`rivven audit`: verify, tail, search, export - files of the audit trail, or the nodes' newest events."""
+"""`rivven audit`: verify, tail, search, export, report - of audit files, or of the nodes' trails."""
 
 from __future__ import annotations
 
@@ -43,6 +43,18 @@ _node = click.option(
     help="Ask only this one. Repeatable.",
 )
 _files = click.argument("files", nargs=-1, type=click.Path(path_type=Path, exists=True))
+_keys = click.option(
+    "--key",
+    "keys",
+    multiple=True,
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="The public key (PEM); by default signing.pub beside the log. Better: a copy from elsewhere."
+    " For several trails, give one for each, in the same order.",
+)
+_partial = click.option(
+    "--partial", is_flag=True, help="The first lines may be missing, as in a tenant's older trail."
+)
+_NEW_FILE = click.Path(path_type=Path, dir_okay=False)
 
 
 def _filters(command: Command) -> Command:
@@ -70,7 +82,7 @@ def _filters(command: Command) -> Command:
 
 @click.group()
 def audit() -> None:
-    """Verify, follow, search and export audit logs.
+    """Verify, follow, search, export and sum up audit logs.
 
     FILES are audit logs, with the files that were rotated out of them, or directories with an audit.log;
     without any, ./data/audit/audit.log. The trails of several nodes are merged by time.
@@ -88,15 +100,8 @@ def audit() -> None:
     metavar="HASH|FILE",
     help="A line's hash kept elsewhere, or a file with such hashes: it must be in the chain. Repeatable.",
 )
-@click.option(
-    "--key",
-    "keys",
-    multiple=True,
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="The public key (PEM); by default signing.pub beside the log. Better: a copy from elsewhere."
-    " For several trails, give one for each, in the same order.",
-)
-@click.option("--partial", is_flag=True, help="The first lines may be missing, as in a tenant's older trail.")
+@_keys
+@_partial
 @_remote
 @_node
 @output_option
@@ -125,10 +130,8 @@ def verify(
             raise click.UsageError("With --remote each node checks itself; --head and --key go with FILES.")
         return verify_remote(session, only, output)
     trails = _trails(files)
-    if len(keys) not in (0, 1, len(trails)):
-        raise click.UsageError(f"Give --key once, or once for each of {', '.join(trails)}.")
     wanted = [found for head in heads for found in _heads(head)]
-    results = _verified(trails, keys * len(trails) if len(keys) == 1 else keys, wanted, not partial)
+    results = _verified(trails, keys, wanted, not partial)
     intact = all(facts["intact"] for facts in results.values())
     named = [{"trail": name, **facts} if len(results) > 1 else facts for name, facts in results.items()]
     if output != "table":
@@ -151,7 +154,9 @@ def _verified(
     from rivven.audit.verify import Verifier
     from rivven.log.files import OsFiles
 
-    checked = {}
+    if len(keys) not in (0, 1, len(trails)):
+        raise click.UsageError(f"Give --key once, or once for each of {', '.join(trails)}.")
+    keys, checked = keys * len(trails) if len(keys) == 1 else keys, {}
     for place, (name, paths) in enumerate(trails.items()):
         beside = (Path(path).with_name("signing.pub") for path in paths)
         key = keys[place] if keys else next(filter(Path.exists, beside), None)
@@ -291,6 +296,72 @@ def export(session: CliSession, /, files: tuple[Path, ...], language: str, **fil
             click.echo(to_csv(event))
         else:
             click.echo(json_line(to_ocsf(event) if language == "ocsf" else event).decode())
+
+
+@audit.command("report")
+@_files
+@click.option("--since", type=AuditMoment(), help="From this time on, or since 30d ...; UTC.")
+@click.option("--until", type=AuditMoment(), help="Before this time or this long ago.")
+@click.option("--month", metavar="MONTH", help="last, this or 2026-01, in UTC; instead of these two.")
+@click.option("--csv", "csv_file", type=_NEW_FILE, metavar="FILE", help="Also write it as CSV.")
+@click.option("--html", "html_file", type=_NEW_FILE, metavar="FILE", help="Also write it as one HTML page.")
+@_keys
+@_partial
+@click.option("--json", "as_json", is_flag=True, help="The same as -o json.")
+@output_option
+@pass_session
+def report(
+    session: CliSession,
+    files: tuple[Path, ...],
+    since: str | None,
+    until: str | None,
+    month: str | None,
+    csv_file: Path | None,
+    html_file: Path | None,
+    keys: tuple[Path, ...],
+    partial: bool,
+    as_json: bool,
+    output: str,
+) -> int:
+    """Show who used which topic, and the grants, tokens and users that nobody used.
+
+    Without FILES it reads the trails of all running nodes, or a tenant's own. It ends with code 7 if a chain
+    is broken, and with 10 if one could not be read or checked.
+    """
+    from rivven_cli import audit_report as shown
+    from rivven_client.audit_report import VERIFY_SECONDS, period_of, report_of
+
+    try:
+        period = period_of(since or "", until or "", month or "")
+    except ClientFailed as failure:
+        raise click.UsageError(f"{failure.reason}.") from None
+    if (keys or partial) and not files:
+        raise click.UsageError("--key and --partial go with FILES.")
+    for file in filter(None, (csv_file, html_file)):
+        if file.exists() or csv_file == html_file:
+            raise CommandFailed(f"{file} exists already, or is named twice", "name another file", Exit.EXISTS)
+    if files:
+        trails = _trails(files)
+        lines = {name: _whole_lines(paths) for name, paths in trails.items()}
+        found = shown.report_of_files(lines, _verified(trails, keys, [], not partial), *period)
+    else:
+        found = report_of(session.patient_admin(VERIFY_SECONDS), *period)
+    if csv_file:
+        shown.write_new(csv_file, shown.csv_lines(found))
+    if html_file:
+        shown.write_new(html_file, shown.html_lines(found))
+    if as_json or output != "table":
+        show_one("json" if as_json else output, found)
+    else:
+        shown.show_report(found)
+    return {"intact": Exit.OK, "broken": Exit.STORAGE}.get(found["verdict"], Exit.UNREACHABLE)
+
+
+def _whole_lines(paths: list[str]) -> Iterator[bytes]:
+    from rivven.audit.verify import lines_of
+    from rivven.log.files import OsFiles
+
+    return (line for path in paths for line, whole in lines_of(OsFiles().open(path, "read")) if whole)
 
 
 @audit.command("download")

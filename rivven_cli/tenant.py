@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from rivven_cli.amounts import Time
+from rivven_cli.amounts import Size, Time
 from rivven_cli.client_directory import check_directory, client_directory_option, write_directory
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.issuer import issuer
@@ -47,6 +47,10 @@ _rotation_option = click.option(
     "--key-rotation-days", type=Time("d", whole=True), help="How often its key is rotated."
 )
 _display_name_option = click.option("--display-name", metavar="TEXT", help="What people call it.")
+_audit_days_option = click.option(
+    "--audit-days", type=Time("d", 1, whole=True), help="How long its own audit trail is kept."
+)
+_audit_bytes_option = click.option("--audit-bytes", type=Size(1), help="How large that trail may grow.")
 _invite_option = click.option(
     "--invite", is_flag=True, help="Print a token with which the tenant makes its administrator itself."
 )
@@ -91,6 +95,8 @@ def tenant() -> None:
 @_network_option
 @_region_option
 @_display_name_option
+@_audit_days_option
+@_audit_bytes_option
 @output_option
 @pass_session
 def create(
@@ -104,6 +110,8 @@ def create(
     networks: tuple[str, ...],
     regions: tuple[str, ...],
     display_name: str | None,
+    audit_days: int | None,
+    audit_bytes: int | None,
     output: str,
     **admins: Any,
 ) -> None:
@@ -111,9 +119,12 @@ def create(
 
     Without --password-file, a random password is shown once.
     """
+    from rivven_client.tenants import trail_limits
+
     body = {"name": name, "invite": invite, "quotas": given_quotas(quotas), "networks": list(networks)}
     body |= {"key": key, "key_rotation_days": key_rotation_days, "display_name": display_name or ""}
     body |= {"regions": list(regions)} if regions else {}
+    body |= trail_limits(audit_days, audit_bytes)
     try:
         made = _let_in(
             session, name, lambda named: rest.create_tenant(session.admin, body=body | named), output, admins
@@ -185,6 +196,8 @@ def usage(session: CliSession, name: str, output: str) -> None:
 @_region_option
 @click.option("--any-region", is_flag=True, help="Its data may be anywhere.")
 @_display_name_option
+@_audit_days_option
+@_audit_bytes_option
 @output_option
 @pass_session
 def alter(
@@ -198,9 +211,11 @@ def alter(
     regions: tuple[str, ...],
     any_region: bool,
     display_name: str | None,
+    audit_days: int | None,
+    audit_bytes: int | None,
     output: str,
 ) -> None:
-    """Change a tenant's quotas, or replace its networks or regions. What is not named stays."""
+    """Change a tenant's quotas, networks, regions or the limits of its trail. What is not named stays."""
     if networks and any_network:
         raise click.UsageError("--network and --any-network exclude each other.")
     if regions and any_region:
@@ -211,6 +226,8 @@ def alter(
         "networks": list(networks) if networks or any_network else None,
         "regions": list(regions) if regions or any_region else None,
         "display_name": display_name,
+        "audit_days": audit_days,
+        "audit_bytes": audit_bytes,
     }
     if not (body := {field: value for field, value in body.items() if value is not None}):
         raise click.UsageError("Name something to change, such as --quota topics=100.")

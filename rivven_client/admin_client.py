@@ -97,3 +97,4 @@ class Admin(
     set_quota = awaited(Blocking.set_quota)
     explain = awaited(Blocking.explain)
     audit = awaited(Blocking.audit)
+    audit_report = awaited(Blocking.audit_report)

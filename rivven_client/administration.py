@@ -18,6 +18,7 @@ import rivven_client.groups as _groups
 import rivven_client.rest as rest
 import rivven_client.security as _security
 import rivven_client.topics as _topics
+from rivven_client.admin import AdminApi
 from rivven_client.arguments import check, check_options
 from rivven_client.bridges import BridgeCalls
 from rivven_client.cache import TOPIC_PREFIX, cache_settings
@@ -321,6 +322,21 @@ class Admin(
         for node, failure in nodes.missing.items():
             _log.warning("the audit events of node %d are missing: %s", node, failure.reason)
         return nodes.by_time(found)[-AUDIT_EVENTS:]
+
+    @reads
+    def audit_report(
+        self, *, since: datetime | None = None, until: datetime | None = None, month: str = ""
+    ) -> Item:
+        """Who used which topic, and which grants, tokens and users nobody used, as `rivven audit report`.
+
+        `month` is "last", "this" or "2026-01", in UTC.
+        """
+        from rivven_client.audit_chain import time_text
+        from rivven_client.audit_report import VERIFY_SECONDS, period_of, report_of
+
+        first, last = (time_text(each) if each else "" for each in (since, until))
+        api = AdminApi(self.connection.profile, max(self.connection.timeout_s, VERIFY_SECONDS))
+        return report_of(api, *period_of(first, last, month))
 
 
 def _item(answer: Any) -> Item:

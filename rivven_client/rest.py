@@ -204,6 +204,9 @@ list_quotas = GetAll[()]("/v1/quotas")
 change_quota = PostMembers[Mapping[str, Any], Mapping[str, Any]]("/v1/quotas", "entity", "values")
 
 # The audit log
+audit_coverage = Get[()]("/v1/audit/coverage")
+audit_file = Get[()]("/v1/audit/file")
+audit_grants = GetAll[()]("/v1/audit/grants")
 audit_events = Get[()]("/v1/audit/events")
 audit_head = Get[()]("/v1/audit/head")
 audit_keys = Get[()]("/v1/audit/keys")

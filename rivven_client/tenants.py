@@ -59,6 +59,11 @@ def _admins(
     }
 
 
+def trail_limits(days: int | None, size: int | None) -> dict[str, int]:
+    """The limits that are given. An older broker would refuse even a null."""
+    return {name: value for name, value in (("audit_days", days), ("audit_bytes", size)) if value is not None}
+
+
 class TenantCalls(Calls):
     @reads
     def tenants(self) -> list[Item]:
@@ -91,11 +96,14 @@ class TenantCalls(Calls):
         networks: Sequence[str] = (),
         display_name: str = "",
         regions: Sequence[str] = (),
+        audit_days: int | None = None,
+        audit_bytes: int | None = None,
     ) -> Item:
         """Make a tenant with its namespace `default`. The answer has the `password` or the `invitation`."""
         body = {"name": name, "invite": invite, "quotas": dict(quotas or {}), "networks": list(networks)}
         body |= {"key": key, "key_rotation_days": key_rotation_days, "display_name": display_name}
         body |= {"regions": list(regions)} if regions else {}
+        body |= trail_limits(audit_days, audit_bytes)
         return dict(
             rest.create_tenant(self.api, body=body | _admins(admin, password, issuers, admin_principals))
         )
@@ -125,8 +133,10 @@ class TenantCalls(Calls):
         networks: Sequence[str] | None = None,
         display_name: str | None = None,
         regions: Sequence[str] | None = None,
+        audit_days: int | None = None,
+        audit_bytes: int | None = None,
     ) -> Item:
-        """Change a tenant's quotas, or replace its networks or regions. What is not named stays."""
+        """Change a tenant's quotas, networks, regions or the limits of its trail. What is not named stays."""
         body = {
             "quotas": dict(quotas or {}),
             "key_rotation_days": key_rotation_days,
@@ -134,6 +144,7 @@ class TenantCalls(Calls):
             "display_name": display_name,
         }
         body |= {} if regions is None else {"regions": list(regions)}
+        body |= trail_limits(audit_days, audit_bytes)
         return dict(rest.change_tenant(self.api, name, body=body))
 
     @changes

@@ -10,10 +10,20 @@ from typing import Annotated
 from msgspec import Meta
 
 from rivven.cluster.metadata.tenants.quotas import quota_changes
-from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE, QUOTAS, changed_quotas, check_name
+from rivven.cluster.metadata.tenants.realms import (
+    DEFAULT_NAMESPACE,
+    QUOTAS,
+    TRAIL_BYTES_MAX,
+    TRAIL_BYTES_MIN,
+    TRAIL_DAYS_MAX,
+    Tenant,
+    changed_quotas,
+    check_name,
+)
 from rivven.identity.passwords import require_complexity
 from rivven.identity.users import check_user_name
 from rivven.text import checked_region
+from rivven_cli.amounts import size_text
 from rivven_cli.applying.things import (
     Amount,
     FileEntry,
@@ -27,6 +37,7 @@ from rivven_cli.applying.things import (
     no_such,
     number_of,
 )
+from rivven_cli.output import warn
 from rivven_client import rest
 from rivven_client.failures import ClientFailed
 from rivven_client.tenants import END_SECONDS
@@ -53,7 +64,12 @@ class TenantEntry(RealmEntry, frozen=True, kw_only=True):
     regions: list[str] | None = None
     key: str | None = None
     key_rotation_days: Annotated[int, Meta(ge=1, le=36_500)] | None = None
+    audit_days: Annotated[int, Meta(ge=1, le=TRAIL_DAYS_MAX)] | None = None
+    audit_bytes: Amount | None = None
     admin: LoginEntry | None = None
+
+
+_TRAIL_DEFAULTS = {name: getattr(Tenant(""), name) for name in ("audit_days", "audit_bytes")}
 
 
 def _body(change: PlannedChange) -> Members:
@@ -71,7 +87,15 @@ class TenantHandler(Handler):
         check_name("tenant", entry.name)
         if self.site.tenant not in ("", entry.name):
             raise ValueError(f"you are logged in to the tenant {self.site.tenant}")
-        members = entry.members(of_tenant=True) | entry.given("key", "key_rotation_days")
+        members = entry.members(of_tenant=True) | entry.given("key", "key_rotation_days", "audit_days")
+        if entry.audit_bytes is not None:
+            size = members["audit_bytes"] = int(
+                number_of("retention.bytes", "audit_bytes", entry.audit_bytes)
+            )
+            if not TRAIL_BYTES_MIN <= size <= TRAIL_BYTES_MAX:
+                raise ValueError(
+                    f"audit_bytes is {size_text(TRAIL_BYTES_MIN)} to {size_text(TRAIL_BYTES_MAX)}"
+                )
         if entry.networks is not None:
             members["networks"] = list(dict.fromkeys(str(ip_network(each)) for each in entry.networks))
         if entry.regions is not None:
@@ -90,8 +114,15 @@ class TenantHandler(Handler):
         return {
             ThingKey(self.kind, each["name"], each["name"]): {name: each[name] for name in names}
             | {"regions": each.get("regions", [])}
+            | {name: each.get(name, default) for name, default in _TRAIL_DEFAULTS.items()}
             for each in found
         }
+
+    def exported(self) -> list[Members]:
+        return [
+            {name: value for name, value in each.items() if value != _TRAIL_DEFAULTS.get(name)}
+            for each in super().exported()
+        ]
 
     def check(self, change: PlannedChange, planned: Mapping[ThingKey, PlannedChange]) -> None:
         site, name, new = self.site, change.key.name, change.differing
@@ -106,6 +137,9 @@ class TenantHandler(Handler):
                 raise ValueError(
                     f"a tenant's key needs storage.encryption: {failure.reason}; {how}"
                 ) from None
+        for limit in _TRAIL_DEFAULTS:
+            if change.before and limit in new and new[limit] < change.before[limit]:
+                warn(f"warning: the audit trail of {name} may lose lines because of {limit}")
         if change.wanted is None:
             change.needs, change.note = "tenants", "with all that it has"
         elif change.before is None:

@@ -58,7 +58,7 @@ TAKES_NOTHING_AWAY = {
     "bridge": "allow alter consents export pause resume",
     "tls": "expiry init-ca inspect issue verify-config",
     "keys": "certificate certificates export-public-key init reencrypt rewrap rotate verify-certificate",
-    "audit": "download export search tail",
+    "audit": "download export report search tail",
 }
 
 FILES = {

@@ -167,6 +167,7 @@ LINES = [
     ("audit search --type role_change {audit}/audit.log", "shipping"),
     ("audit export --format ocsf --type role_change {audit}/audit.log", "shipping"),
     ("audit verify {audit}", ""),
+    ("audit report --since 1h", "Grants"),
     ("config check {config}", ""),
     ("config describe {config}", "data_dir"),
     ("debug log-level alter debug --for 1m", ""),

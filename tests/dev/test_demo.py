@@ -44,9 +44,15 @@ def test_the_demo(dev, monkeypatch, capsys):
 
     [(_, session)] = blocks(README, "One topic, two readers")
     typed = re.findall(r"^\$ (.+)$", session, re.MULTILINE)
-    *steps, billing, analyst = Stranger(dev).types("\n".join(typed)).splitlines()
+    stranger = Stranger(dev)
+    *steps, billing, analyst = stranger.types("\n".join(typed)).splitlines()
     assert [billing, analyst] == [line for line in session.splitlines() if not line.startswith("$")]
     assert "4111" in billing and "4111" not in analyst
+
+    _, asked = blocks(README, "Erase one person, and show who uses what")[-1]
+    report = stranger.types(asked)
+    assert re.search(r"demo-orders +user:demo-billing +0 +\d+ +demo-cards", report)
+    assert "user:demo-analyst" in (dev.directory / "report.html").read_text()
 
     suggested = [line.split()[1:] for line in steps if line.startswith(" ")]
     assert suggested[:2] == [line.split()[1:] for line in typed[1:]]

@@ -27,6 +27,7 @@ pytestmark = pytest.mark.slow
 
 TARGETS = "Rivven"
 TWO_READERS = "One topic, two readers"  # test_demo.py
+WHO_USES = "Erase one person, and show who uses what"  # test_demo.py
 FIXTURE = "A real broker in pytest"
 PYTHON = {
     "The Python client": "hello, world",
@@ -54,9 +55,9 @@ def test_every_block_is_run_by_a_test_below() -> None:
     rights = {USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS}
     known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, AS_ROOT, *rights}
     known |= {COPIED, RESTORED, CERTIFICATES, OPENSSL, SWITCHED_ON, KEYS, SHREDDED, *IN_A_BUCKET}
-    assert set(blocks()) == known
+    assert set(blocks()) == known | {WHO_USES}
     fences = re.findall(r"^```", TEXT, re.MULTILINE)
-    assert len(fences) == 2 * len(known)
+    assert len(fences) == 2 * len(blocks())
 
 
 def test_make_targets_stand_at_the_top() -> None:

@@ -18,6 +18,7 @@ MAY_IMPORT_THE_BROKER = {
     "version.py",
     "audit.py",
     "audit_follow.py",
+    "audit_report.py",
     "audit_tenant.py",
     "server.py",
     "cluster_local.py",

@@ -1,0 +1,178 @@
+"""Judges grants, tokens and users by the trail. Whatever is in doubt is never called unused."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+
+from rivven_client.audit_chain import CHANGES, END, LOGINS, REQUESTS, TrailGaps, time_text
+from rivven_client.audit_uses import IMPLIED, UNKNOWN_RESOURCE, TrailUses
+from rivven_client.calls import Item
+
+USED, UNUSED, CANNOT_TELL = "used", "unused", "cannot tell"
+
+_UNRECORDED = ("describe", "rbac-")
+"""These actions also filter listings, which leaves no line."""
+
+
+class AccessJudge:
+    """`dated` is False if the trail may lack changes without a gap that says so."""
+
+    def __init__(self, uses: TrailUses, gaps: TrailGaps, since: str, *, dated: bool) -> None:
+        self._uses, self._since, self._until = uses, since, uses.until
+        self._allowed = uses.allowed()
+        self._gaps_end = {
+            hidden: max(
+                (gap.until for gap in gaps.within(since, uses.until) if hidden in gap.hides), default=""
+            )
+            for hidden in (REQUESTS, LOGINS)
+        }
+        self._dated = dated and not any(CHANGES in gap.hides for gap in gaps.within(since, END))
+
+    def _state(self, last: str, doubt: str, made: str, needs: Collection[str], *, dated: bool = True) -> Item:
+        """`unused_since` begins the time without a use or a gap that lasts until the period's end."""
+        state, since, note = CANNOT_TELL, "", ""
+        gaps_end = max(self._gaps_end[hidden] for hidden in needs)
+        if last:
+            state = USED
+        elif made >= self._until:
+            note = f"it was set after the period, at {made}"
+        elif doubt:
+            note = doubt
+        elif gaps_end > made:
+            since, note = gaps_end, "no use is recorded, but the trail has gaps"
+        else:
+            state, since = UNUSED, max(made, self._since)
+            if made > self._since:
+                note = "it was set during the period"
+            elif not (made or (dated and self._dated)):
+                note = "its age is unknown: it may be newer than the period"
+        since = since if since < self._until else ""
+        return {"state": state, "last_used": last or None, "unused_since": since or None, "note": note}
+
+    def _matches(self, namespace: str, names: Iterable[str], allows: Sequence[Item]) -> tuple[str, bool]:
+        """The last decision that such a grant covers, and whether one without a resource may be another."""
+        last, unnamed = "", False
+        for name in names:
+            for each in allows:
+                implied = {f"only {IMPLIED[action]}" for action in each["actions"] if action in IMPLIED}
+                for action in (*each["actions"], *implied):
+                    found, wanted = self._allowed.get((namespace, name, action), {}), each["resource"]
+                    unnamed |= UNKNOWN_RESOURCE in found
+                    covered = (key for key in found if key.startswith(wanted)) if each["prefix"] else [wanted]
+                    last = max(last, max((found.get(key, "") for key in covered), default=""))
+        return last, unnamed
+
+    def _named(self, namespace: str, name: str, actions: Iterable[str]) -> str:
+        found = (self._allowed.get((namespace, name, action), {}) for action in actions)
+        return max((at for each in found for at in each.values()), default="")
+
+    def grants(self, grants: Sequence[Item]) -> Iterator[Item]:
+        """A grant is used if it covers an allowed request, even one that another grant has decided."""
+        members: dict[str, list[Item]] = {}
+        parts: dict[str, list[Item]] = {}
+        for grant in grants:
+            if grant["kind"] == "role":
+                members.setdefault(grant["name"], []).append(grant)
+            elif grant["holder"].startswith("role:"):
+                parts.setdefault(grant["holder"], []).append(grant)
+        policies: dict[str, str] = {}
+        for (_, name, _), found in self._allowed.items():  # A policy's place in its file may have changed.
+            policy = name.rpartition(" (")[0]
+            policies[policy] = max(policies.get(policy, ""), *found.values())
+        for grant in grants:
+            kind, holder = grant["kind"], grant["holder"]
+            if kind == "policy":
+                doubt = "no decision names it, but only the first grant that allows is recorded"
+                state = self._state(
+                    policies.get(grant["name"].rpartition(" (")[0], ""), doubt, "", [REQUESTS]
+                )
+            elif kind == "role":
+                state = self._membership(grant, parts.get(grant["name"], ()))
+            elif kind in ("acl", "permission") and grant["source"] != "built-in":
+                state = self._right(grant, members.get(holder, ()))
+            else:
+                continue
+            yield {key: grant[key] for key in ("kind", "namespace", "holder", "name")} | state
+
+    def _right(self, grant: Item, members: Iterable[Item]) -> Item:
+        namespace, holder, allows = grant["namespace"], grant["holder"], grant["allows"]
+        found = [self._matches(namespace, [holder, grant["name"]], allows)]
+        found += [
+            self._matches(namespace or each["namespace"], [each["holder"]], allows)
+            for each in members
+            if _overlap(grant, each)
+        ]
+        last, doubt = max(at for at, _ in found), self._doubt(holder, found, allows)
+        if grant["kind"] == "acl" and not grant["name"].endswith(" from *") and last:
+            last = self._matches(namespace, [grant["name"]], allows)[0]
+            doubt = "it is for one address, and another grant has decided the requests that it may cover"
+        made = self._uses.changed.get(
+            f"{namespace}/{grant['name']}" if grant["kind"] == "acl" else holder, ""
+        )
+        return self._state(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
+
+    def _membership(self, grant: Item, parts: Iterable[Item]) -> Item:
+        namespace, member, role = grant["namespace"], grant["holder"], grant["name"]
+        parts = [each for each in parts if _overlap(grant, each)]
+        found = [self._matches(namespace or each["namespace"], [member], each["allows"]) for each in parts]
+        last = max([self._named(namespace, member, [role]), *(at for at, _ in found)])
+        doubt = self._doubt(member, found, [one for each in parts for one in each["allows"]])
+        if member in self._uses.by_policy:
+            doubt = "a policy has allowed this member something, perhaps for this role"
+        made = self._uses.changed.get(f"{namespace}/{member} in {role}", "")
+        return self._state(last, doubt, made, [REQUESTS], dated=grant["source"] == "metadata")
+
+    def _doubt(self, holder: str, found: Iterable[tuple[str, bool]], allows: Sequence[Item]) -> str:
+        if any(unnamed for _, unnamed in found):
+            return "some of its holder's requests are recorded without their names"
+        actions = [action for each in allows for action in each["actions"]]
+        if actions and all(action.startswith(_UNRECORDED) for action in actions):
+            absent = holder.startswith("user:") and holder != "user:*" and holder not in self._uses.users
+            if not absent or self._gaps_end[LOGINS]:
+                return "it may have shown names in a listing, which is not recorded"
+        return ""
+
+    def tokens(self, tokens: Iterable[Item], grants: Iterable[Item] | None) -> Iterator[Item]:
+        deployed = {grant["holder"] for grant in grants or () if grant["kind"] == "transform"}
+        for token in tokens:
+            if token["state"] != "active":
+                continue
+            kind, _, name = token["owner"].partition(":")
+            owner, made = f"{kind.lower()}:{name}", _time_of(token["issued_at_ms"])
+            login = _time_of(token["last_used_at_ms"] or 0)
+            last = max(
+                self._uses.tokens.get(token["id"], ""), login if self._since <= login < self._until else ""
+            )
+            doubt = ""
+            if token["id"] in deployed or grants is None:
+                doubt = (
+                    "it is not known whether a transform needs it"
+                    if grants is None
+                    else "a transform needs it"
+                )
+            elif self._uses.unnamed_tokens.get(owner, "") >= made:
+                doubt = "some of its owner's requests are recorded without their token"
+            row = {
+                "kind": "token",
+                "namespace": token.get("namespace", "").partition("/")[2],
+                "holder": owner,
+            }
+            row["name"] = f"{token['name']} ({token['id']})"
+            yield row | self._state(last, doubt, made, [REQUESTS, LOGINS])
+
+    def users(self, users: Iterable[Item]) -> Iterator[Item]:
+        for user in users:
+            who = f"user:{user['name']}"
+            marks = ["super user"] * user["super_user"] + ["disabled"] * (not user["enabled"])
+            last, made = self._uses.users.get(who, ""), self._uses.changed.get(who, "")
+            state = self._state(last, "", made, [REQUESTS, LOGINS], dated=user["source"] == "metadata")
+            yield {"kind": "user", "namespace": "", "holder": who, "name": ", ".join(marks)} | state
+
+
+def _overlap(one: Item, other: Item) -> bool:
+    return not one["namespace"] or other["namespace"] in ("", one["namespace"])
+
+
+def _time_of(ms: int) -> str:
+    return time_text(datetime.fromtimestamp(ms // 1000, UTC).replace(microsecond=ms % 1000 * 1000))

@@ -1,0 +1,252 @@
+"""Follows one node's chain of audit lines: whether it is unbroken, and for which times it proves nothing.
+
+Times are texts as in the lines, which compare like the moments that they name.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Collection, Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any, NamedTuple
+
+import msgspec
+
+from rivven_client.calls import Item
+
+REQUESTS, LOGINS, UNMASKING, CHANGES, DETAILS = "requests", "logins", "unmasked reads", "changes", "details"
+EVERYTHING = REQUESTS, LOGINS, UNMASKING, CHANGES
+"""What a gap may hide. One that hides only `DETAILS` says nothing against other users' rights."""
+
+END = "9999"
+COUNT_SECONDS = 65
+"""Repeated decisions are recorded as a count, up to a minute later."""
+
+_HIDDEN_WITHOUT = {
+    "authorization": (REQUESTS,),
+    "authentication": (LOGINS,),
+    "data_rule": (UNMASKING,),
+    "acl_change": (CHANGES,),
+    "role_change": (CHANGES,),
+    "user_change": (CHANGES,),
+}
+_SPANS_KEPT = 100
+_FINDINGS_KEPT = 20
+_REPEATS_KEPT = 1_000
+
+
+class TrailEvent(msgspec.Struct, gc=False):
+    """The fields of a line that a report reads. Only a `hidden` line has the last two."""
+
+    event_type: str
+    sequence: int
+    previous: str
+    timestamp: str = ""
+    principal: str | None = None
+    action: str | None = None
+    resource: str | None = None
+    result: str | None = None
+    reason: str | None = None
+    request_id: str | None = None
+    tenant: str | None = None
+    namespace: str | None = None
+    details: dict[str, Any] = {}
+    next_sequence: int = 0
+    hash: str = ""
+
+
+class TrailGap(NamedTuple):
+    trail: str
+    since: str
+    until: str
+    hides: tuple[str, ...]
+    reason: str
+
+
+class TrailGaps:
+    """Gaps of one kind are joined if they touch or become many, so that their number has a bound."""
+
+    def __init__(self) -> None:
+        self._spans: dict[tuple[str, tuple[str, ...], str], list[list[str]]] = {}
+
+    def add(self, trail: str, since: str, until: str, hides: tuple[str, ...], reason: str) -> None:
+        spans = self._spans.setdefault((trail, hides, reason), [])
+        if spans and (since <= spans[-1][1] or len(spans) >= _SPANS_KEPT):
+            spans[-1] = [min(since, spans[-1][0]), max(until, spans[-1][1])]
+        else:
+            spans.append([since, until])
+
+    def within(self, since: str, until: str) -> Iterator[TrailGap]:
+        for (trail, hides, reason), spans in self._spans.items():
+            for first, last in spans:
+                if max(first, since) < min(last, until):
+                    yield TrailGap(trail, max(first, since), min(last, until), hides, reason)
+
+
+def time_text(moment: datetime) -> str:
+    return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def shifted(at: str, seconds: float) -> str:
+    """A time some seconds later. One that is open, or has no such neighbour, stays as it is."""
+    try:
+        return time_text(datetime.fromisoformat(at) + timedelta(seconds=seconds))
+    except (ValueError, OverflowError):
+        return at
+
+
+_decode = msgspec.json.Decoder(TrailEvent).decode
+
+
+class ChainReading:
+    """Takes a chain's lines in order, and passes their events to `take`."""
+
+    def __init__(
+        self, name: str, gaps: TrailGaps, take: Callable[[TrailEvent], None], *, of_tenant: bool = False
+    ) -> None:
+        self.name, self.of_tenant = name, of_tenant
+        self.first = self.last = self.stopped_at = ""
+        self.hides_tenants = self.in_cluster = False
+        self.dates_changes = True
+        """False if it is unknown for some time whether changes were recorded."""
+        self._gaps, self._take = gaps, take
+        self._lines, self._next, self._head = 0, -1, ""
+        self._findings: list[str] = []
+        self._recent: dict[str, None] = {}
+        self._busy = ""
+        """The time of the last line but checkpoints, which go on while events are being dropped."""
+        self._run_since = ""
+        """When the broker's present run began, or "" while it is not running."""
+        self._recorded: Collection[str] | None = None
+        self._seen: set[str] = set()
+
+    def feed(self, line: bytes) -> None:
+        digest = hashlib.sha256(line).hexdigest()
+        if self.of_tenant and self._is_repeat(digest):
+            return
+        try:
+            try:
+                event = _decode(line)
+            except ValueError:  # A name may hold half a surrogate pair.
+                event = msgspec.convert(json.loads(line), TrailEvent)
+            if self._next >= 0 and (event.sequence != self._next or event.previous != self._head):
+                self._find(f"line {event.sequence} does not follow line {self._next - 1}")
+            if event.event_type == "hidden":
+                self._next, self._head, self.hides_tenants = event.next_sequence, event.hash, True
+                return
+            self._lines, self._next, self._head = self._lines + 1, event.sequence + 1, digest
+            self._follow(event)
+            self._take(event)
+        except (ValueError, TypeError, AttributeError, RecursionError):
+            self._find(f"what follows line {self._next - 1} is no audit line")
+
+    def _is_repeat(self, digest: str) -> bool:
+        """A node sends lines again if it got no answer."""
+        known = digest in self._recent
+        self._recent[digest] = None
+        if len(self._recent) > _REPEATS_KEPT:
+            del self._recent[next(iter(self._recent))]
+        return known
+
+    def _find(self, finding: str) -> None:
+        if len(self._findings) < _FINDINGS_KEPT:
+            self._findings.append(finding)
+
+    def gap(self, since: str, until: str, reason: str, hides: tuple[str, ...] = EVERYTHING) -> None:
+        self._gaps.add(self.name, since, until, hides, reason)
+
+    def lost_until(self, until: str, reason: str, hides: tuple[str, ...] = EVERYTHING) -> None:
+        """Notes a gap after the last event, which includes the counts that were still open then."""
+        self.gap(self.stopped_at or shifted(self._busy, -COUNT_SECONDS), until, reason, hides)
+
+    def _follow(self, event: TrailEvent) -> None:
+        at, kind = event.timestamp, event.event_type
+        if not self.first:
+            self.first, self._run_since = at, at if event.sequence else ""
+        if at < self.last and at < shifted(self.last, -2 * COUNT_SECONDS):
+            self.gap(at, self.last, "the lines go back in time, so the clock was wrong")
+        self.last = at
+        if self.of_tenant:
+            self.stopped_at = ""
+        if kind == "audit":
+            self.of_tenant |= bool(event.tenant)
+            if event.action == "checkpoint":
+                return
+            self._of_the_trail(event)
+        elif kind == "lifecycle" and event.action == "start":
+            self._started(event)
+        elif kind == "lifecycle" and event.action == "stop":
+            self._end_run(at)
+            self.stopped_at = self.stopped_at or at
+        self._seen.add(kind)
+        self._busy = at
+
+    def _of_the_trail(self, event: TrailEvent) -> None:
+        if event.action == "gap":
+            types = [name.removeprefix("of_") for name in event.details if name.startswith("of_")]
+            hides = {hidden for name in types for hidden in _HIDDEN_WITHOUT.get(name, (DETAILS,))}
+            # A tenant's line is dated too early, and older versions did not say by how much.
+            until = str(event.details.get("until", END)) if self.of_tenant else event.timestamp
+            self.lost_until(until, "events were dropped", tuple(sorted(hides)) or EVERYTHING)
+        elif event.action == "recovered":
+            self.lost_until(event.timestamp, "the node did not stop in order")
+        elif event.action in ("truncated", "file_changed"):
+            self.lost_until(event.timestamp, "the node found its audit file cut or changed")
+
+    def _started(self, event: TrailEvent) -> None:
+        at, paused = event.timestamp, event.details.get("after_pause")
+        if self._run_since and self._busy:
+            self.lost_until(at, "the node did not stop in order")
+        elif self.stopped_at and paused is None:
+            self.lost_until(at, "the node was stopped, or ran without its trail: its version does not say")
+        elif paused:
+            self.lost_until(at, "the node has run without its trail")
+        elif self.stopped_at:
+            self.lost_until(at, "the node was stopped", ())
+        self._end_run(at)
+        self._run_since, self._recorded, self.stopped_at = at, event.details.get("events"), ""
+
+    def _end_run(self, at: str) -> None:
+        """`audit.events` is fixed for a run. If the start does not name it, one event proves its type."""
+        since, recorded, seen = self._run_since, self._recorded, self._seen
+        self._run_since, self._recorded, self._seen = "", None, set()
+        if self.of_tenant or not since or not self._busy:
+            return
+        for kind, hides in _HIDDEN_WITHOUT.items():
+            if recorded is not None and kind not in recorded:
+                self.gap(since, at, f"audit.events lacks {kind}", hides)
+            elif recorded is None and kind not in seen and hides[0] in (REQUESTS, LOGINS):
+                self.gap(since, at, f"nothing shows that {kind} events were recorded", hides)
+            elif recorded is None and kind not in seen and hides[0] == CHANGES:
+                self.dates_changes = False
+        if self.in_cluster and recorded is not None and "cluster_change" not in recorded:
+            self.gap(since, at, "audit.events lacks cluster_change, so a removed node would go unnoticed")
+
+    def reaches(self, sequence: int, recorded: Collection[str]) -> None:
+        """Ends the chain of a running node, which has told its next number and what it records."""
+        if self._next < sequence:
+            self.lost_until(END, "the node's newest events are not in its files")
+        if self._run_since:
+            self._recorded = recorded
+        self._end_run(END)
+
+    def ends(self, reason: str) -> None:
+        """Ends a chain of which later lines may exist."""
+        self.lost_until(END, reason)
+        self._end_run(self.last)
+
+    def verdict(self, findings: Collection[str], unchecked: str = "", note: str = "") -> Item:
+        """Adds what a check of the signatures has found, or why there was none. Doubt voids the chain."""
+        findings = [*findings, *self._findings]
+        if findings or unchecked:
+            self.gap("", END, "the chain is broken" if findings else "the signatures were not checked")
+        return {
+            "trail": self.name,
+            "verdict": "broken" if findings else "not checked" if unchecked else "intact",
+            "lines": self._lines,
+            "since": self.first or None,
+            "until": self.last or None,
+            "head": self._head or None,
+            "note": "; ".join(findings) or unchecked or note,
+        }

@@ -1,0 +1,213 @@
+"""Makes the report of who uses what, from the trails of all nodes or from a tenant's own."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+import rivven_client.rest as rest
+from rivven_client.admin import AdminApi
+from rivven_client.audit_access import AccessJudge
+from rivven_client.audit_chain import END, EVERYTHING, ChainReading, TrailGaps, shifted, time_text
+from rivven_client.audit_uses import TrailUses
+from rivven_client.calls import Item
+from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+from rivven_client.nodes import NodeFinder, together
+
+VERIFY_SECONDS = 120.0
+SECTIONS = "grants", "tokens", "users"
+
+NOTES = (
+    "Topics show what the trail has recorded. Whatever has no row may still have been used in a gap.",
+    "The numbers count requests, not records. A read may be an empty fetch, or the commit of an offset.",
+    "Times are in UTC. Repeated requests are recorded up to a minute late.",
+    "Unmasked names the masks that were lifted. Every reader of a topic without masks sees all of it.",
+    "Readers of an exported topic stand under its alias, in the importer's namespace and trail.",
+    "Dead letters and transforms stand under the users whose rights they have.",
+    "Grants, tokens and users are those of today.",
+    "A grant is used if it covers an allowed request. What it shows in a listing is not recorded.",
+)
+
+
+def month_period(month: str, now: datetime) -> tuple[str, str]:
+    """The beginning and the end of `2026-01`, `last` or `this`, in UTC. Raises WrongArgument."""
+    first = now.astimezone(UTC).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
+    word = month.strip().lower().removesuffix(" month")
+    if word == "last":
+        first = (first - timedelta(days=1)).replace(day=1)
+    elif found := re.fullmatch(r"(2[0-9]{3})-(0?[1-9]|1[0-2])", word):
+        first = first.replace(int(found[1]), int(found[2]))
+    elif word != "this":
+        raise WrongArgument(f"{month[:40]!r} is no month: write last, this or 2026-01")
+    return time_text(first), time_text((first + timedelta(days=31)).replace(day=1))
+
+
+def period_of(since: str, until: str, month: str) -> tuple[str, str]:
+    """The bounds of a report, of which either may be empty. Raises WrongArgument."""
+    if month and (since or until):
+        raise WrongArgument("give a month, or since and until, but not both")
+    if since and until and since >= until:
+        raise WrongArgument("the period is empty: since is not before until")
+    return month_period(month, datetime.now(UTC)) if month else (since, until)
+
+
+class ReportDraft:
+    """Collects chains and their verdicts. Without `since`, the period begins with the oldest line."""
+
+    def __init__(self, since: str, until: str, tenant: str = "") -> None:
+        self._gaps, self._tenant = TrailGaps(), tenant
+        self.uses = TrailUses(since, until or END, tenant, self._gaps)
+        self.chains: dict[str, ChainReading] = {}
+        self.verdicts: list[Item] = []
+
+    def chain(self, name: str) -> ChainReading:
+        if name not in self.chains:
+            self.chains[name] = ChainReading(name, self._gaps, self.uses.take, of_tenant=bool(self._tenant))
+        return self.chains[name]
+
+    def missing(self, name: str, reason: str) -> None:
+        self._gaps.add(name, "", END, EVERYTHING, "the node's trail could not be read")
+        self.verdicts.append(self.chain(name).verdict(()) | {"verdict": "missing", "note": reason})
+
+    def finish(self, held: Mapping[str, list[Item]], left_out: Mapping[str, str]) -> Item:
+        """`held` has the grants, tokens and users, and `left_out` the reasons for what it lacks."""
+        uses, read = self.uses, [chain for chain in self.chains.values() if chain.first]
+        oldest = min((chain.first for chain in read), default=END)
+        since = uses.since or oldest
+        if uses.until == END:
+            uses.until = shifted(max((chain.last for chain in read), default=""), 0.001)
+        if since >= uses.until:
+            raise ClientFailed("the trail has nothing in this period", FailureKind.INVALID)
+        for chain in read:
+            # All nodes write a tenant's trail into one topic, and each from its first event on.
+            begins = oldest if chain.of_tenant else chain.first
+            chain.gap("", begins, "the trail begins here: older lines were removed, or never written")
+        if not read:
+            self._gaps.add("", "", END, EVERYTHING, "the trail has no lines")
+        for name, at in uses.nodes_changed.items() if held else ():
+            if name not in self.chains:
+                self._gaps.add(name, "", at, EVERYTHING, "the node has left the cluster with its trail")
+        if any(chain.hides_tenants for chain in self.chains.values()):
+            left_out = {**left_out, "topics of tenants": "they need Alter on the cluster"}
+        judge = AccessJudge(uses, self._gaps, since, dated=all(chain.dates_changes for chain in read))
+        verdicts = {each["verdict"] for each in self.verdicts}
+        gaps = sorted(self._gaps.within(since, uses.until), key=lambda gap: (gap.since, gap.trail))
+        return {
+            "tenant": self._tenant or None,
+            "since": since,
+            "until": uses.until,
+            "verdict": next(
+                (each for each in ("broken", "missing", "not checked") if each in verdicts), "intact"
+            ),
+            "covered": not any(gap.hides for gap in gaps),
+            "trails": sorted(self.verdicts, key=lambda each: each["trail"]),
+            "gaps": [gap._asdict() | {"hides": list(gap.hides)} for gap in gaps],
+            "left_out": [{"name": name, "reason": reason} for name, reason in left_out.items()],
+            "topics": list(uses.topics()),
+            "grants": _ordered(judge.grants(held["grants"])) if "grants" in held else None,
+            "tokens": _ordered(judge.tokens(held["tokens"], held.get("grants")))
+            if "tokens" in held
+            else None,
+            "users": _ordered(judge.users(held["users"])) if "users" in held else None,
+            "notes": list(NOTES),
+        }
+
+
+def _ordered(rows: Iterable[Item]) -> list[Item]:
+    return sorted(rows, key=lambda row: (row["namespace"], row["holder"], row["kind"], row["name"]))
+
+
+def report_of(api: AdminApi, since: str, until: str) -> Item:
+    """Asks the brokers, and ends the period where the trail is complete. Raises ClientFailed."""
+    tenant = rest.whoami(api).get("tenant", "")
+    held, left_out = {}, {}
+    for name, listing in zip(SECTIONS, (rest.audit_grants, rest.list_tokens, rest.list_users), strict=True):
+        try:
+            held[name] = list(listing(api))
+        except ClientFailed as failure:
+            if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
+                raise
+            left_out[name] = failure.reason
+    draft, coverage = _read_tenant(api, since, until) if tenant else _read_nodes(api, since, until)
+    if "tokens" in held and not coverage["all_tokens"]:
+        left_out["tokens of others"] = "you see only some; all need describe on user:*"
+    return draft.finish(held, left_out)
+
+
+def _coverage(api: AdminApi) -> Item:
+    try:
+        return dict(rest.audit_coverage(api))
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.NOT_FOUND:
+            raise
+        reason = f"the node at {api.url} runs an older version: upgrade it, or report on its audit files"
+        raise ClientFailed(reason, FailureKind.OTHER) from None
+
+
+def _verdicts(api: AdminApi, chains: Iterable[ChainReading]) -> list[Item]:
+    """The client has followed every hash, so the newest signatures cover the older lines too."""
+    try:
+        checked = rest.verify_audit(api)
+    except ClientFailed as failure:
+        return [chain.verdict((), failure.reason) for chain in chains]
+    findings = [
+        f"{each['file']}:{each['line']}: {each['reason']}".removeprefix(":0: ")
+        for each in checked["findings"]
+    ]
+    note = "" if checked["whole"] else "the node has checked the signatures of its newest lines only"
+    return [chain.verdict(findings, note=note) for chain in chains]
+
+
+def _read_nodes(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Item]:
+    status = rest.cluster_status(api)
+    nodes = NodeFinder(api, status)
+    asked = nodes.ask(lambda _, own: (own, _coverage(own)))
+    draft = ReportDraft(since, min(until or END, *(each["complete_until"] for _, each in asked.values())))
+    failures, checks = dict(nodes.missing), dict[int, Callable[[], list[Item]]]()
+    for node, (own, coverage) in asked.items():
+        chain, after = draft.chain(f"node {node}"), ""
+        chain.in_cluster = nodes.clustered
+        try:
+            while after is not None:
+                page = rest.audit_file(own, query={"since": since, "after": after})
+                for line in page["lines"].encode().split(b"\n") if page["lines"] else ():
+                    chain.feed(line)
+                after = page["next"]
+        except ClientFailed as failure:
+            failures[node] = failure
+        else:
+            chain.reaches(coverage["next_sequence"], coverage["events"])
+            checks[node] = partial(_verdicts, own, [chain])
+    if not checks:
+        raise next(iter(failures.values()))
+    # Each call changes only its own chain's gaps.
+    draft.verdicts += [verdict for found in together(checks)[0].values() for verdict in found]
+    for node, failed in failures.items():
+        draft.missing(f"node {node}", failed.reason)
+    for each in status.get("nodes", ()):
+        if each["state"] == "replaced":
+            draft.missing(f"node {each['id']}", "it waits for a new disk")
+    return draft, next(iter(asked.values()))[1]
+
+
+def _read_tenant(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Item]:
+    coverage = _coverage(api)
+    draft = ReportDraft(since, min(until or END, coverage["complete_until"]), coverage["tenant"])
+    page = rest.audit_lines(api)
+    end = page["end"]
+    while page["items"]:
+        for item in page["items"]:
+            draft.chain(f"node {item['node']}").feed(item["line"].encode())
+        if (offset := page["items"][-1]["offset"] + 1) >= end:
+            break
+        page = rest.audit_lines(api, query={"offset": offset})
+    current = {f"node {node}": stored for node, stored in coverage["nodes"].items()}
+    for name in sorted({*current, *draft.chains}):
+        if name not in current and not draft.chain(name).stopped_at:
+            draft.chain(name).ends("the node has left the cluster without stopping in order")
+        elif not current.get(name, True):
+            draft.chain(name).ends("the node does not confirm that it has stored all its events")
+    draft.verdicts += _verdicts(api, [chain for chain in draft.chains.values() if chain.last])
+    return draft, coverage

@@ -1,0 +1,248 @@
+"""Sums up audit events: who used which topic, and what was allowed to whom. It grows only with the names."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import msgspec
+
+from rivven_client.audit_chain import COUNT_SECONDS, DETAILS, TrailEvent, TrailGaps, shifted
+from rivven_client.calls import Item
+
+IMPLIED = {
+    **dict.fromkeys(("produce", "consume", "join", "write", "delete", "alter"), "describe"),
+    "alter-configs": "describe-configs",
+}
+"""What a grant of an action also allows."""
+
+UNKNOWN_RESOURCE = "?"
+"""Stands for the resource of a decision whose line does not name it."""
+
+_TEXT_CHARACTERS = 1_024
+_PLAIN_ENGINES = ("acl", "rbac", "super-users")
+_ROLE_OF_RULE = re.compile(r"role:([^ ]+)|ALLOW .* for Role:([^ ]+) from [^ ]+$")
+_PENDING_KEPT = 10_000
+
+_Decided = tuple[str, str, tuple[str, ...], tuple[str, ...], str, str, str]
+"""The namespace, principal, groups, scope, rule, action and resource of an allowed decision."""
+
+
+class _TopicUse(msgspec.Struct, gc=False):
+    since: str
+    until: str
+    wrote: int = 0
+    read: int = 0
+    refused: int = 0
+    unmasked: frozenset[str] = frozenset()
+
+
+def _later(times: dict[str, str], name: str, at: str) -> None:
+    if at > times.get(name, ""):
+        times[name] = at
+
+
+def _is_incomplete(name: str) -> bool:
+    return "[hidden]" in name or len(name) >= _TEXT_CHARACTERS
+
+
+class TrailUses:
+    """Takes the events of all nodes, in any order of nodes. Only `tenant`'s own count as uses of rights."""
+
+    def __init__(self, since: str, until: str, tenant: str, gaps: TrailGaps) -> None:
+        self.since, self.until, self._late = since, until, shifted(until, COUNT_SECONDS)
+        self._tenant, self._gaps = tenant, gaps
+        self.users: dict[str, str] = {}
+        self.tokens: dict[str, str] = {}
+        self.unnamed_tokens: dict[str, str] = {}
+        """When a principal last acted in a line that does not say with which token."""
+        self.by_policy: set[str] = set()
+        """The principals and groups that a policy has allowed something, perhaps for a role of theirs."""
+        self.changed: dict[str, str] = {}
+        """When a grant or user was last set, during the period or later."""
+        self.nodes_changed: dict[str, str] = {}
+        self._decided: dict[_Decided, str] = {}
+        self._topics: dict[tuple[str, str, str], _TopicUse] = {}
+        self._topic_notes: dict[tuple[str, str], str] = {}
+        self._lifts: dict[tuple[str, str, str, bool], list[str]] = {}
+        """The first and last lift by place, principal, data rule, and whether the line names the topic."""
+        self._intended: dict[tuple[str | None, str], list[str]] = {}
+
+    def take(self, event: TrailEvent) -> None:
+        at, kind, details = event.timestamp, event.event_type, event.details
+        if at < self.since:
+            return
+        ours = (event.tenant or "") == self._tenant
+        if kind.endswith("_change"):
+            if ours:
+                self._date(event)
+            return
+        if at >= self.until:
+            # A count may be about the period's last minute. Single decisions have the id of their request.
+            counted = "count" in details and not event.request_id and not details.get("first_use")
+            if not counted or at >= self._late:
+                return
+        if kind == "authorization":
+            self._decision(event, ours)
+        elif kind == "authentication" and event.result == "success" and ours:
+            token = details.get("credential_id") if details.get("credential") == "token" else None
+            self._acted(event, token or details.get("token_id"), named=bool(details))
+        elif kind == "data_rule" and event.action == "unmask":
+            rule, topic = str(details.get("rule", "?")), (event.resource or "").removeprefix("topic:")
+            self._lifted(event, rule, named=topic != "*")
+            if topic != "*":
+                self._topic(event, topic, event.principal or "").unmasked |= {rule}
+        elif kind == "residency" and event.action == "bridge-copy":
+            self._topic(event, str(details.get("topic")), event.resource or "").wrote += 1
+        elif kind in ("topic_create", "topic_delete") and event.result == "success":
+            self._note_topic(event)
+
+    def _acted(self, event: TrailEvent, token: object, *, named: bool) -> None:
+        _later(self.users, event.principal or "", event.timestamp)
+        if token:
+            _later(self.tokens, str(token), event.timestamp)
+        if not named:
+            _later(self.unnamed_tokens, event.principal or "", event.timestamp)
+
+    def _decision(self, event: TrailEvent, ours: bool) -> None:
+        at, details, allowed = event.timestamp, event.details, event.result == "allowed"
+        who, action, resource = event.principal or "", event.action or "", event.resource or ""
+        together = (event.reason or "").startswith("counted together")
+        if together:
+            reason = f"decisions about {who} were counted together, without their names"
+            self._gaps.add(_place(event), shifted(at, -COUNT_SECONDS), at, (DETAILS,), reason)
+        elif resource.startswith("topic:") and resource not in ("topic:*", "topic:"):
+            count = int(details.get("count", 1))
+            if not allowed:
+                self._topic(event, resource[6:], who).refused += count
+            elif action == "produce":
+                self._topic(event, resource[6:], who).wrote += count
+            elif action == "consume":
+                self._topic(event, resource[6:], who).read += count
+        if allowed and action == "unmask":
+            self._lifted(event, resource.removeprefix("rule:"), named=False)
+        if not ours:
+            return
+        self._acted(event, details.get("token_id"), named="token_id" in details and not together)
+        if not allowed:
+            return
+        groups, rule = tuple(details.get("groups") or ()), str(details.get("rule") or "")
+        if together or _is_incomplete(resource):
+            resource = UNKNOWN_RESOURCE
+        if _is_incomplete(who) or "truncated" in details:
+            self._gaps.add(
+                _place(event), shifted(at, -COUNT_SECONDS), at, ("requests",), "a line lacks names"
+            )
+        if details.get("engine") not in _PLAIN_ENGINES and not together:
+            self.by_policy.update((who, *(f"group:{group}" for group in groups)))
+        key = event.namespace or "", who, groups, tuple(details.get("scope") or ()), rule, action, resource
+        if at > self._decided.get(key, ""):
+            self._decided[key] = at
+
+    def _topic(self, event: TrailEvent, topic: str, who: str) -> _TopicUse:
+        key, at = (_place(event), topic, who), event.timestamp
+        use = self._topics.get(key)
+        if use is None:
+            use = self._topics[key] = _TopicUse(at, at)
+        elif at > use.until:
+            use.until = at
+        elif at < use.since:
+            use.since = at
+        return use
+
+    def _lifted(self, event: TrailEvent, rule: str, *, named: bool) -> None:
+        at = event.timestamp
+        span = self._lifts.setdefault((_place(event), event.principal or "", rule, named), [at, at])
+        span[:] = min(at, span[0]), max(at, span[1])
+
+    def _note_topic(self, event: TrailEvent) -> None:
+        topic, at = (event.resource or "").removeprefix("topic:"), event.timestamp
+        if event.details.get("operation") == "restore":
+            name = str(event.details.get("name"))
+            self._topic_notes[_place(event), name] = f"the deleted topic {topic} was restored as this at {at}"
+        elif event.event_type == "topic_delete" and event.principal and "operation" not in event.details:
+            self._topic_notes[_place(event), topic] = f"a topic of this name was deleted at {at}"
+
+    def _date(self, event: TrailEvent) -> None:
+        kind, resource, details = event.event_type, event.resource or "", event.details
+        namespace, names = event.namespace or "", list[str]()
+        if kind == "acl_change" and event.action == "create":
+            # Only the intent says which ACL it is. The results follow in the same order.
+            waiting = self._intended.pop(request := (event.request_id, resource), [])
+            if event.result == "intent":
+                waiting.append(_acl_text(resource, details))
+            elif waiting:
+                names.append(f"{namespace}/{waiting.pop(0)}")
+            if waiting and len(self._intended) < _PENDING_KEPT:
+                self._intended[request] = waiting
+        elif kind == "cluster_change" and resource.startswith("node:") and event.action != "ask-to-join":
+            if event.result != "failure":
+                _later(self.nodes_changed, resource.replace(":", " "), event.timestamp)
+        elif kind == "role_change" and event.action != "delete":
+            if "user" in details:  # A tenant's grouping.
+                member = re.sub("^p:", "user:", str(details["user"]))
+                names.append(f"{details.get('namespace') or ''}/{member} in {resource}")
+            else:
+                names += [f"{namespace}/{member} in {resource}" for member in details.get("given_to") or ()]
+            names = names or [resource]
+        elif kind == "user_change" and event.action != "delete":
+            # Kafka's protocol does not tell a new user from a new password.
+            names = [resource] if details.get("change") == "create" or "route" not in details else []
+        for name in names if event.result == "success" else ():
+            _later(self.changed, name, event.timestamp)
+
+    def allowed(self) -> dict[tuple[str, str, str], dict[str, str]]:
+        """When each resource was last allowed, by namespace ("" for any), holder or rule, and action.
+
+        An implied action also stands as `only ACTION` if the principal did nothing there that implies it.
+        """
+        implied = {(key[0], key[1], IMPLIED[key[5]], key[6]) for key in self._decided if key[5] in IMPLIED}
+        index: dict[tuple[str, str, str], dict[str, str]] = {}
+        for (namespace, who, groups, scope, rule, action, resource), at in self._decided.items():
+            members = [who, *(f"group:{group}" for group in groups)]
+            names = [*members, "user:*", rule, *(entry for entry in scope if entry.startswith("role:"))]
+            actions = [action]
+            if action in IMPLIED.values() and (namespace, who, action, resource) not in implied:
+                actions.append(f"only {action}")
+            keys = [(name, each) for name in names for each in actions]
+            if found := _ROLE_OF_RULE.match(rule):  # The role's members and permissions may differ by now.
+                role = f"role:{found[1] or found[2]}"
+                keys += [(role, each) for each in actions]
+                if action not in IMPLIED.values() or len(actions) > 1:
+                    keys += [(member, role) for member in members]
+            for place in {namespace, ""}:
+                for name, each in keys:
+                    _later(index.setdefault((place, name, each), {}), resource, at)
+        return index
+
+    def topics(self) -> Iterator[Item]:
+        unnamed: dict[tuple[str, str], list[str]] = {}
+        for (place, who, rule, named), (first, last) in sorted(self._lifts.items()):
+            known = self._lifts.get((place, who, rule, True), ["", ""])
+            slack = 2 * COUNT_SECONDS
+            if not named and not shifted(known[0], -slack) <= first <= last <= shifted(known[1], slack):
+                unnamed.setdefault((place, who), []).append(rule)
+        for (place, topic, who), use in sorted(self._topics.items()):
+            doubtful = unnamed.get((place, who), []) if use.read else []
+            yield {
+                "namespace": place,
+                "topic": topic,
+                "principal": who,
+                **msgspec.structs.asdict(use),
+                "unmasked": sorted(use.unmasked),
+                "maybe_unmasked": [rule for rule in doubtful if rule not in use.unmasked],
+                "note": self._topic_notes.get((place, topic), ""),
+            }
+
+
+def _place(event: TrailEvent) -> str:
+    return f"{event.tenant}/{event.namespace}" if event.namespace else event.tenant or ""
+
+
+def _acl_text(resource: str, details: Item) -> str:
+    """An ACL as decisions name it."""
+    kind, _, name = ("cluster:kafka-cluster" if resource == "cluster" else resource).partition(":")
+    what = f"{details.get('permission')} {details.get('operation')}".upper()
+    pattern = "prefixed " if details.get("pattern") == "prefixed" else ""
+    whom = f"for {details.get('rule_principal')} from {details.get('host')}"
+    return f"{what} on {kind.upper().replace('-', '_')} {pattern}{name!r} {whom}"
