@@ -105,6 +105,7 @@ nav:
       - secure/pii.md
       - secure/wasm-modules.md
       - secure/audit.md
+      - secure/erasure.md
       - secure/quotas.md
       - Encryption:
           - secure/encryption.md
@@ -186,3 +187,4 @@ nav:
           - adr/0032-agreed-time.md
           - adr/0033-notes-of-workers.md
           - adr/0034-waiting-jobs.md
+          - adr/0035-erasure-by-offset.md

@@ -15,6 +15,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, output_option, warn
 from rivven_cli.passwords import generated_password
 from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
 from rivven_client.administration import Admin
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import Profile, read_properties
@@ -32,6 +33,7 @@ READERS = {
     "billing": {f"topic:{ORDERS}": ["consume"], f"rule:{MASK['name']}": ["unmask"]},
     "analyst": {f"topic:{ORDERS}": ["consume"]},
 }
+ERASERS = "demo-erasers"
 TENANTS = "acme", "zeta"
 OWNERSHIP_LABEL = "Made by `rivven demo`."
 """The description of the demo's roles. A later run knows from it that the `demo-` names are its own."""
@@ -66,6 +68,7 @@ def demo(session: CliSession, force: bool, output: str) -> None:
         for name, login in logins.items():
             write_directory(directory, operator, *login, replacing=files[name].name)
         _fill_root(admin, existing)
+        _allow_erasure(admin, existing)
     for name in TENANTS:
         _fill_tenant(name, read_properties(files[name]), session.timeout_s)
     console = f"{operator.admin_url.partition(',')[0]}/console"
@@ -89,7 +92,7 @@ def _existing(admin: Admin) -> set[str]:
         "topic": {topic.name for topic in admin.topics()} & {ORDERS, CLICKS},
         "group": {group.group for group in admin.groups()} & {GROUP},
         "user": {user.user for user in admin.users()} & readers,
-        "role": {role["name"] for role in admin.roles()} & readers,
+        "role": {role["name"] for role in admin.roles()} & {*readers, ERASERS},
         "rule": {rule["name"] for rule in admin.data_rules()["rules"]} & {MASK["name"]},
         "tenant": {tenant["name"] for tenant in admin.tenants()} & {f"demo-{name}" for name in TENANTS},
     }
@@ -141,6 +144,18 @@ def _fill_root(admin: Admin, existing: set[str]) -> None:
         admin.reset_group(GROUP, ORDERS, RECORDS // 2)
 
 
+def _allow_erasure(admin: Admin, existing: set[str]) -> None:
+    """Not even a super user may erase without a role that names the right."""
+    try:
+        admin.alter_topic(CLICKS, {"erasure.enable": "true"})
+        if f"role {ERASERS}" in existing:
+            admin.delete_role(ERASERS)
+        admin.create_role(ERASERS, {f"topic:{CLICKS}": ["erase"]}, OWNERSHIP_LABEL)
+        admin.grant(ERASERS, rest.whoami(admin.api)["principal"])
+    except ClientFailed as failure:  # The cluster's level may be too low.
+        warn(f"{CLICKS} cannot show erasure: {failure.reason}")
+
+
 def _fill_tenant(name: str, profile: Profile, timeout_s: float) -> None:
     with Admin(given=profile, timeout_s=timeout_s) as admin:
         if "orders" not in {topic.name for topic in admin.topics()}:
@@ -164,5 +179,7 @@ def _next_steps(files: dict[str, Path], console: str) -> list[str]:
         *(consume("orders", name) for name in TENANTS),
         "A consumer group with lag:",
         f"    {rivven} group describe {GROUP}",
+        "What erasing one visitor would remove:",
+        f"    {rivven} erase {CLICKS} --key visitor-7 --dry-run",
         f"The console shows all of it: {console}",
     ]

@@ -104,6 +104,7 @@ SECTIONS = {
         "keys": CommandPlace(
             "rivven_cli.keys", "keys", "Keys of encrypted storage: rotate, re-encrypt, shred."
         ),
+        "erase": CommandPlace("rivven_cli.erase", "erase", "Erase one person's records, with a certificate."),
         "audit": CommandPlace("rivven_cli.audit", "audit", "Verify, follow, search and export audit logs."),
     },
 }

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from rivven_client.connection import Connection
     from rivven_client.consumer import Consumer
     from rivven_client.credentials import OIDC, TLS, Login
+    from rivven_client.erasure.people import People
     from rivven_client.failures import (
         ClientFailed,
         FailureKind,
@@ -63,6 +64,7 @@ _PLACES = {
     "OIDC": "credentials",
     "OutcomeUnknown": "failures",
     "Payloads": "payloads",
+    "People": "erasure.people",
     "PipelinedClient": "producer",
     "Producer": "producer",
     "Profile": "profile",
@@ -107,6 +109,7 @@ __all__ = [
     "NotAllowed",
     "OutcomeUnknown",
     "Payloads",
+    "People",
     "PipelinedClient",
     "Producer",
     "Profile",

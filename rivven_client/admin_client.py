@@ -12,6 +12,7 @@ from rivven_client.connection import DEFAULT_TIMEOUT_S
 from rivven_client.credentials import Login
 from rivven_client.data_rules import AwaitedDataRuleCalls
 from rivven_client.deleted_topics import AwaitedDeletedTopicCalls
+from rivven_client.erasure.calls import AwaitedErasureCalls
 from rivven_client.rbac import AwaitedRbacCalls
 from rivven_client.registry import AwaitedSchemaCalls
 from rivven_client.remote import AwaitedRemoteCalls
@@ -34,6 +35,7 @@ class Admin(
     AwaitedTenantCalls,
     AwaitedSharingCalls,
     AwaitedDeletedTopicCalls,
+    AwaitedErasureCalls,
     AwaitedRemoteCalls,
     AwaitedWasmCalls,
 ):

@@ -28,6 +28,7 @@ from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.data_rules import DataRuleCalls
 from rivven_client.deleted_topics import DeletedTopicCalls
+from rivven_client.erasure.calls import ErasureCalls
 from rivven_client.nodes import NodeFinder
 from rivven_client.rbac import RbacCalls
 from rivven_client.registry import SchemaCalls
@@ -57,6 +58,7 @@ class Admin(
     WasmCalls,
     SharingCalls,
     DeletedTopicCalls,
+    ErasureCalls,
 ):
     """Administration of one cluster; threads may share it."""
 

@@ -160,6 +160,16 @@ abort_transaction = Post[str]("/v1/transactions/{id}/abort")
 delete_transaction = Delete[str]("/v1/transactions/{id}")
 delete_transactions = Post[()]("/v1/transaction-deletions")
 
+# Erasure of records
+order_erasure = Post[()]("/v1/erasures")
+list_erasures = Get[()]("/v1/erasures")
+get_erasure = Get[str]("/v1/erasures/{id}")
+erasure_records = Get[str]("/v1/erasures/{id}/records")
+cancel_erasure = PostMembers[str, bool]("/v1/erasures/{id}/cancel", "abandon")
+report_tombstones = Post[str]("/v1/erasures/{id}/tombstones")
+erasure_certificate = GetBytes[str]("/v1/erasures/{id}/certificate")
+erasure_key = Get[()]("/v1/erasure-key")
+
 # Logins
 whoami = Get[()]("/v1/whoami")
 list_users = GetAll[()]("/v1/users")

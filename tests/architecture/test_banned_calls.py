@@ -313,6 +313,7 @@ BROAD_CLAUSES = {
     "rivven_client.avro_format": "fastavro has no common class for its refusals of a schema",
     "rivven_client.schema_formats": "whatever a library raises for a record makes it a BadValue",
     "rivven_client.tables.schemas": "whatever a library raises for a record makes it undecodable",
+    "rivven_client.erasure.decoding": "the same",
     "rivven_client.sending": "what the hook of a program raises is raised by its next call",
     "rivven.api.dispatch": "an error in a Produce closes its connection and must not reach the log",
     "rivven.features.data_rules.jobs": "the text of an unexpected error may quote a record",

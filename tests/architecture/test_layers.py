@@ -23,6 +23,7 @@ CLI_MAY_IMPORT = {
     "rivven_cli.config": "checks and shows configuration",
     "rivven_cli.connect": "reads its file as strictly as the broker reads its own",
     "rivven_cli.doctor_ids": "sends requests that no library makes",
+    "rivven_cli.erase": "checks the certificates of orders offline",
     "rivven_cli.keys": "makes the first keys and checks erasure certificates offline",
     "rivven_cli.log": "reads log files offline",
     "rivven_cli.policy": "checks policies offline",

@@ -58,6 +58,7 @@ TAKES_NOTHING_AWAY = {
     "bridge": "allow alter consents export pause resume",
     "tls": "expiry init-ca inspect issue verify-config",
     "keys": "certificate certificates export-public-key init reencrypt rewrap rotate verify-certificate",
+    "erase": "certificate export-public-key",
     "audit": "download export report search tail",
 }
 
@@ -74,6 +75,8 @@ cache create c --ttl 1h; cache put c k v; transform create m --input-topic i --o
 user create u --generate --group staff; auth token create --name k; role create r --permission topic:t:consume
 role grant r user:u; acl create --principal user:u --resource topic:t --action consume --allow
 quota alter --user u request_percentage=5; bridge allow b --topics t
+topic create erasable --set erasure.enable=true --set cleanup.policy=compact; produce erasable v --key k
+role create erasers --permission topic:erasable:erase --grant user:admin; erase erasable --key k --yes
 profile create p --from client.properties
 tls init-ca --cn CA --dir ca; tls issue --cn client --profile client --dir ca
 @prod rbac create {POLICY}; @prod rbac grant r user:u; @prod topic create t
@@ -133,6 +136,8 @@ CASES = {
     "quota delete": "--user u request_percentage",
     "bridge revoke": "b",
     "keys shred": "--topic plain",
+    "erase records": "erasable --key k",
+    "erase cancel": "{order}",
     "tls crl": "--dir ca --revoke ca/client.crt",
 }
 """The arguments with which each command would change something. `@prod` is a tenant's login."""
@@ -144,6 +149,7 @@ WITHOUT_A_TARGET = {
     "transaction abort": "x",
     "tenant issuer delete": "@prod acme https://127.0.0.1",
     "keys start-over": "--topic plain",
+    "erase tombstones": "{order}",
     "bridge create": "x --from client.properties --topics t",
     "bridge delete": "x",
     "bridge promote": "x",
@@ -195,6 +201,7 @@ class Stage:
         }
         for line in re.split("[;\n]", SETUP):
             assert self.type(line) == 0, line
+        self.names["order"] = api.get("/v1/erasures")["orders"][0]["id"]
 
     def type(self, line):
         words = shlex.split(line.format_map(self.names))

@@ -299,6 +299,17 @@ def test_every_documented_command_is_run_here() -> None:
     run |= {"query", "group alter", "group redrive"}  # test_query.py and test_group_commands.py type those.
     run |= {"cluster trust-clock"}  # tests/cluster/test_clocks.py types it.
     run |= {"demo"}  # tests/dev/test_demo.py types it.
+    erasing = (
+        "records",
+        "list",
+        "describe",
+        "cancel",
+        "tombstones",
+        "certificate",
+        "export-public-key",
+        "verify",
+    )
+    run |= {f"erase {verb}" for verb in erasing}  # tests/features/erasure and the tour type those.
     run |= {"source delete"}  # tests/connect types it.
     bridges = (DOCS / "operate/bridges.md").read_text()
     run |= set(

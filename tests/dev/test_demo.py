@@ -56,13 +56,29 @@ def test_the_demo(dev, monkeypatch, capsys):
 
     suggested = [line.split()[1:] for line in steps if line.startswith(" ")]
     assert suggested[:2] == [line.split()[1:] for line in typed[1:]]
-    assert [run(words) for words in suggested[2:]] == [Exit.OK] * 3
-    shown = capsys.readouterr().out.splitlines()
+    assert [run(words) for words in suggested[2:]] == [Exit.OK] * 4
+    *shown, _, _, erasing = capsys.readouterr().out.splitlines()
+    assert erasing == "would erase 22 records after a wait of 1d"
     assert [json.loads(line)["shop"] for line in shown[:2]] == ["acme", "zeta"]
     assert shown[-1].split() == ["demo-orders", "0", "50", "200", "150"], "committed, end and lag"
 
+    _, erase = blocks(README, "Erase one person, and show who uses what")[0]
+    assert re.search(r"waiting +22 +demo-clicks +GDPR-1", stranger.types(erase))
+
     assert [(dev.directory / file).stat().st_mode & 0o777 for file in files.values()] == [0o600] * 4
     assert not [name for name in untracked(dev.directory) if name.startswith("data/dev/")]
+
+
+@pytest.mark.nightly
+def test_the_guide_to_erasure(stranger):
+    guide = README.with_name("docs") / "secure/erasure.md"
+    stranger.types("rivven topic create orders")
+    for number in 4711, 4712:
+        stranger.types(f"rivven produce orders '{json.dumps({'customer': {'id': number}})}' --key {number}")
+    lines = "".join(blocks(guide, heading)[0][1] for heading in ("Allow it", "Find and order"))
+    assert "1 records, from" in stranger.types(lines)
+    stranger.saves("erase.py", blocks(guide, "In Python")[0][1])
+    assert stranger.types(".venv/bin/python erase.py").splitlines() == ["1 [] []", "waiting"]
 
 
 @pytest.mark.parametrize(

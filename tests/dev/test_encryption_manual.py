@@ -166,24 +166,24 @@ def test_restore_a_backup(encrypted: KeyOperator) -> None:
 
 
 def test_shred(encrypted: KeyOperator) -> None:
-    encrypted.asks("topic create customer-4711")
-    encrypted.asks("produce customer-4711 'forget me'")
+    encrypted.asks("topic create applicants")
+    encrypted.asks("produce applicants 'forget me'")
     encrypted.stops()
     keep, put_back, read = scripts(RESTORE)
     encrypted.types(keep)
     start, consume = read.strip().splitlines()
     encrypted.serves(start)
     look, shred, certificate, without_rivven, back_up = scripts(SHRED)
-    assert "customer-4711" in encrypted.types(look)
+    assert "applicants" in encrypted.types(look)
     assert "is shredded: complete" in encrypted.types(shred)
     assert re.search(r"^state: +complete$", encrypted.types(certificate), re.MULTILINE)
     assert "Verified Successfully" in encrypted.types(without_rivven)
-    file = encrypted.directory / "erasure-customer-4711.json"
+    file = encrypted.directory / "erasure-applicants.json"
     file.write_text(file.read_text().replace("complete", "completed"))
     encrypted.types(certificate.strip().splitlines()[1], code=16)
     assert "Failure" in encrypted.types(without_rivven, code=1)
     encrypted.types(back_up)
-    assert "customer-4711" not in encrypted.topics()
+    assert "applicants" not in encrypted.topics()
     encrypted.stops()
 
     # Data from before, keys from after: everything else is there again.
@@ -191,7 +191,7 @@ def test_shred(encrypted: KeyOperator) -> None:
     encrypted.serves(start)
     assert encrypted.types(consume) == f"{MARKER}\n"
     assert "forget me" not in encrypted.types(
-        "timeout 3 rivven --command-config admin.properties consume customer-4711 --from-beginning || true"
+        "timeout 3 rivven --command-config admin.properties consume applicants --from-beginning || true"
     )
 
 

@@ -55,7 +55,7 @@ def test_every_block_is_run_by_a_test_below() -> None:
     rights = {USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS}
     known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, AS_ROOT, *rights}
     known |= {COPIED, RESTORED, CERTIFICATES, OPENSSL, SWITCHED_ON, KEYS, SHREDDED, *IN_A_BUCKET}
-    assert set(blocks()) == known | {WHO_USES}
+    assert set(blocks()) == known | {WHO_USES, f"{WHO_USES}, 2"}
     fences = re.findall(r"^```", TEXT, re.MULTILINE)
     assert len(fences) == 2 * len(blocks())
 

@@ -377,6 +377,17 @@ def test_apply_and_export(rivven):
     assert "--allow-delete topics" in rivven("apply -f shop.yaml --name shop --prune", Exit.REFUSED)
 
 
+def test_erasure(broker, kafka, rivven):
+    rivven("topic create members --set erasure.enable=true --set cleanup.policy=compact")
+    rivven("produce members tea --key ann")
+    assert "topic:members:erase" in rivven("erase members --key ann --yes", Exit.DENIED)
+    rivven("role create erasers --permission topic:members:erase --grant user:admin")
+    order = rivven("erase members --key ann --yes").split("rivven erase cancel ")[1].split()[0]
+    assert "wait is not over" in rivven(f"erase tombstones {order} --yes", Exit.REFUSED)
+    assert "is cancelled" in rivven(f"erase cancel {order}")
+    assert values(kafka, "members") == ["tea"]
+
+
 def test_the_console(broker, kafka, guest):
     kafka.create("shown")
     assert not kafka.produce("shown", ["tea"])

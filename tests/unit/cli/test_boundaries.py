@@ -11,6 +11,7 @@ ROOT = Path(__file__).resolve().parents[3]
 MAY_IMPORT_THE_BROKER = {
     "debug_bundle.py",
     "entry.py",
+    "erase.py",
     "hints.py",
     "actions.py",
     "amounts.py",

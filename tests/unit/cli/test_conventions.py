@@ -71,7 +71,7 @@ def test_whatever_destroys_or_asks_has_a_dry_run():
         path
         for path, command in TREE.items()
         if re.fullmatch(DESTROYS, path.split()[-1]) or "--yes" in shown(command)
-        if "--dry-run" not in shown(command)
+        if "--dry-run" not in shown(command) and not isinstance(command, click.Group)
     }
     assert lacking == {"tenant recover-admin"}, "it only lets somebody in"
 

@@ -1,0 +1,136 @@
+"""The calls of `Admin` that erase people's records. The search is imported at its first use."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Literal
+
+import rivven_client.rest as rest
+from rivven_client.admin import AdminApi
+from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.erasure.people import People
+from rivven_client.erasure.plan import ErasureFindings
+from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
+
+if TYPE_CHECKING:
+    from rivven_client.payloads import Payloads
+
+
+def try_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> None:
+    """The broker's dry run of each order. Before a search has run, that checks rights and settings."""
+    for body in replace(plan, ids=[]).bodies(ticket):
+        rest.order_erasure(api.dry_run(), body=body)
+
+
+def place_orders(api: AdminApi, plan: ErasureFindings, ticket: str) -> Iterator[Item]:
+    """Yields each order once it is placed. A failure says which orders stand."""
+    if plan.undecodable == "stop" and plan.undecodable_records:
+        cure = 'choose undecodable="keep" or "erase"'
+        raise Refused(
+            f"{plan.undecodable_records:,} records could not be searched: {cure}", FailureKind.INVALID
+        )
+    placed: list[Item] = []
+    for body in plan.bodies(ticket):
+        try:
+            try:
+                order = rest.order_erasure(api, body=body)
+            except OutcomeUnknown:  # The id makes it safe to ask again.
+                order = rest.order_erasure(api, body=body)
+        except ClientFailed as failure:
+            reason = failure.reason
+            if isinstance(failure, OutcomeUnknown):
+                reason += f"; the order {body['id']} may or may not be placed"
+            if placed:
+                count, ids = sum(each["records"] for each in placed), ", ".join(each["id"] for each in placed)
+                reason += f"; only {count:,} of {plan.records:,} records are ordered, by {ids}"
+            raise type(failure)(reason, failure.kind) from None
+        placed.append(order)
+        yield order
+
+
+def certificate_of(api: AdminApi, order: str) -> bytes:
+    content = rest.erasure_certificate(api, order)
+    if content is None:
+        raise Refused(f"order {order} has no certificate", FailureKind.NOT_FOUND)
+    return content
+
+
+class ErasureCalls(Calls):
+    @reads
+    def find_records(
+        self,
+        topics: Sequence[str],
+        people: People,
+        *,
+        undecodable: Literal["stop", "keep", "erase"] = "stop",
+        dead_letters: bool = True,
+        payloads: Payloads | None = None,
+        context: str = "",
+    ) -> ErasureFindings:
+        """Reads the topics and their dead letters here. Look at the plan's `warnings` and `copies`."""
+        from rivven_client.erasure.search import RecordSearch
+
+        return RecordSearch(
+            self.connection,
+            topics,
+            people,
+            undecodable=undecodable,
+            dead_letters=dead_letters,
+            payloads=payloads,
+            context=context,
+        ).run()
+
+    @changes
+    def erase(self, plan: ErasureFindings, *, ticket: str = "", even_if_empty: bool = False) -> list[Item]:
+        """Orders the erasure of a plan's records, and returns the orders. A repeated call adds none."""
+        if not (plan.records or even_if_empty or (plan.undecodable == "stop" and plan.undecodable_records)):
+            return []
+        return list(place_orders(self.api, plan, ticket))
+
+    @reads
+    def erasures(self) -> list[Item]:
+        """The orders that the broker keeps."""
+        return list(rest.list_erasures(self.api)["orders"])
+
+    @reads
+    def erasure(self, order: str) -> Item:
+        """An order, with its `state` and the nodes that it is `waiting_for`."""
+        return dict(rest.get_erasure(self.api, order))
+
+    @changes
+    def cancel_erasure(self, order: str, *, abandon: bool = False) -> Item:
+        """Cancels an order that waits. `abandon` ends one that has started, without a certificate."""
+        return dict(rest.cancel_erasure(self.api, order, abandon))
+
+    @changes
+    def write_tombstones(
+        self, order: str, people: People | None = None, *, payloads: Payloads | None = None, context: str = ""
+    ) -> Item:
+        """After the wait: deletes each listed key whose newest value is listed, or matches `people`."""
+        from rivven_client.erasure.tombstones import TombstoneRun
+
+        run = TombstoneRun(self.connection, order, people, payloads, context)
+        run.check()
+        return {"order": run.write(), "topics": run.summary()}
+
+    @reads
+    def erasure_certificate(self, order: str) -> bytes:
+        """The signed JSON of a complete order."""
+        return certificate_of(self.api, order)
+
+    @reads
+    def erasure_key(self) -> str:
+        """The public key that verifies the certificates of orders, as PEM."""
+        return str(rest.erasure_key(self.api)["pem"])
+
+
+class AwaitedErasureCalls:
+    find_records = awaited(ErasureCalls.find_records)
+    erase = awaited(ErasureCalls.erase)
+    erasures = awaited(ErasureCalls.erasures)
+    erasure = awaited(ErasureCalls.erasure)
+    cancel_erasure = awaited(ErasureCalls.cancel_erasure)
+    write_tombstones = awaited(ErasureCalls.write_tombstones)
+    erasure_certificate = awaited(ErasureCalls.erasure_certificate)
+    erasure_key = awaited(ErasureCalls.erasure_key)

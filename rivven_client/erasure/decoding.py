@@ -1,0 +1,188 @@
+"""Decodes keys and values with their registered schemas. A renamed field gets the name that is sought."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+from rivven_client.avro_format import Avro, named_types, whole_schema
+from rivven_client.connection import Connection
+from rivven_client.erasure.people import json_in
+from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+from rivven_client.registry import RegistryApi, context_of
+from rivven_client.schema_formats import library
+from rivven_client.schema_ids import SchemaId, split_indexes
+
+SCHEMAS_MAX = 1000
+"""How many schema ids of a topic are looked up, and how many Protobuf messages are told apart."""
+VERSIONS_READ = 200
+"""How many of a subject's newest versions are read for the other names of fields."""
+
+_LASTING = (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.INVALID)
+_Schema = tuple[str, str, list[tuple[str, str]]]
+"""The format, the text, and the references."""
+
+
+class Unsearchable(ValueError):
+    """A part of a record cannot be searched. The text never quotes it."""
+
+
+class SubjectDecoder:
+    """Decodes the keys, or the values, of one topic. `wanted` are the steps of the paths that are sought."""
+
+    def __init__(self, connection: Connection, subject: str, wanted: set[str]) -> None:
+        self._connection, self._subject, self._wanted = connection, subject, wanted
+        self._schemas: dict[SchemaId, _Schema | str] = {}
+        self._loaders: dict[tuple[SchemaId, tuple[int, ...]], Callable[[bytes], Any] | None] = {}
+        self._names: dict[tuple[Any, ...], set[str]] = {}
+        """All names of a field: by record and name in Avro, by message, number and type in Protobuf."""
+        self._has_history = False
+
+    @cached_property
+    def _registry(self) -> RegistryApi:
+        return RegistryApi(self._connection.profile, self._connection.timeout_s)
+
+    @cached_property
+    def _versions(self) -> list[int] | None:
+        """None if the caller may not see the subject."""
+        try:
+            return self._registry.versions(self._subject, deleted=True)
+        except ClientFailed as failure:
+            if failure.kind not in (*_LASTING, FailureKind.SETTINGS) or isinstance(failure, WrongArgument):
+                raise
+            return None if failure.kind is FailureKind.DENIED else []
+
+    def expects(self, schema_id: SchemaId) -> bool:
+        """Whether this topic is known to use schemas. The question sends nothing of a record."""
+        return isinstance(self._schemas.get(schema_id), tuple) or self._versions != []
+
+    def load(self, schema_id: SchemaId, content: bytes) -> Any:
+        """Raises Unsearchable, and ClientFailed for an outage or a missing library."""
+        if schema_id not in self._schemas:
+            if len(self._schemas) >= SCHEMAS_MAX:
+                raise Unsearchable(f"the topic names more than {SCHEMAS_MAX} schemas")
+            self._schemas[schema_id] = self._fetch(schema_id)
+        schema = self._schemas[schema_id]
+        if isinstance(schema, str):
+            raise Unsearchable(schema)
+        found = split_indexes(content) if schema[0] == "PROTOBUF" else ((), content)
+        try:
+            if found is not None:
+                writer = schema_id, found[0]
+                if writer not in self._loaders and len(self._loaders) < SCHEMAS_MAX:
+                    self._loaders[writer] = None  # A schema that fails is not tried again.
+                    self._loaders[writer] = self._loader(schema, found[0])
+                if load := self._loaders.get(writer):
+                    return load(found[1])
+        except ClientFailed:
+            raise
+        except Exception:  # noqa: BLE001, S110 - the libraries raise many kinds, whose texts may quote the record
+            pass
+        raise Unsearchable(f"it cannot be read with schema {schema_id}")
+
+    def _fetch(self, schema_id: SchemaId) -> _Schema | str:
+        try:
+            return self._whole(self._registry.by_id(schema_id, self._subject, "serialized"))
+        except ClientFailed as failure:
+            if failure.kind is FailureKind.DENIED:
+                return "you may not read its schema"
+            if failure.kind in (*_LASTING, FailureKind.SETTINGS) and not isinstance(failure, WrongArgument):
+                return "the registry lacks the schema that it seems to name"
+            raise
+
+    def _whole(self, found: dict[str, Any]) -> _Schema:
+        references = self._registry.referenced(found, context_of(self._subject), "serialized")
+        return found["schemaType"], found["schema"], references
+
+    def _history(self) -> Iterator[_Schema]:
+        for version in (self._versions or [])[-VERSIONS_READ:]:
+            try:
+                yield self._whole(
+                    self._registry.version(self._subject, version, deleted=True, format_="serialized")
+                )
+            except ClientFailed as failure:
+                if failure.kind not in _LASTING:
+                    raise
+
+    def _loader(self, schema: _Schema, indexes: tuple[int, ...]) -> Callable[[bytes], Any]:
+        kind, text, references = schema
+        if kind == "JSON":
+            return json_in
+        if not self._has_history and self._wanted:
+            self._has_history = True
+            for other in self._history():
+                with suppress(LookupError, TypeError):
+                    self._learn(other)
+        self._learn(schema)
+        if kind == "AVRO":
+            root = _avro_root(text, references)
+            for record in named_types(root):
+                taken = {field["name"] for field in record.get("fields", ())}
+                for field in record.get("fields", ()):
+                    field["name"] = self._name(field["name"], (_short(record["name"]), field["name"]), taken)
+                    taken.add(field["name"])
+            return Avro().reader(json.dumps(root), list)
+        described = library("rivven_client.protobuf_files", "protobuf").message_in(text, references, indexes)
+        parse = library("google.protobuf.message_factory", "protobuf").GetMessageClass(described).FromString
+        return lambda payload: self._plain(parse(payload))
+
+    def _learn(self, schema: _Schema) -> None:
+        kind, text, references = schema
+        if kind == "AVRO":
+            for record in named_types(_avro_root(text, references)):
+                owners = [_short(name) for name in (record["name"], *record.get("aliases", ()))]
+                for field in record.get("fields", ()):
+                    names = {field["name"], *field.get("aliases", ())}
+                    same = [(owner, name) for owner in owners for name in names]
+                    names = names.union(*(self._names.get(each, ()) for each in same))
+                    self._names |= {(owner, name): names for owner in owners for name in names}
+        elif kind == "PROTOBUF":
+            file = library("rivven_client.protobuf_files", "protobuf").file_in(text, references)
+            left, seen = list(file.message_types_by_name.values()), set()
+            while left:
+                if (message := left.pop()).full_name not in seen:
+                    seen.add(message.full_name)
+                    left += [*message.nested_types, *filter(None, (f.message_type for f in message.fields))]
+                    for field in message.fields:
+                        self._names.setdefault(_slot(field), set()).update((field.name, field.json_name))
+
+    def _name(self, own: str, field: tuple[Any, ...], taken: Any) -> str:
+        """A name that another field has in this version stays that field's."""
+        if own in self._wanted:
+            return own
+        return min(
+            (name for name in self._names.get(field, ()) if name in self._wanted and name not in taken),
+            default=own,
+        )
+
+    def _plain(self, message: Any) -> Any:
+        """Only the fields that are set, since a default names nobody."""
+        if (described := getattr(message, "DESCRIPTOR", None)) is None:
+            return message
+        if described.file.name == "google/protobuf/wrappers.proto":
+            return message.value
+        if described.file.name == "google/protobuf/struct.proto":
+            return library("google.protobuf.json_format", "protobuf").MessageToDict(message)
+        found = {}
+        for field, value in message.ListFields():
+            if field.message_type is not None and field.message_type.GetOptions().map_entry:
+                plain: Any = {str(key): self._plain(value[key]) for key in value}
+            else:
+                plain = list(map(self._plain, value)) if field.is_repeated else self._plain(value)
+            found[self._name(field.name, _slot(field), described.fields_by_name)] = plain
+        return found
+
+
+def _slot(field: Any) -> tuple[str, int, int]:
+    return field.containing_type.full_name, field.number, field.type
+
+
+def _short(name: str) -> str:
+    return name.rpartition(".")[2]
+
+
+def _avro_root(text: str, references: list[tuple[str, str]]) -> Any:
+    return whole_schema(json.loads(text), [json.loads(other) for _, other in references])

@@ -1,0 +1,78 @@
+"""Reads all records that are stored in ranges of offsets, without masks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any
+from uuid import UUID
+
+from confluent_kafka import TopicCollection
+from confluent_kafka.admin import OffsetSpec
+
+from rivven_client.connection import Connection
+from rivven_client.consuming import readable_ends
+from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.tables.ranges import (
+    UNMASKED_READER,
+    MaskedTopic,
+    OnProgress,
+    OutOfRange,
+    RangeReader,
+    Ranges,
+)
+from rivven_client.topics import offsets_at
+
+
+def topic_id_of(connection: Connection, topic: str) -> str:
+    found = connection.read(lambda admin: admin.describe_topics(TopicCollection([topic]))[topic], topic)
+    halves = found.topic_id.get_most_significant_bits(), found.topic_id.get_least_significant_bits()
+    return str(UUID(bytes=b"".join((half % 2**64).to_bytes(8, "big") for half in halves)))
+
+
+def ends_of(connection: Connection, topic: str, *, stable: bool = True) -> dict[int, int]:
+    """The last stable offsets, or else the high watermarks."""
+    return {
+        place[1]: end for place, end in readable_ends(connection, [topic], uncommitted=not stable).items()
+    }
+
+
+def starts_of(connection: Connection, topic: str, partitions: list[int]) -> dict[int, int]:
+    return offsets_at(connection, topic, partitions, OffsetSpec.earliest())
+
+
+def stored_records(
+    connection: Connection,
+    topic: str,
+    ranges: Ranges,
+    progress: OnProgress,
+    *,
+    aborted: bool,
+    skipped: Callable[[int, int], object] = lambda _partition, _start: None,
+) -> Iterator[Any]:
+    """Raises ClientFailed. `skipped` gets a partition's new start if retention has overtaken the read."""
+    reader, positions = (
+        RangeReader(connection, progress, aborted=aborted),
+        {n: r.start for n, r in ranges.items()},
+    )
+    while True:
+        left = {number: range(positions[number], offsets.stop) for number, offsets in ranges.items()}
+        try:
+            with closing(reader.read(topic, left, topic, UNMASKED_READER)) as batches:
+                for messages in batches:
+                    yield from messages
+                    positions |= {each.partition(): each.offset() + 1 for each in messages}
+            return
+        except MaskedTopic:
+            reason = (
+                f"{topic}: you may not read it, or only masked; you need consume, and unmask on its rules"
+            )
+            raise ClientFailed(reason, FailureKind.DENIED) from None
+        except OutOfRange:
+            starts = starts_of(connection, topic, [number for number, offsets in left.items() if offsets])
+            moved = {n: min(start, ranges[n].stop) for n, start in starts.items() if start > positions[n]}
+            if all(start <= positions[number] for number, start in moved.items()):
+                raise ClientFailed(f"{topic}: a log became shorter while it was read; try again") from None
+            positions |= moved
+            for number, start in moved.items():
+                skipped(number, start)

@@ -1,0 +1,245 @@
+"""Searches topics and their dead letters under the caller's rights. It keeps matches, and no record."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+from zlib import crc32
+
+import rivven_client.rest as rest
+from rivven_client.connection import Connection
+from rivven_client.erasure.copies import KnownCopies
+from rivven_client.erasure.decoding import Unsearchable
+from rivven_client.erasure.matching import RecordMatcher
+from rivven_client.erasure.people import People, SoughtPlace
+from rivven_client.erasure.plan import ErasureFindings, PartitionMatches, TopicMatches
+from rivven_client.erasure.reading import ends_of, starts_of, stored_records, topic_id_of
+from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
+from rivven_client.groups import admin_api
+from rivven_client.letters import HEADER_PREFIX
+from rivven_client.records import Headers, raw_headers
+from rivven_client.tables.ranges import OnProgress
+from rivven_client.topics import list_topics
+
+if TYPE_CHECKING:
+    from rivven_client.payloads import Payloads
+
+MATCHES_MAX = 200_000
+"""Ten orders. More is likelier a wrong selector than a person."""
+REASONS_MAX = 20
+
+_ORIGINS = [
+    (prefix, f"{prefix}topic", f"{prefix}partition", f"{prefix}offset")
+    for prefix in (HEADER_PREFIX, "rivven.", "__connect.errors.")
+]
+"""The headers with which a share group, a transform and Kafka Connect name the record of a dead letter."""
+
+
+def masks_of(connection: Connection, topic: str) -> dict[str, Any]:
+    """The broker looks for the masked fields only if records are stored masked."""
+    api = admin_api(connection)
+    found: dict[str, Any] = rest.topic_masks(api, topic)
+    stored = found["on_write"] or found["on_detection"]
+    return dict(rest.topic_masks(api, topic, query={"columns": "true"})) if stored else found
+
+
+class RecordSearch:
+    """The constructor fixes the topics' ranges, and `run` reads them. Both raise ClientFailed."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        topics: Sequence[str],
+        people: People,
+        *,
+        undecodable: str = "stop",
+        dead_letters: bool = True,
+        payloads: Payloads | None = None,
+        context: str = "",
+    ) -> None:
+        self._connection, self._people, self._follows = connection, people, dead_letters
+        self._payloads, self._context = payloads, context
+        self._visible = [each.name for each in list_topics(connection)]
+        if not topics:
+            raise WrongArgument("name a topic")
+        # A stray identifier among the topics must not be sent to the broker as a name.
+        if unknown := [name for name in topics if name not in self._visible]:
+            reason = f"{unknown[0]}: there is no such topic, it is internal, or you may not describe it"
+            raise Refused(reason, FailureKind.NOT_FOUND)
+        self.plan = ErasureFindings(people, undecodable)
+        self._results = {name: self._begin(name) for name in dict.fromkeys(topics)}
+        self.plan.topics = list(self._results.values())
+        self._matchers: dict[str, RecordMatcher] = {}
+        self._done: set[str] = set()
+        self._matches = 0
+
+    def _begin(self, topic: str, *, followed: bool = False) -> TopicMatches:
+        connection, warnings = self._connection, self.plan.warnings
+        topic_id, masks = topic_id_of(connection, topic), masks_of(connection, topic)
+        if masks["on_read"]:
+            reason = f"you read {topic} masked, and would find too little; you need unmask on its rules"
+            raise ClientFailed(reason, FailureKind.DENIED)
+        written = ends_of(connection, topic, stable=False)
+        ends = ends_of(connection, topic)
+        starts = starts_of(connection, topic, list(ends))
+        if hidden := sum(max(0, written.get(number, 0) - end) for number, end in ends.items()):
+            warnings.append(
+                f"{topic}: an open transaction hides the newest {hidden:,} offsets; search again after it"
+            )
+        for place in self._people.places:
+            if _replaced(place, masks):
+                warnings.append(
+                    f"{topic}: a mask on write may have replaced {place}, and such records are not found"
+                )
+        if masks["compacted"] and (masks["columns"] or {}).get("key"):
+            warnings.append(
+                f"{topic}: a mask on write changes keys, so its producer must write the tombstones"
+            )
+        parts = {number: PartitionMatches(min(starts[number], end), end) for number, end in ends.items()}
+        return TopicMatches(topic, topic_id, masks["compacted"], parts, followed)
+
+    def run(self, progress: OnProgress = lambda _topic, _done, _total: None) -> ErasureFindings:
+        plan, known, named = self.plan, KnownCopies(self._connection), list(self._results)
+        letters = known.letter_topics(self._visible, named)
+        for name in letters:
+            try:
+                if name not in self._results and self._follows:
+                    self._results[name] = self._begin(name, followed=True)
+            except ClientFailed as failure:
+                if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
+                    raise
+            if name not in self._results:
+                why = "you may not read it unmasked" if self._follows else "it was not searched"
+                plan.copies.append(f"the dead-letter topic {name}, perhaps: {why}")
+        # Letters may be about letters, so a topic is read again if one of its origins has gained matches.
+        left, origins = sorted(self._results, key=letters.__contains__), dict[str, set[str]]()
+        while left:
+            result = self._results[name := left.pop(0)]
+            before = result.records
+            origins[name] = self._scan(result, progress)
+            if result.records > before:
+                left += [
+                    other for other, met in origins.items() if name in met and other not in (name, *left)
+                ]
+        plan.topics = [t for t in self._results.values() if not t.followed or t.records or t.undecodable]
+        for name in named:
+            if self._results[name].searched > self._results[name].undecodable_records:
+                plan.warnings += self._matcher(name).warnings()
+        plan.identifiers_found = len(set[str]().union(*(each.found for each in self._matchers.values())))
+        plan.copies += known.beside([each.topic for each in plan.topics], [*self._results, *letters])
+        if known.unlisted:
+            plan.warnings.append(f"there may be further copies: you may not list {', '.join(known.unlisted)}")
+        return plan
+
+    def _matcher(self, topic: str) -> RecordMatcher:
+        if topic not in self._matchers:
+            made = RecordMatcher(self._connection, topic, self._people, self._payloads, self._context)
+            self._matchers[topic] = made
+        return self._matchers[topic]
+
+    def _scan(self, result: TopicMatches, progress: OnProgress) -> set[str]:
+        """Returns the searched topics that its records name as their origins."""
+        self._matches -= sum(len(each.offsets) for each in result.partitions.values())
+        parts = {number: PartitionMatches(each.start, each.end) for number, each in result.partitions.items()}
+        result.partitions, result.searched, result.undecodable = parts, 0, {}
+        self._done.discard(result.topic)
+        ranges, origins = {number: range(each.start, each.end) for number, each in parts.items()}, set[str]()
+
+        def skipped(number: int, start: int) -> None:
+            parts[number].start = start
+
+        for message in stored_records(
+            self._connection, result.topic, ranges, progress, aborted=True, skipped=skipped
+        ):
+            key, value, headers = message.key(), message.value(), raw_headers(message) or []
+            result.searched += 1
+            try:
+                origin = _origin(headers) if headers else None
+                if origin is not None and origin[1] in self._results:
+                    origins.add(origin[1])
+                    matched = self._letter_matches(origin, key, value, headers, result)
+                else:
+                    matched = not result.followed and self._matcher(result.topic).matches(key, value, headers)
+            except Unsearchable as error:
+                reason = str(error)
+                if reason not in result.undecodable and len(result.undecodable) >= REASONS_MAX:
+                    reason = "other reasons"
+                count, *first = result.undecodable.get(reason, (0, message.partition(), message.offset()))
+                result.undecodable[reason] = count + 1, first[0], first[1]
+                matched = self.plan.undecodable == "erase"
+            if matched:
+                self._keep(parts[message.partition()], message)
+        self._done.add(result.topic)
+        return origins
+
+    def _keep(self, part: PartitionMatches, message: Any) -> None:
+        self._matches += 1
+        if self._matches > MATCHES_MAX:
+            cure = "check the selectors, or take fewer people or topics at once"
+            raise Refused(f"more than {MATCHES_MAX:,} records match: {cure}", FailureKind.INVALID)
+        part.offsets.append(message.offset())
+        part.timestamps.append(message.timestamp()[1])
+        part.checksums.append(_checksum(message.key(), message.value()))
+
+    def _letter_matches(
+        self, origin: tuple[str, str, int, int], key: Any, value: Any, headers: Headers, own: TopicMatches
+    ) -> bool:
+        """A letter matches if it copies a match, or if its content does. A recreated topic reuses offsets."""
+        prefix, topic, number, offset = origin
+        part = self._results[topic].partitions.get(number, PartitionMatches(0, 0))
+        at, copied = bisect_left(part.offsets, offset), (key, value) != (None, None)
+        listed = at < len(part.offsets) and part.offsets[at] == offset
+        if listed and (not copied or part.checksums[at] == _checksum(key, value)):
+            return True
+        # A group's letter lacks the headers of its record, and with them a schema id or a wrapped key.
+        searched = (
+            topic in self._done and part.start <= offset < part.end and not self._results[topic].compacted
+        )
+        try:
+            if not own.followed and self._matches_as(own.topic, key, value, headers):
+                return True
+            # A followed topic also has letters of others, where the same key may mean somebody else.
+            if not self._results[topic].followed and self._matcher(topic).matches(key, value, headers):
+                return True
+        except Unsearchable:
+            if listed or not searched:
+                raise
+        if listed:
+            raise Unsearchable("the dead letter is about a match, but its copy differs")
+        by_headers = all(place.part == "header" for place in self._people.places)
+        if by_headers and copied and not searched and prefix == HEADER_PREFIX:
+            raise Unsearchable("the dead letter lacks the headers of its record, which is gone")
+        return False
+
+    def _matches_as(self, topic: str, key: Any, value: Any, headers: Headers) -> bool:
+        try:
+            return self._matcher(topic).matches(key, value, headers)
+        except Unsearchable:  # The schemas and keys of its origin are tried next.
+            return False
+
+
+def _origin(headers: Headers) -> tuple[str, str, int, int] | None:
+    named = dict(headers)
+    for prefix, *names in _ORIGINS:
+        if names[0] in named:
+            topic, *numbers = (named.get(name) or b"" for name in names)
+            if all(number.isdigit() and len(number) < 20 for number in numbers):
+                return prefix, topic.decode(errors="replace"), int(numbers[0]), int(numbers[1])
+    return None
+
+
+def _checksum(key: bytes | None, value: bytes | None) -> int:
+    return crc32(value or b"", crc32(key or b""))
+
+
+def _replaced(place: SoughtPlace, masks: dict[str, Any]) -> bool:
+    if not masks["on_write"] and not masks["on_detection"]:
+        return False
+    if (columns := masks["columns"]) is None or columns["texts"]:
+        return True
+    if place.part != "field":
+        return bool(columns["headers" if place.part == "header" else "key"])
+    steps = [step for step in place.name.split(".") if step != "*"]
+    paths = ([step for step in path if step != "*"] for path in columns["fields"])
+    return any(path[: len(steps)] == steps[: len(path)] or path[-1:] == steps[-1:] for path in paths)

@@ -1,0 +1,241 @@
+"""Writes the tombstones of an order's compacted topics. A run may be interrupted, and repeated."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import rivven_client.rest as rest
+from rivven_client.bulk import BulkWriter, record
+from rivven_client.connection import POLL_S, Connection
+from rivven_client.erasure.decoding import Unsearchable
+from rivven_client.erasure.matching import RecordMatcher
+from rivven_client.erasure.people import People
+from rivven_client.erasure.reading import ends_of, stored_records, topic_id_of
+from rivven_client.erasure.search import masks_of
+from rivven_client.failures import ClientFailed, FailureKind, Refused
+from rivven_client.groups import admin_api
+from rivven_client.records import raw_headers
+from rivven_client.schema_ids import id_header
+from rivven_client.tables.ranges import OnProgress
+
+if TYPE_CHECKING:
+    from rivven_client.payloads import Payloads
+
+ORDER_HEADER = "rivven.erasure"
+"""It has the order's id, so that a later run knows a tombstone whose listed record is compacted away."""
+
+_Key = tuple[int, bytes]
+"""A partition and a key."""
+
+
+class _Newest(NamedTuple):
+    offset: int
+    timestamp: int
+    state: str
+    """`due` for a tombstone, `newer` for a value that stays, or `tombstone`."""
+
+
+@dataclass(slots=True)
+class _TopicKeys:
+    listed: dict[str, Any]
+    """The topic as the order has it."""
+    matcher: RecordMatcher | None
+    offsets: dict[int, dict[int, int]]
+    """The timestamps of the listed records, by partition and offset."""
+    positions: dict[int, int] = field(default_factory=dict)
+    keys: dict[_Key, list[Any]] = field(default_factory=dict)
+    """The keys of the listed records, each with the header that names its schema."""
+    newest: dict[_Key, _Newest] = field(default_factory=dict)
+    gone: dict[int, int] = field(default_factory=dict)
+    """How many listed records of each partition are compacted away."""
+    marked: Counter[int] = field(default_factory=Counter)
+    written: int = 0
+    overtaken: int = 0
+
+    def takes_mark(self, partition: int) -> bool:
+        """Any producer can write the order's header, so only one counts for each record that is gone."""
+        takes = self.marked[partition] < self.gone[partition]
+        self.marked[partition] += takes
+        return takes
+
+    def having(self, state: str) -> list[_Key]:
+        return [key for key, newest in self.newest.items() if newest.state == state]
+
+
+class TombstoneRun:
+    """`check` finds each key's newest record, and `write` acts on it. All calls raise ClientFailed.
+
+    With `people`, a newer value of a listed key is erased too if it matches.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        order: str,
+        people: People | None = None,
+        payloads: Payloads | None = None,
+        context: str = "",
+        progress: OnProgress = lambda _topic, _done, _total: None,
+    ) -> None:
+        self._connection, self._order, self._progress = connection, order, progress
+        self._api, self._topics = admin_api(connection), list[_TopicKeys]()
+        for topic in rest.erasure_records(self._api, order)["topics"]:
+            if topic["compacted"]:
+                name = topic["topic"]
+                matcher = RecordMatcher(connection, name, people, payloads, context) if people else None
+                offsets = {
+                    part["partition"]: dict(zip(part["offsets"], part["timestamps"], strict=True))
+                    for part in topic["partitions"]
+                    if part["offsets"]
+                }
+                self._topics.append(_TopicKeys(topic, matcher, offsets))
+        if not self._topics:
+            raise Refused(
+                f"order {order} has no compacted topic, and needs no tombstones", FailureKind.INVALID
+            )
+        self._ask()
+
+    def _ask(self) -> None:
+        """The broker refuses during the wait, and for an order that is held or cancelled."""
+        rest.report_tombstones(self._api.dry_run(), self._order, body=self._body())
+
+    def check(self) -> list[dict[str, Any]]:
+        for topic in self._topics:
+            self._read_keys(topic)
+            self._follow(topic)
+            name = topic.listed["topic"]
+            if topic.having("due") and (masks_of(self._connection, name)["columns"] or {}).get("key"):
+                raise Refused(
+                    f"{name}: a mask on write would change a tombstone's key. Let its producer write the"
+                    " tombstones with the keys in the clear, and then run this again",
+                    FailureKind.INVALID,
+                )
+        return self.summary()
+
+    def write(self) -> dict[str, Any]:
+        """Writes the tombstones, tells the broker of all that there are, and returns the order."""
+        self._ask()  # The user may have taken long to confirm.
+        for topic in self._topics:
+            name = topic.listed["topic"]
+            self._follow(topic)
+            if due := topic.having("due"):
+                mark = ORDER_HEADER, self._order.encode()
+                writer = BulkWriter(self._connection, name)
+                try:
+                    writer.write(
+                        [record(None, k[1], partition=k[0], headers=[*topic.keys[k], mark]) for k in due]
+                    )
+                    writer.close()
+                except ClientFailed as failure:
+                    if "policy" not in failure.reason.lower() and "mirror" not in failure.reason:
+                        raise
+                    cure = (
+                        "a mirror gets its tombstones from its source: erase there, and then run this again"
+                    )
+                    raise Refused(f"{failure.reason}; {cure}", FailureKind.INVALID) from None
+                topic.written = len(due)
+                self._follow(topic, {*due})
+                if left := len(topic.having("due")):
+                    raise ClientFailed(f"{name}: {left:,} keys still have a matching value; run this again")
+        return dict(rest.report_tombstones(self._api, self._order, body=self._body()))
+
+    def summary(self) -> list[dict[str, Any]]:
+        """For each topic, counts of keys. `gone` counts the listed records whose key is no longer known."""
+        return [
+            {
+                "topic": topic.listed["topic"],
+                "due": len(topic.having("due")),
+                "written": topic.written,
+                "tombstones": len(topic.having("tombstone")),
+                "newer": [[key[0], topic.newest[key].offset] for key in topic.having("newer")],
+                "gone": sum(topic.gone.values()) - topic.marked.total(),
+                "overtaken": topic.overtaken,
+                "warnings": list(topic.matcher.warnings()) if topic.matcher and topic.having("newer") else [],
+            }
+            for topic in self._topics
+        ]
+
+    def _read(self, topic: _TopicKeys, ranges: dict[int, range], *, aborted: bool) -> Iterator[Any]:
+        name = topic.listed["topic"]
+        yield from stored_records(self._connection, name, ranges, self._progress, aborted=aborted)
+        if topic_id_of(self._connection, name) != topic.listed["topic_id"]:
+            raise Refused(f"{name} is no longer the topic that the order names", FailureKind.INVALID)
+
+    def _read_keys(self, topic: _TopicKeys) -> None:
+        ranges = {number: range(min(offsets), max(offsets) + 1) for number, offsets in topic.offsets.items()}
+        topic.gone = {number: len(offsets) for number, offsets in topic.offsets.items()}
+        for message in self._read(topic, ranges, aborted=True):
+            number, offset = message.partition(), message.offset()
+            if (timestamp := topic.offsets[number].get(offset)) is None:
+                continue
+            if timestamp != message.timestamp()[1]:
+                where = f"{topic.listed['topic']}-{number}@{offset}"
+                raise Refused(f"{where} is not the record that was found: search again", FailureKind.INVALID)
+            topic.gone[number] -= 1
+            if message.key() is not None:
+                schema = [each for each in raw_headers(message) or () if each[0] == id_header("key")]
+                topic.keys[number, message.key()] = schema
+        topic.positions = {number: offsets.start for number, offsets in ranges.items()}
+
+    def _follow(self, topic: _TopicKeys, written: set[_Key] | None = None) -> None:
+        """Reads the committed records up to now. `written` are the keys whose tombstones are among them."""
+        ends, mark = self._settled_ends(topic), (ORDER_HEADER, self._order.encode())
+        ranges = {number: range(position, ends[number]) for number, position in topic.positions.items()}
+        for message in self._read(topic, ranges, aborted=False):
+            key, value = (message.partition(), message.key()), message.value()
+            if key in topic.keys:
+                state = "tombstone" if value is None else "due" if self._is_due(topic, message) else "newer"
+                if value is None and written and key in written:
+                    written.discard(key)
+                    topic.overtaken += topic.newest[key].state == "newer"
+                topic.newest[key] = _Newest(message.offset(), message.timestamp()[1], state)
+            elif value is None and mark in (raw_headers(message) or ()) and topic.takes_mark(key[0]):
+                topic.newest[key] = _Newest(message.offset(), message.timestamp()[1], "tombstone")
+        topic.positions = {number: max(each.start, each.stop) for number, each in ranges.items()}
+
+    def _is_due(self, topic: _TopicKeys, message: Any) -> bool:
+        if message.offset() in topic.offsets[message.partition()]:
+            return True
+        with suppress(Unsearchable):
+            headers = raw_headers(message) or []
+            return topic.matcher is not None and topic.matcher.matches(
+                message.key(), message.value(), headers
+            )
+        return False
+
+    def _settled_ends(self, topic: _TopicKeys) -> dict[int, int]:
+        """An open transaction may hide a newer value, which a tombstone would delete."""
+        connection, name = self._connection, topic.listed["topic"]
+        written, deadline = ends_of(connection, name, stable=False), time.monotonic() + connection.timeout_s
+        while True:
+            ends = ends_of(connection, name)
+            if all(ends[number] >= written[number] for number in topic.positions):
+                return ends
+            if time.monotonic() > deadline:
+                raise ClientFailed(f"{name} has an open transaction", FailureKind.BUSY)
+            time.sleep(POLL_S)
+
+    def _body(self) -> dict[str, Any]:
+        topics = []
+        for topic in self._topics:
+            rows = {
+                part["partition"]: {
+                    "partition": part["partition"],
+                    "start": part["start"],
+                    "end": max(part["end"], topic.positions.get(part["partition"], 0)),
+                    "offsets": [],
+                    "timestamps": [],
+                }
+                for part in topic.listed["partitions"]
+            }
+            for key in sorted(topic.having("tombstone"), key=topic.newest.__getitem__):
+                rows[key[0]]["offsets"].append(topic.newest[key].offset)
+                rows[key[0]]["timestamps"].append(topic.newest[key].timestamp)
+            names = {name: topic.listed[name] for name in ("topic", "topic_id")}
+            topics.append({**names, "partitions": list(rows.values())})
+        return {"topics": topics}
