@@ -85,6 +85,15 @@ def compress(codec: int, data: Buffer, level: int | None = None) -> bytes:
     raise CodecUnknown(f"compression codec {codec} is not defined")
 
 
+def compress_like(codec: int, data: Buffer, stored: Buffer) -> bytes:
+    """Compress a changed body so that the readers of `stored` can read it. Some know only raw snappy."""
+    if codec == SNAPPY and bytes(stored[: len(_XERIAL_MAGIC)]) != _XERIAL_MAGIC:
+        import cramjam
+
+        return bytes(cramjam.snappy.compress_raw(data))
+    return compress(codec, data)
+
+
 def decompress(codec: int, data: Buffer, limit: int = INFLATE_BYTES_MAX) -> bytes:
     """Inflate a batch body to at most `limit` bytes.
 

@@ -25,13 +25,14 @@ from rivven.log.compaction.key_map import KeyMap
 from rivven.records.batch import (
     CODEC_MASK,
     DELETE_HORIZON,
+    HEADER_BYTES,
     BatchHeader,
     RecordsUnreadable,
     batch_body,
     batch_spans,
     seal_batch,
 )
-from rivven.records.compression import INFLATE_BYTES_MAX, compress
+from rivven.records.compression import INFLATE_BYTES_MAX, compress_like
 from rivven.records.record import RecordSpan, write_record_tail
 from rivven.records.stored import with_true_timestamp
 
@@ -113,7 +114,7 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
         empty = emptied(header) if needed else None
         return Cleaned(Kept.EMPTIED if empty else Kept.DROPPED, empty, removed, chosen.expired)
     horizon = rules.new_horizon if starts_horizon else None
-    return Cleaned(Kept.REWRITTEN, _rewrite(header, body, chosen, horizon), removed, chosen.expired)
+    return Cleaned(Kept.REWRITTEN, _rewrite(batch, header, body, chosen, horizon), removed, chosen.expired)
 
 
 def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
@@ -130,7 +131,9 @@ def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, n
     if not rules.sets_horizon(header):
         return Cleaned(Kept.DROPPED) if rules.horizon_passed(header) else _UNCHANGED
     whole = _Chosen(bytearray([1]), 1, 0, False, 0)
-    return Cleaned(Kept.REWRITTEN, _rewrite(header, batch_body(batch, 0, header), whole, rules.new_horizon))
+    return Cleaned(
+        Kept.REWRITTEN, _rewrite(batch, header, batch_body(batch, 0, header), whole, rules.new_horizon)
+    )
 
 
 def _with_correct_header(batch: memoryview, header: BatchHeader) -> Cleaned:
@@ -174,14 +177,16 @@ def _choose(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
     return _Chosen(flags, kept, timestamp_delta_max, has_tombstones, tombstones_expired)
 
 
-def with_only(header: BatchHeader, body: bytes, stays: Callable[[RecordSpan], bool]) -> bytearray:
+def with_only(
+    batch: memoryview, header: BatchHeader, body: bytes, stays: Callable[[RecordSpan], bool]
+) -> bytearray:
     """The batch with only the records that stay, of which there must be one. Raises RecordsUnreadable."""
     flags, timestamp_delta_max = bytearray(), -(2**63)
     for span in batch_spans(header, body):
         flags.append(stays(span))
         if flags[-1]:
             timestamp_delta_max = max(timestamp_delta_max, span.timestamp_delta)
-    return _rewrite(header, body, _Chosen(flags, sum(flags), timestamp_delta_max, False, 0), None)
+    return _rewrite(batch, header, body, _Chosen(flags, sum(flags), timestamp_delta_max, False, 0), None)
 
 
 def emptied(header: BatchHeader) -> bytearray:
@@ -189,7 +194,9 @@ def emptied(header: BatchHeader) -> bytearray:
     return seal_batch(header._replace(attributes=header.attributes & ~CODEC_MASK, record_count=0), b"")
 
 
-def _rewrite(header: BatchHeader, body: bytes, chosen: _Chosen, horizon: int | None) -> bytearray:
+def _rewrite(
+    batch: memoryview, header: BatchHeader, body: bytes, chosen: _Chosen, horizon: int | None
+) -> bytearray:
     """Returns the batch with only the chosen records, keeping its codec, offsets and timestamps."""
     out = bytearray()
     shift = 0 if horizon is None else header.base_timestamp - horizon
@@ -206,4 +213,4 @@ def _rewrite(header: BatchHeader, body: bytes, chosen: _Chosen, horizon: int | N
         changed = changed._replace(max_timestamp=header.base_timestamp + chosen.timestamp_delta_max)
     if horizon is not None:
         changed = changed._replace(attributes=header.attributes | DELETE_HORIZON, base_timestamp=horizon)
-    return seal_batch(changed, compress(header.codec, out))
+    return seal_batch(changed, compress_like(header.codec, out, batch[HEADER_BYTES:]))

@@ -64,7 +64,7 @@ class Erasing:
             if not doomed:
                 return batch
             if len(doomed) < header.record_count:
-                return with_only(header, body, lambda span: span.offset_delta not in doomed)
+                return with_only(batch, header, body, lambda span: span.offset_delta not in doomed)
         return emptied(header) if header.last_offset in self._needed else None
 
     def _concerns(self, header: BatchHeader) -> bool:

@@ -19,6 +19,7 @@ from rivven.records.compression import (
     SNAPPY,
     ZSTD,
     compress,
+    compress_like,
     decompress,
 )
 from rivven.records.unreadable import CodecUnknown, InflateLimitExceeded, RecordsUnreadable
@@ -165,3 +166,9 @@ def test_another_clients_decoders_read_what_is_written(data: bytes) -> None:
     for number, encode, decode in pairs:
         assert bytes(decode(compress(number, data))) == data
         assert decompress(number, bytes(encode(data)), len(data)) == data
+
+
+def test_changed_snappy_keeps_its_framing_or_its_lack_of_one() -> None:
+    raw, framed = bytes(cramjam.snappy.compress_raw(b"old")), compress(SNAPPY, b"old")
+    assert bytes(cramjam.snappy.decompress_raw(compress_like(SNAPPY, b"new", raw))) == b"new"
+    assert compress_like(SNAPPY, b"new", framed) == compress(SNAPPY, b"new")
