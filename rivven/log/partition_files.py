@@ -6,6 +6,7 @@ finished first. The caller decides what damage means. The calls block: use them 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from rivven.errors import StorageFailed
@@ -24,6 +25,9 @@ from rivven.log.segment_kind import headers_from
 
 REMOTE_START_NAME = "remote-start"
 """The name of the file that `remote_start` writes. Only a log with records in the bucket has it."""
+
+ERASED_NAME = "erased"
+"""An empty file, which says that an erasure has left gaps, in case their notes get lost."""
 
 STALE_SUFFIXES = (".deleted", ".tmp")
 """The suffixes of files that an interrupted deletion or replacement leaves behind."""
@@ -105,9 +109,14 @@ def finish_pending(files: Files, directory: str) -> list[str]:
     return names
 
 
+def was_thinned(names: Collection[str]) -> bool:
+    """Whether a directory's file names show a compaction or an erasure, so that gaps need not be losses."""
+    return swap.CHECKPOINT_NAME in names or ERASED_NAME in names
+
+
 def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionNotes, bool]:
     """Return the notes and whether they are on the disk. Missing notes are derived from the checkpoint, and
-    gaps from compactions older than the notes are accepted. Raises PartitionDamaged if neither the notes nor
+    earlier gaps from compaction or erasure are accepted. Raises PartitionDamaged if neither the notes nor
     the checkpoint have the log start."""
     notes = partition_notes.load(files, plan.directory)
     if notes is not None:
@@ -119,8 +128,8 @@ def notes_of(files: Files, plan: OpenPlan, names: list[str]) -> tuple[PartitionN
             "where the log starts is not known, as its checkpoint and its notes are gone; "
             "`rivven log repair` takes it from you",
         )
-    compacted = plan.compacted or swap.CHECKPOINT_NAME in names
-    gaps_noted_from = max(plan.saved.recovery_point, plan.saved.log_end_offset) if compacted else 0
+    thinned = plan.compacted or was_thinned(names)
+    gaps_noted_from = max(plan.saved.recovery_point, plan.saved.log_end_offset) if thinned else 0
     return PartitionNotes(max(0, plan.saved.log_start_offset), gaps_noted_from), False
 
 

@@ -19,7 +19,7 @@ from rivven.log.threads import on_worker
 
 _WITHOUT_RECORDS = re.compile(
     r"([0-9]{20}\.(index|timeindex|times|snapshot|txnindex)"
-    r"|partition-notes|remote-start|leader-epochs|never-plain|compaction\.checkpoint)(\.tmp|\.deleted)?"
+    r"|partition-notes|remote-start|leader-epochs|never-plain|erased|compaction\.checkpoint)(\.tmp|\.deleted)?"
 )
 _SPENT = re.compile(r"[0-9]{20}\.(log\.deleted|[0-9a-f]+\.cleaned)")
 

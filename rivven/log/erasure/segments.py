@@ -20,6 +20,8 @@ from rivven.log.compaction.compactor import Workers
 from rivven.log.compaction.plan import ClosedSegment
 from rivven.log.erasure import listed
 from rivven.log.erasure.batch import Sighting
+from rivven.log.files import Files
+from rivven.log.partition_files import ERASED_NAME
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reader import first_header_from
 from rivven.log.rewriting_keys import RewritingKeys, SourceFields, plain_target, sealed_target, source_fields
@@ -150,6 +152,7 @@ class SegmentEraser:
         if closed is None or segment.retired:
             raise NotYet("a segment is not committed to its end yet")
         source = await self._source(log, closed)
+        await log.save_file(_mark_erased, "mark the erasure")
         path = swap.cleaned_path(log.path, base, f"e{next(self._copies)}")
         sealed = source[4] is not None or log.config.encryption_enabled
         target = sealed_target(self._keys, *log.key, path) if sealed else plain_target(path)
@@ -172,6 +175,12 @@ class SegmentEraser:
         except (OSError, RivvenError):
             await on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
             raise
+
+
+def _mark_erased(files: Files, directory: str) -> None:
+    if not files.exists(path := f"{directory}/{ERASED_NAME}"):
+        files.open(path, "create")
+        files.sync_directory(directory)
 
 
 def last_offsets(log: PartitionLog) -> set[int]:

@@ -34,7 +34,6 @@ from rivven.log.checkpoint import (
     load_table,
     name_of,
 )
-from rivven.log.compaction.swap import CHECKPOINT_NAME as COMPACTION_NAME
 from rivven.log.cut_files import cut_names, kept_bytes
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.epoch_file import EPOCHS_NAME, read_epochs, rebuild_epochs, save_epochs
@@ -42,7 +41,7 @@ from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import File, Files
 from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, lock_directory, read_identity
 from rivven.log.offline.replayed import ReplayedFiles
-from rivven.log.partition_files import NEVER_SAVED, UNKNOWN
+from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, was_thinned
 from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes
 from rivven.log.scanning import BatchDamaged, next_whole, scan, scan_headers
 from rivven.log.segment import base_offset_of, segment_path
@@ -281,8 +280,8 @@ class Repair:
                     f"{directory}: where its log starts is not known; name it with --log-start"
                     f" ({first} unless records were deleted later)"
                 )
-            # Compaction by older versions left gaps without notes.
-            notes = PartitionNotes(log_start, max(bases, default=0) if COMPACTION_NAME in names else 0)
+            # The notes of gaps may be lost, and older versions wrote none.
+            notes = PartitionNotes(log_start, max(bases, default=0) if was_thinned(names) else 0)
         elif self._log_start is not None:
             raise ValueError(f"{directory}: its notes say that the log starts at {notes.log_start_offset}")
         return notes

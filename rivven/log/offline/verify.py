@@ -27,7 +27,6 @@ from rivven.log.checkpoint import (
     load_or_begin,
     load_table,
 )
-from rivven.log.compaction.swap import CHECKPOINT_NAME as COMPACTION_NAME
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES
 from rivven.log.epoch_file import EPOCHS_NAME
 from rivven.log.epochs import EPOCHS_MAGIC, EPOCHS_VERSION, decode_epochs
@@ -37,7 +36,7 @@ from rivven.log.identity import lock_directory
 from rivven.log.index import SegmentIndex
 from rivven.log.offline.repair import Known, epoch_faults, known_of
 from rivven.log.offline.replayed import ReplayedFiles, replayed_around
-from rivven.log.partition_files import UNKNOWN
+from rivven.log.partition_files import UNKNOWN, was_thinned
 from rivven.log.partition_notes import NO_SEGMENT, NOTES_NAME, PartitionNotes
 from rivven.log.producer_snapshots import read_snapshot, snapshot_offsets
 from rivven.log.scanning import BatchDamaged, scan
@@ -204,8 +203,8 @@ class _Partition:
         path = f"{self._directory}/{NOTES_NAME}"
         try:
             found = partition_notes.load(self._files, self._directory)
-            # Older versions wrote no notes about the gaps that compaction left.
-            self.notes = found or PartitionNotes(0, LONG_MAX if COMPACTION_NAME in names else 0)
+            # The notes of gaps may be lost, and older versions wrote none.
+            self.notes = found or PartitionNotes(0, LONG_MAX if was_thinned(names) else 0)
         except FormatTooNew as error:
             self._report.add(path, None, str(error))
         for part in self.notes.given_up:
