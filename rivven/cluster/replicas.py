@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Protocol
 from uuid import UUID
 
+from rivven.cluster.metadata.erasure_orders import ErasureOrders
 from rivven.cluster.metadata.mirrors.bridges import Mirror
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC, is_kept, kept_name
@@ -61,6 +62,8 @@ class ImageView(Protocol):
     def topics(self) -> Mapping[str, TopicView]: ...
     @property
     def mirrors(self) -> Mapping[UUID, Mirror]: ...
+    @property
+    def erasures(self) -> ErasureOrders: ...
     @property
     def version(self) -> int: ...
 
@@ -207,6 +210,10 @@ class Replicas:
         if image is None or not image.mirrors or (topic := image.topics.get(name)) is None:
             return False
         return topic.topic_id in image.mirrors
+
+    def has_erased(self, partition: Partition) -> bool:
+        """Whether an erasure may have removed records of the partition's topic."""
+        return self._image is not None and self._image.erasures.has_erased(partition.topic_id)
 
     def begins_later(self, partition: Partition) -> bool:
         """Whether the partition is a new mirror whose log start offset is still below its source's."""

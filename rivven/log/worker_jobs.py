@@ -43,6 +43,7 @@ JOBS = {
     "cache_keys": "rivven.records.cache_entries",
     "cache_value": "rivven.records.cache_entries",
     "delays_in": "rivven.records.job_delays",
+    "missing_in": "rivven.records.missing",
     "dead_letters": "rivven.features.dead_letters.letters",
     "first_unusable": "rivven.rules.review",
     "masks_against_schemas": "rivven.rules.review",

@@ -220,7 +220,7 @@ class Acquisition:
         if not finds:
             return
         request, answer, session = self._request, self._answer, self._session
-        offers = [(place, found.offer) for place, found in finds.items()]
+        offers = [(place, found.without_missing) for place, found in finds.items()]
         exact = request.share_acquire_mode == RECORD_LIMIT or (
             answer.context.api_version < 2 and request.max_records < USUAL_RECORDS
         )

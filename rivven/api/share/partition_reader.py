@@ -16,10 +16,12 @@ from rivven.cluster.partition import Partition
 from rivven.errors import NotLeaderOrFollower
 from rivven.groups.share.commands import SharePosition
 from rivven.groups.share.delivery import Delay, Offer, Run, Span, size
+from rivven.groups.share.jobs import without
 from rivven.log.aborted import AbortedBatches
 from rivven.records.batch import iterate_batches
 from rivven.records.cache_entries import is_small
 from rivven.records.job_delays import DELAYS_MAX, delays_in, may_have_delays
+from rivven.records.missing import missing_in
 
 READ_BYTES_MAX = 1 << 20
 BATCHES_MAX = 500
@@ -30,6 +32,22 @@ class Found(NamedTuple):
     offer: Offer
     batches: Sequence[bytes] = ()
     partition: Partition | None = None
+    missing: tuple[Span, ...] = ()
+    """The offsets inside those batches whose records are removed or withheld."""
+
+    @property
+    def without_missing(self) -> Offer:
+        """The offer for the coordinator. librdkafka would never acknowledge a missing record."""
+        if not self.missing:
+            return self.offer
+        return replace(self.offer, batches=tuple(without(self.offer.batches, self.missing)))
+
+    def ending_at(self, end: int | None) -> Found:
+        if end is None or end >= self.offer.end:
+            return self
+        spans = tuple(Span(each.first, min(each.end, end)) for each in self.offer.batches if each.first < end)
+        offer = replace(self.offer, end=end, batches=spans)
+        return self._replace(offer=offer, batches=self.batches[: len(spans)])
 
     def ready(self, now_ms: int) -> int:
         """How many of the records are not delayed beyond this time."""
@@ -117,19 +135,22 @@ class Reading(NamedTuple):
         return found
 
     async def _with_delays(self, found: Found, partition: Partition, first: int, wanted: int) -> Found:
-        """Adds the delays from `first` on to the offer, which ends where their search has ended."""
-        offer, config = replace(found.offer, delays_from=first), partition.log.config
+        """Adds the missing jobs and the delays from `first` on. The offer ends where their search has."""
+        gaps = tuple(sorted(found.offer.gaps + found.missing))
+        offer, config = replace(found.offer, delays_from=first, gaps=gaps), partition.log.config
         skipped = bisect_right([span.end for span in offer.batches], first)
         if not may_have_delays(data := b"".join(found.batches[skipped:])):
             return found._replace(offer=offer)
         retention_ms = config.retention_ms if config.deletes else -1
         job = data, max(first, offer.first), wanted, self.context.now_ms, retention_ms
         delays, end = delays_in(*job) if is_small(data) else await self.handles.workers.run("delays_in", *job)
-        if end is not None:
-            spans = tuple(Span(span.first, min(span.end, end)) for span in offer.batches if span.first < end)
-            offer = replace(offer, end=end, batches=spans)
         offer = replace(offer, delays=tuple(Delay(*each) for each in delays))
-        return Found(offer, found.batches[: len(offer.batches)], partition)
+        return found._replace(offer=offer).ending_at(end)
+
+    async def _with_missing(self, found: Found, thinned: bytes) -> Found:
+        job, workers = (thinned, found.offer.first), self.handles.workers
+        missing, end = missing_in(*job) if is_small(thinned) else await workers.run("missing_in", *job)
+        return found._replace(missing=tuple(Span(*each) for each in missing)).ending_at(end)
 
     async def _read(
         self,
@@ -162,20 +183,25 @@ class Reading(NamedTuple):
         aborted = AbortedBatches(listed or ())
         if not partition.leads or partition.leader_epoch != offer.leader_epoch:
             raise NotLeaderOrFollower
-        spans, batches, gaps, end = [], [], [], offset
-        # A mirror's gaps may be the markers of its source, and so no jobs.
-        lossy = position.end is not None and (partition.log.config.compacted or bool(self.context.masks))
+        spans, batches, thinned, gaps, end = [], [], [], [], offset
         data = b"".join(buffers)  # A batch may be split between buffers.
         for at, header in islice(iterate_batches(data), BATCHES_MAX):
             first, before, end = max(offset, header.base_offset), end, header.last_offset + 1
             gone = end if not (header.record_count or header.is_transactional) else first
-            if lossy and before < gone:
+            if position.end is not None and before < gone:
                 gaps.append(Span(before, gone))
             dropped = header.is_transactional and aborted.find(header.producer_id, header.base_offset)
             if header.record_count and not header.is_control and not dropped:
                 spans.append(Span(first, end))
                 batches.append(data[at : at + header.size_bytes])
+                if header.record_count <= header.last_offset_delta:
+                    thinned.append(batches[-1])
                 if (records_max := records_max - (end - first)) <= 0:
                     break
+        lossy = partition.log.config.compacted or self.context.masks
+        if gaps and not (lossy or self.handles.replicas.has_erased(partition)):
+            gaps = []  # A mirror's gaps may be the markers of its source, and so no jobs.
         offer = replace(offer, end=end, batches=tuple(spans), gaps=tuple(gaps))
+        if thinned:
+            return await self._with_missing(Found(offer, batches, partition), b"".join(thinned))
         return Found(offer, batches, partition) if end > offset else None

@@ -166,6 +166,11 @@ class ErasureOrders:
     def in_state(self, *states: str) -> list[ErasureOrder]:
         return [order for key, order in self.orders.items() if self.status[key].state in states]
 
+    def has_erased(self, topic_id: UUID) -> bool:
+        """Whether an order on the topic has started, among those that the metadata still has."""
+        started = (order for key, order in self.orders.items() if self.status[key].started_ms)
+        return any(topic.topic_id == topic_id for order in started for topic in order.topics)
+
     def decide(self, command: Any, image: Image, now_ms: int) -> Decided:
         raise TypeError("`erasure_rules` decides, so that a broker that never erases need not load it")
 

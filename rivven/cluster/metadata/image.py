@@ -109,6 +109,7 @@ class MetadataImage(Image):
         self.formerly = topics.formerly
         self.former_names = topics.by_former_name
         self.mirrors = self.of(Bridges).mirrors
+        self.erasures = self.of(ErasureOrders)
         self.remote_keys = self.of(RemoteKeys).by_topic
         self.nodes = self.of(Nodes)
         self.view = topics.view

@@ -96,7 +96,7 @@ class Offer(Struct, frozen=True):
     delays_from: int = 0
     """For a group of jobs, `delays` has the headers of all records from this offset on."""
     gaps: tuple[Span, ...] = ()
-    """For a group of jobs, the offsets whose batches compaction has removed, or a mask withholds."""
+    """For a group of jobs, the offsets whose records are removed, or withheld by a mask."""
 
 
 class Terms(NamedTuple):

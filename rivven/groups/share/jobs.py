@@ -43,7 +43,7 @@ def truncated(window: Window, pages: PageChanges, end: int) -> Window:
 def without_gone(window: Window, pages: PageChanges, offer: Offer, terms: Terms) -> Window:
     """Turns the jobs whose records are gone into dead letters."""
     start, runs = offer.log_start, []
-    gaps = [Span(0, start), *_without([Span(max(start, offer.first), offer.end)], offer.batches)]
+    gaps = [Span(0, start), *without([Span(max(start, offer.first), offer.end)], offer.batches)]
     for run, gap in delivery.cut(window.runs, gaps):
         runs.append(run._replace(until_ms=GONE) if gap and delivery.available(run) else run)
     if window.end < start:
@@ -79,7 +79,7 @@ def acquire(
         if each.offset >= first and (each.due_ms < 0 or not is_due(each.due_ms, expiry_ms))
     ]
     skipped = [Span(each.offset, each.offset + 1) for each in later]
-    offer = replace(offer, batches=tuple(_without(offer.batches, skipped)))
+    offer = replace(offer, batches=tuple(without(offer.batches, skipped)))
     window, taken = delivery.acquire(window, offer, terms, wanted, exact, alone=alone)
     passed = [Run(first, window.end, 0, until_ms=GONE)]
     failed, waiting = [run for run, gap in delivery.cut(passed, offer.gaps) if gap], []
@@ -99,7 +99,7 @@ def is_scanned(offer: Offer, first: int) -> bool:
     return offer.delays_from <= first
 
 
-def _without(spans: Iterable[Span], others: Iterable[Span]) -> list[Span]:
+def without(spans: Iterable[Span], others: Iterable[Span]) -> list[Span]:
     parts = delivery.cut((Run(span.first, span.end, 0) for span in spans), list(others))
     return [Span(run.first, run.end) for run, other in parts if other is None]
 

@@ -34,6 +34,7 @@ class TopicMasks(BaseModel):
     on_write: bool = Field(description="A mask changes records before they are stored.")
     on_detection: bool = Field(description="Personal data that is detected is stored masked.")
     compacted: bool = Field(description="A tombstone erases its key's earlier records.")
+    erased: bool = Field(description="An erasure order has started on it, so single records may be gone.")
     untrimmed_since_ms: int | None = Field(
         description="It has had no trim since then. Known only once dead letters have copied its records."
     )
@@ -91,6 +92,7 @@ async def topic_masks(
         on_write=any(isinstance(config, MaskField) for config in configs),
         on_detection="mask" in actions,
         compacted=found is not None and running_config(found.configs, metadata.topic_defaults).compacted,
+        erased=found is not None and metadata.image.erasures.has_erased(found.topic_id),
         untrimmed_since_ms=(found.untrimmed_since_ms or None) if found else None,
     )
 
