@@ -36,13 +36,14 @@ from rivven.errors import (
 )
 from rivven.log.aborted import Aborted
 from rivven.log.batch_search import ReadRequest
+from rivven.log.file_spans import FileSpan
 from rivven.log.producers import SentBatch, SequenceRefused
 from rivven.log.reader import Place
 from rivven.log.workers import WorkerPool
 from rivven.protocol.namespaces import realm_of
 from rivven.protocol.primitives import Buffer
 from rivven.protocol.schema import NULL_UUID
-from rivven.records.batch import BatchHeader, patch_max_timestamp
+from rivven.records.batch import HEADER_BYTES, BatchHeader, iterate_batches, parse_header, patch_max_timestamp
 from rivven.records.limits import RecordLimits
 from rivven.records.record_checks import RecordRules, compiled, ordinary_headers
 from rivven.records.validation import (
@@ -62,6 +63,9 @@ HANDLES_MAX = 64
 
 TURN_BYTES = 1 << 20
 """Page-cached bytes read in one time slice: about 0.3 ms of copying, so others are not held up."""
+
+EMPTY_READS = 100
+"""How often one read goes on past an answer of only empty batches."""
 
 BUCKET_SECONDS = 8.0
 """The longest wait for the bucket. It is shorter than the console's timeout for a call to another node."""
@@ -429,12 +433,14 @@ class TopicHandle:
             if masks:
                 bytes_max = rules.stored_bytes_max(context, bytes_max, at_least_one=at_least_one)
         spans = spans and not masks  # Masks look into the batches, as transactions do.
+        wait = context is None or context.session.awaits_bucket
         if partition.remote is None:
             found = await _read_local(partition, offset, bytes_max, committed_only, at_least_one, spans)
         else:
-            wait = context is None or context.session.awaits_bucket
             found = await _read_tiers(partition, offset, bytes_max, committed_only, at_least_one, spans, wait)
         buffers, size, aborted = found
+        if size and not size % HEADER_BYTES and at_least_one:
+            buffers, size, aborted = await _past_empty(partition, found, bytes_max, committed_only, wait)
         if masks and buffers:
             assert rules is not None and context is not None
             masked = await rules.answer(context, masks, buffers, room, records_max, at_least_one=at_least_one)
@@ -487,6 +493,24 @@ async def _bounded() -> AsyncIterator[None]:
 
 def _place(partition: Partition, found: tuple[int, int], bound: int) -> Place | None:
     return (*found, partition.log.epoch_for_offset(found[0])) if found[0] < bound else None
+
+
+async def _past_empty(
+    partition: Partition, found: _Found, bytes_max: int, committed_only: bool, wait: bool
+) -> _Found:
+    """Reads on if `found` has only empty batches. kafkajs would ask for the same offset for ever."""
+    for _ in range(EMPTY_READS):
+        if any(isinstance(each, FileSpan) for each in found[0]) or parse_header(found[0][0]).record_count:
+            break
+        headers = [header for _, header in iterate_batches(b"".join(found[0]))]
+        if any(header.record_count for header in headers):
+            break
+        offset = headers[-1].last_offset + 1
+        following = await _read_tiers(partition, offset, bytes_max, committed_only, True, False, wait)
+        if not following[1]:
+            break
+        found = following
+    return found
 
 
 async def _read_tiers(
