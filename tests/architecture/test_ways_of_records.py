@@ -20,6 +20,7 @@ USE_A_LOG = {
     "rivven.features.bridges.fetcher": "the same",
     "rivven.features.bridges.partition_mirror": "the same",
     "rivven.features.tiered_storage.backup.logs": "a restore writes logs before any client is served",
+    "rivven.features.erasure.objects": "it only drops cached pieces that an erasure has replaced",
     "rivven.features.tenants.audit.topics": "only the broker writes a tenant's audit topic",
 }
 """The modules of features that bypass the handle, and why."""

@@ -38,7 +38,7 @@ from tests.features.tiered_storage.conftest import seaweed as seaweed
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module
 from tests.features.transforms.runners import CommittedReader, transform_runner
-from tests.shipped import trail
+from tests.shipped import erasures, trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
@@ -55,6 +55,7 @@ UNSEEN = ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.UNKNOWN_TOPIC_OR_PARTIT
 LAST = b"the last record"
 TIERED = tiered.TIERED | {"encryption_enabled": "false"}
 SETTINGS = backups.FEW_PARTITIONS | {
+    **erasures.NO_WAIT,
     "delete.topic.grace.ms": 3_600_000,
     "connection.failed.authentication.delay.ms": 0,
 }
@@ -563,6 +564,10 @@ class Guarded:
             admin.delete_topic(topic)
             admin.api.post("/v1/keys/shred", {"topic": topic})
             self.place.create([topic])
+        elif kind == "erasure":
+            admin.alter_topic(topic, {"erasure.enable": "true"})
+            erasures.let_erase(admin.api, self.place.broker.admin.user, topic)
+            erasures.erase(admin.api, client, topic, text=CARD)
         else:
             assert kind == NO_RULE
 

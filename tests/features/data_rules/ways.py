@@ -88,7 +88,16 @@ WAYS = {
 WAYS_BACK = ("undo", "undo under another name", "restore from the bucket", "redrive", "console redrive")
 """What brings records back. Afterwards, each of the `GUARDS` must hold as it did before."""
 
-GUARDS = ("denial", "mask on read", "scope of a token", "revocation", "tombstone", "trim", "shredding")
+GUARDS = (
+    "denial",
+    "mask on read",
+    "scope of a token",
+    "revocation",
+    "tombstone",
+    "trim",
+    "shredding",
+    "erasure",
+)
 """What keeps a reader from a record that is stored already, or erases it."""
 
 NO_WAYS = {
@@ -107,6 +116,7 @@ NO_WAYS = {
     " rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.trial",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
+    "It only removes records, and serves none.": "rivven.features.erasure.objects",
     "It is an ordinary client.": "rivven_cli.bench_sockets",
     "They name a topic, and neither take nor give a record.": (
         "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"

@@ -27,7 +27,7 @@ _OF_TOPICS = ("GET /v1/topics", "GET /v1/topics/{topic}")
 """These reach a tenant's own audit topic, whose size depends on the moment."""
 _SIZES = (*_OF_TOPICS, "LIST_OFFSETS", "OFFSET_FOR_LEADER_EPOCH", "DESCRIBE_LOG_DIRS")
 _SIZES += tuple(f"GET {routes.CONSOLE}/{page}" for page in ("topics", "partitions"))
-KINDS = "data transactions groups rights issuer sharing tokens subject transform source session"
+KINDS = "data transactions groups rights issuer sharing tokens subject transform source erasure session"
 """The kinds of things that a party makes, in their order."""
 
 
@@ -111,6 +111,19 @@ class Party:
             assert made.status == 201, made.text
         for kind in kinds.split():
             getattr(self, f"_furnish_{kind}")(aim)
+
+    def _furnish_erasure(self, aim):
+        """The order is made once, and waits for the rest of the test."""
+        self.visit("PATCH /v1/topics/{topic}", aim, {"settings": {"erasure.enable": "true"}})
+        if (order := self.visit("GET /v1/erasures/{id}", aim)).status == 404:
+            permissions = [{"resource": "topic:*", "actions": ["erase"]}]
+            self.fetch("POST", "/v1/roles", {"name": "erasers", "permissions": permissions})
+            user = self._connection.account.user.partition("@")[0]
+            self.fetch("POST", "/v1/roles/erasers/members", {"members": [f"user:{user}"]})
+            [route] = [each for each in routes.catalogue() if each.key == "POST /v1/erasures"]
+            url, body = route.request(route.row.path, aim, self.realm)
+            order = self.fetch("POST", url, body | {"id": body["id"][:-1] + "0", "ticket": self.note})
+        assert order.status < 300, order.text
 
     def _furnish_source(self, aim):
         self.visit("POST /v1/sources/{name}/reports", aim)

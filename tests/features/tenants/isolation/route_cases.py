@@ -3,7 +3,7 @@
 A route is listed once, without the mounts under `/v1/tenants`. In a value, `{name}` is the name that a
 request is aimed at, `{ids}` are the `Ids` that go with it, and `{realm}` says where it is aimed.
 `{other}/{other_namespace}` is the neighbour, or with its own names a namespace that shares with it.
-`{url}` is a port of the test itself.
+`{url}` is a port of the test itself. `{hex}` has 31 hex digits that follow from the name.
 `Party.furnish` makes the things that the sender's own name and ids refer to.
 """
 
@@ -64,6 +64,11 @@ _CACHE = {"cache": "{name}", "key": "key", "ttl": "1h"}
 DELETES_A_NAMESPACE = "DELETE /v1/tenants/{tenant}/namespaces/{namespace}"
 """In the sender's own tenant it is aimed at the namespace `spare`."""
 
+_SEARCHED = {"partition": 0, "start": 0, "end": 1, "offsets": [0], "timestamps": [0]}
+_ERASURE = {
+    "id": "{hex}0",
+    "topics": [{"topic": "{name}", "topic_id": "{ids.topic}", "partitions": [_SEARCHED]}],
+}
 _ISSUER = {"issuer": "{url}/{name}"}
 _REDRIVE = {"group": "{name}-share", "source": "cache.{name}"}
 _GROUPING = {"user": "user:{name}", "role": "role:{name}"}
@@ -221,6 +226,14 @@ CASES = {
     "GET /v1/bridge-consents": {},
     "POST /v1/bridge-consents": {"topics": ["{name}"], "unmask": ["{name}"], "region": "west"},
     "DELETE /v1/bridge-consents/{name}": {},
+    "POST /v1/erasures": _ERASURE | {"id": "{hex}1", "ticket": "{name}", "copies": ["{name}"]},
+    "GET /v1/erasures": {},
+    "GET /v1/erasures/{id}": _ERASURE,
+    "GET /v1/erasures/{id}/records": _ERASURE,
+    "GET /v1/erasures/{id}/certificate": _ERASURE,
+    "POST /v1/erasures/{id}/cancel": _ERASURE,
+    "POST /v1/erasures/{id}/tombstones": _ERASURE,
+    "GET /v1/erasure-key": {},
     "GET /v1/exports": {},
     "POST /v1/exports": {"to": "{other}/{other_namespace}", "unmask": ["{name}"]},
     "DELETE /v1/exports/{topic}/{to_tenant}/{to_namespace}": {
@@ -279,6 +292,9 @@ NEED_ANOTHER_CREDENTIAL = {"POST /v1/tenants/{tenant}/initialize": "an invitatio
 
 NEED_A_GRACE_PERIOD = {f"POST /v1/deleted-topics/{{topic}}/{verb}" for verb in ("restore", "purge")}
 """These find nothing here. tests/conformance/test_deleted_topics.py has neighbours with kept topics."""
+
+NEED_A_STARTED_ERASURE = {"GET /v1/erasures/{id}/certificate", "POST /v1/erasures/{id}/tombstones"}
+"""All orders wait here. tests/features/erasure/test_gaps.py has a neighbour with a complete one."""
 
 TRAILS = {
     "GET /console/api/history",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 from functools import cache
+from hashlib import sha256
 from urllib.parse import quote, urlencode
 
 from rivven.api.rules import Reach
@@ -84,6 +85,7 @@ class Listed:
         place = {name: value for name, value in (("tenant", tenant), ("namespace", namespace)) if value}
         known = place | VALUES | CASES.get(self.key, {})
         words = {"name": aim.name, "ids": aim.ids, "realm": realm, "url": url}
+        words["hex"] = sha256(aim.name.encode()).hexdigest()[:31]
         words["other"], _, words["other_namespace"] = other.partition("/")
 
         def filled(model):
@@ -164,7 +166,7 @@ def _formatted(value, words):
 _CHANCE = re.compile(
     r".*_(at|until|for)_ms|created_ms|signature|time(stamp)?(_ms)?|instance|cluster_id|producer_id|session"
     r"|at_ms|token|kafka_password|password|access_token|felix_token|expires_in|kid|x|key_id|pem|rate"
-    r"|statement|name_digest"
+    r"|statement|(name_)?digest|(requested|starts|finished)_ms"
 )
 
 

@@ -32,7 +32,7 @@ _SPOILS = {
     "/idp-issuers": "issuer",
     "/sources": "source",
     "/subject": "subject",
-    "/rules|/marks|/search|TELEMETRY": "",
+    "/rules|/marks|/search|/erasure|TELEMETRY": "",
     "/group|/transaction|/caches|/messages|GROUP|HEARTBEAT|OFFSET|SHARE|TXN|PRODUCE": _IN_USE,
 }
 """The kinds of its sender's own things that an API or route may spoil. Any other may spoil all of them."""

@@ -18,7 +18,11 @@ from tests.conformance.wire import Closed
 from tests.features.tenants.isolation import kafka, routes
 from tests.features.tenants.isolation.aims import CANARY, GUESSED, SHARED, Ids, betrayals
 from tests.features.tenants.isolation.party import Party
-from tests.features.tenants.isolation.route_cases import NEED_A_GRACE_PERIOD, NEED_ANOTHER_CREDENTIAL
+from tests.features.tenants.isolation.route_cases import (
+    NEED_A_GRACE_PERIOD,
+    NEED_A_STARTED_ERASURE,
+    NEED_ANOTHER_CREDENTIAL,
+)
 from tests.features.tenants.isolation.sweep import Neighbour, Seen, Sweep
 from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
@@ -230,7 +234,7 @@ def never_succeeded(alone):
         key.name for key in APIS.keys() - kafka.OPERATORS_APIS - {K.SASL_HANDSHAKE, K.SASL_AUTHENTICATE}
     }
     wanted |= {route.key for route in routes.catalogue() if not route.operators}
-    wanted -= NEED_ANOTHER_CREDENTIAL.keys() | NEED_A_GRACE_PERIOD
+    wanted -= NEED_ANOTHER_CREDENTIAL.keys() | NEED_A_GRACE_PERIOD | NEED_A_STARTED_ERASURE
     wanted -= {seen.what for seen in alone if seen.succeeded}
     return {what: [seen.text[:200] for seen in alone if seen.what == what][-1:] for what in sorted(wanted)}
 

@@ -64,8 +64,11 @@ async function produce(connection, { topic, codec = 'none', records }) {
   return { offsets: done.map(row => Number(row.baseOffset)) }
 }
 
-async function consume(connection, { topic, group, count }) {
-  const consumer = client(connection).consumer({ groupId: group, sessionTimeout: 6000, maxWaitTimeInMs: 200 })
+async function consume(connection, { topic, group, count, isolation, bytes }) {
+  const consumer = client(connection).consumer({
+    groupId: group, sessionTimeout: 6000, maxWaitTimeInMs: 200, maxBytesPerPartition: bytes,
+    readUncommitted: isolation === 'read_uncommitted'
+  })
   await consumer.connect()
   await consumer.subscribe({ topic, fromBeginning: true })
   const records = []

@@ -51,9 +51,10 @@ async function produce(connection, { topic, codec = 'none', records }) {
   return { offsets: done.offsets.map(row => Number(row.offset)) }
 }
 
-async function consume(connection, { topic, group, count }) {
+async function consume(connection, { topic, group, count, isolation, bytes }) {
   const consumer = consumerOf(connection, group)
-  const stream = await consumer.consume({ topics: [topic], mode: 'earliest', autocommit: true })
+  const fetching = isolation ? { isolationLevel: Number(isolation === 'read_committed'), maxBytes: bytes } : {}
+  const stream = await consumer.consume({ topics: [topic], mode: 'earliest', autocommit: true, ...fetching })
   const records = []
   for await (const message of stream) {
     records.push(fromMessage(message))
