@@ -102,7 +102,7 @@ def show_report(report: Item) -> None:
         shown, title = rows, _title(name)
         if name in SECTIONS:
             shown = [row for row in rows if row["state"] != USED]
-            title += f" ({len(rows) - len(shown)} used ones are not shown)"
+            title += f" that show no use ({len(shown)} of {len(rows)})"
         click.echo(f"\n{title}{'' if shown else ': none'}")
         if shown:
             cells = [{key: _text(value) or None for key, value in row.items()} for row in shown]

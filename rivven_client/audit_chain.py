@@ -120,6 +120,8 @@ class ChainReading:
         """When the broker's present run began, or "" while it is not running."""
         self._recorded: Collection[str] | None = None
         self._seen: set[str] = set()
+        self._older = False
+        """Whether the last run was of a version that leaves no mark of a run without its trail."""
 
     def feed(self, line: bytes) -> None:
         digest = hashlib.sha256(line).hexdigest()
@@ -179,6 +181,8 @@ class ChainReading:
         elif kind == "lifecycle" and event.action == "stop":
             self._end_run(at)
             self.stopped_at = self.stopped_at or at
+        elif kind == "authorization" and "token_id" not in event.details:
+            self._older = True
         self._seen.add(kind)
         self._busy = at
 
@@ -198,13 +202,14 @@ class ChainReading:
         at, paused = event.timestamp, event.details.get("after_pause")
         if self._run_since and self._busy:
             self.lost_until(at, "the node did not stop in order")
-        elif self.stopped_at and paused is None:
+        elif self.stopped_at and (paused is None or self._older):
             self.lost_until(at, "the node was stopped, or ran without its trail: its version does not say")
         elif paused:
             self.lost_until(at, "the node has run without its trail")
         elif self.stopped_at:
             self.lost_until(at, "the node was stopped", ())
         self._end_run(at)
+        self._older = paused is None
         self._run_since, self._recorded, self.stopped_at = at, event.details.get("events"), ""
 
     def _end_run(self, at: str) -> None:

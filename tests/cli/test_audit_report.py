@@ -65,8 +65,9 @@ def use(broker, admin, suffix=""):
     """Writes with a token, reads with and without a mask, and is refused. Returns the idle token's row."""
     admin.create_topic("orders", partitions=1)
     admin.add_data_rules([MASK])
-    for name in "writer", "billing", "analyst", "eve", "idle":
-        admin.api.post("/v1/users", {"name": name, "password": PASSWORD})
+    for name in "writer", "billing", "analyst", "eve":
+        admin.put_user(name, PASSWORD)  # With few iterations, which librdkafka computes slowly.
+    admin.api.post("/v1/users", {"name": "idle"})
     admin.create_role(
         "billing", {"topic:ord*": ["consume"], "rule:cards": ["unmask"], "topic:bills": ["consume"]}
     )

@@ -231,6 +231,8 @@ GAPS = {
     "did not stop in order": lambda: MadeUp().start(5_000),
     "has run without its trail": lambda: MadeUp().stop(4_000).start(5_000, after_pause=True),
     "its version does not say": lambda: MadeUp().stop(4_000).start(5_000, after_pause=...),
+    "version does not say": lambda: MadeUp(after_pause=...).stop(4_000).start(5_000),
+    "does not say": lambda: MadeUp().does(9, "x", "a", "b", token_id=...).stop(4_000).start(5_000),
     "were dropped": lambda: dropping(MadeUp(), "authorization"),
     "lacks authorization": lambda: without("authorization").stop(5_000).start(5_000),
     "lacks cluster_change": lambda: without("cluster_change").stop(5_000).start(5_000),
