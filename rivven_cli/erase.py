@@ -276,7 +276,7 @@ _order_argument = click.argument("order", callback=_order_id)
 @pass_session
 def list_orders(session: CliSession, output: str) -> None:
     """List the orders, with their states."""
-    orders = rest.list_erasures(session.admin)["orders"]
+    orders = list(rest.list_erasures(session.admin))
     columns = ("id", "state", "records", "topics", "ticket", "principal", "starts")
     show_rows(output, list(map(_shown, orders)) if output == "table" else orders, columns)
 

@@ -162,7 +162,7 @@ delete_transactions = Post[()]("/v1/transaction-deletions")
 
 # Erasure of records
 order_erasure = Post[()]("/v1/erasures")
-list_erasures = Get[()]("/v1/erasures")
+list_erasures = GetAll[()]("/v1/erasures")
 get_erasure = Get[str]("/v1/erasures/{id}")
 erasure_records = Get[str]("/v1/erasures/{id}/records")
 cancel_erasure = PostMembers[str, bool]("/v1/erasures/{id}/cancel", "abandon")

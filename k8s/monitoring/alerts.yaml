@@ -179,7 +179,7 @@ spec:
           annotations:
             summary: Some partitions are not compacted because they are damaged.
         - alert: RivvenErasureOrdered
-          expr: rivven_erasures_waiting > 0
+          expr: rivven_erasure_orders_waiting > 0
           labels: {severity: warning}
           annotations:
             summary: An order to erase records waits, and can still be cancelled.

@@ -192,7 +192,7 @@ class StorageMetrics(Registry):
 
         self._erasures = {
             state: self._read_gauge(
-                f"rivven_erasures_{state}", f"The cluster's erasure orders that are {state}."
+                f"rivven_erasure_orders_{state}", f"The cluster's erasure orders that are {state}."
             )
             for state in ("waiting", "running")
         }

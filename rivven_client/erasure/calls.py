@@ -91,7 +91,7 @@ class ErasureCalls(Calls):
     @reads
     def erasures(self) -> list[Item]:
         """The orders that the broker keeps."""
-        return list(rest.list_erasures(self.api)["orders"])
+        return list(rest.list_erasures(self.api))
 
     @reads
     def erasure(self, order: str) -> Item:

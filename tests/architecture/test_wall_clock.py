@@ -51,7 +51,8 @@ JUDGE_BY_THE_DATE = {
     "pauses between early counts; too early does no harm": "audit.aggregation",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
-        cluster.metadata.remote_folders keys.keks log.partition_log log.writer remote.head_writer""",
+        cluster.metadata.erasure_rules cluster.metadata.remote_folders keys.keks log.partition_log log.writer
+        remote.head_writer""",
     "are pure, and get another reading under this name": """
         log.compaction.batch log.compaction.plan machine.timers""",
 }

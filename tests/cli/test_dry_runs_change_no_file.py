@@ -201,7 +201,7 @@ class Stage:
         }
         for line in re.split("[;\n]", SETUP):
             assert self.type(line) == 0, line
-        self.names["order"] = api.get("/v1/erasures")["orders"][0]["id"]
+        self.names["order"] = api.get("/v1/erasures")["items"][0]["id"]
 
     def type(self, line):
         words = shlex.split(line.format_map(self.names))

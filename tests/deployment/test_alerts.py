@@ -51,7 +51,7 @@ CAUSES = [
     ("AuditOutputFailing", "rivven_audit_output_healthy", "1+0", "0+0"),
     ("KeysUnavailable", "rivven_topics_without_keys", "0+0", "1+0"),
     ("CompactionStopped", "rivven_uncleanable_partitions", "0+0", "1+0"),
-    ("ErasureOrdered", "rivven_erasures_waiting", "0+0", "1+0"),
+    ("ErasureOrdered", "rivven_erasure_orders_waiting", "0+0", "1+0"),
     ("RemoteFault", "rivven_remote_faults", "0+0", "1+0"),
     ("BackupIsOld", "rivven_remote_backup_age_seconds", "600+0", "1300+0"),
     ("BackupIsOld", "rivven_remote_backup_interval_seconds", "600+0", "200+0"),

@@ -105,10 +105,6 @@ class OrderInfo(BaseModel):
     left_bytes: int
 
 
-class ErasureList(BaseModel):
-    orders: list[OrderInfo]
-
-
 class ListedRecords(BaseModel):
     topic: str
     topic_id: UUID

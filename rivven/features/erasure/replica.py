@@ -228,8 +228,8 @@ class ReplicaErasure:
     def _check_expired(self, log: PartitionLog, found: Sighting) -> None:
         if not found.tombstone:
             raise NotYet(f"offset {found.offset} is still its key's newest value; write the tombstones again")
-        now_ms = self._tools.clock.expiry_ms()
-        if now_ms < found.horizon_ms <= now_ms + log.config.delete_retention_ms + SKEW_MS:
+        expiry_ms = self._tools.clock.expiry_ms()
+        if expiry_ms < found.horizon_ms <= expiry_ms + log.config.delete_retention_ms + SKEW_MS:
             raise NotYet(
                 f"the values are gone, and the tombstones stay until {timestamp(found.horizon_ms)}"
                 " (delete.retention.ms)"

@@ -11,12 +11,12 @@ from rivven.audit.events import Fact
 from rivven.features.erasure.models import (
     CancelRequest,
     ErasureKey,
-    ErasureList,
     ErasureRecords,
     ErasureRequest,
     OrderInfo,
     SearchedTopics,
 )
+from rivven.http.admin.pages import Listing, PageQuery
 from rivven.http.admin.routes import AdminRequest, Media, Route
 
 if TYPE_CHECKING:
@@ -44,7 +44,8 @@ def routes(service: Callable[[], ErasureService]) -> list[Route]:
         read(
             *("/v1/erasures", Reach.DATA, sees, lambda call: service().listing(call)),
             "The erasure orders, oldest first",
-            ErasureList,
+            Listing[OrderInfo],
+            query=PageQuery,
         ),
         read(one, Reach.DATA, sees, lambda call: service().info(call), "An order's progress", OrderInfo),
         read(

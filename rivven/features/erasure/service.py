@@ -24,11 +24,10 @@ from rivven.cluster.metadata.erasure_orders import (
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import ERASABLE
 from rivven.core.turns import pausing
-from rivven.errors import ErrorCode, RivvenError, StorageFailed
+from rivven.errors import ErrorCode, InvalidRequest, RivvenError, StorageFailed
 from rivven.features.erasure.certificates import CertificateShelf, digest_of
 from rivven.features.erasure.models import (
     ErasureKey,
-    ErasureList,
     ErasureRecords,
     ListedRecords,
     OrderedTopic,
@@ -37,6 +36,7 @@ from rivven.features.erasure.models import (
     State,
 )
 from rivven.features.erasure.schedule import WAIT_SETTING
+from rivven.http.admin.pages import Listing, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Raw, denied, lacks
 from rivven.log.erasure import listed
@@ -83,17 +83,13 @@ class ErasureService:
         await self._shelf.public_key()  # A node that cannot sign must say so before anything is removed.
         return self._info(await self._metadata.submit(OrderErasure(order)))
 
-    async def listing(self, call: AdminRequest) -> ErasureList:
+    async def listing(self, call: AdminRequest) -> Listing[OrderInfo]:
         await self._catch_up()
         call.access.about_oneself()  # There may be no order whose topics could be asked about.
         own = [order for order in self._family.orders.values() if order.prefix == call.prefix]
-        return ErasureList(
-            orders=[
-                self._info(order)
-                async for order in pausing(own)
-                if order.key in self._family.orders and _sees(call, (each.name for each in order.topics))
-            ]
-        )
+        seen = [order async for order in pausing(own) if _sees(call, (each.name for each in order.topics))]
+        present = (order for order in seen if order.key in self._family.orders)
+        return page(present, lambda order: f"{order.requested_ms:015}-{order.id}", self._info, call.query)
 
     async def info(self, call: AdminRequest) -> OrderInfo:
         return self._info(await self._named(call))
@@ -228,7 +224,7 @@ class ErasureService:
 def _key_of(call: AdminRequest, order_id: str) -> str:
     """An id is unique only within a namespace, so that a tenant learns nothing by guessing ids."""
     if not re.fullmatch("[0-9a-f]{32}", order_id):  # It becomes part of a file's name.
-        raise not_found("an order's id has 32 hex digits")
+        raise InvalidRequest("an order's id has 32 hex digits")
     return f"{call.prefix.rstrip('/').rpartition('.')[2] or 0}-{order_id}"
 
 

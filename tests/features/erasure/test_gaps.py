@@ -214,7 +214,7 @@ def test_a_tenant_erases_only_by_a_grant_and_never_an_imported_topic(broker):
             with pytest.raises(ClientFailed, match="no such order"):
                 stranger.get(path("erasures", order_id, "certificate"))
         assert reader.values("orders") == [b"kept"]
-        assert importer.api().get(path("erasures"))["orders"] == []
+        assert importer.api().get(path("erasures"))["items"] == []
     trail.wait_for(broker, lambda each: each.get("tenant") == owner.name and is_grant_of_erase(each))
 
 

@@ -20,6 +20,7 @@ from tests.seeds import seeds
 from tests.simulation.erasure.world import ErasingWorld, SingleErasingWorld, canary
 from tests.simulation.log.logged import with_wal_everywhere
 
+SEEDS = seeds(6)
 PLACES = ((0, "t"), (1, "t"), (0, "c"))
 PERSONS, ERASED, STEPS = 6, 3, 120
 
@@ -186,13 +187,13 @@ def live(world, seed, monkeypatch):
     world.prepare(monkeypatch).run(ErasingHistory(world, seed).run)
 
 
-@pytest.mark.parametrize("seed", seeds(6))
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow
 def test_a_certificate_is_true_in_a_cluster(seed, monkeypatch):
     live(ErasingWorld(seed, backup=seed % 3 == 1), seed, monkeypatch)
 
 
-@pytest.mark.parametrize("seed", seeds(6))
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow_variants
 def test_a_certificate_is_true_on_a_single_node(seed, monkeypatch):
     live(SingleErasingWorld(seed, backup=seed % 3 == 1), seed, monkeypatch)
