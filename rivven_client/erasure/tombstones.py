@@ -84,21 +84,30 @@ class TombstoneRun:
     ) -> None:
         self._connection, self._order, self._progress = connection, order, progress
         self._api, self._topics = admin_api(connection), list[_TopicKeys]()
-        for topic in rest.erasure_records(self._api, order)["topics"]:
-            if topic["compacted"]:
-                name = topic["topic"]
-                matcher = RecordMatcher(connection, name, people, payloads, context) if people else None
-                offsets = {
-                    part["partition"]: dict(zip(part["offsets"], part["timestamps"], strict=True))
-                    for part in topic["partitions"]
-                    if part["offsets"]
-                }
-                self._topics.append(_TopicKeys(topic, matcher, offsets))
-        if not self._topics:
+        listed = [each for each in rest.erasure_records(self._api, order)["topics"] if each["compacted"]]
+        if not listed:
             raise Refused(
                 f"order {order} has no compacted topic, and needs no tombstones", FailureKind.INVALID
             )
+        self._deleted = [each["topic"] for each in listed if not self._exists(each)]
+        """The order's topics that are gone. They must not hold up the others."""
+        for topic in (each for each in listed if each["topic"] not in self._deleted):
+            matcher = RecordMatcher(connection, topic["topic"], people, payloads, context) if people else None
+            offsets = {
+                part["partition"]: dict(zip(part["offsets"], part["timestamps"], strict=True))
+                for part in topic["partitions"]
+                if part["offsets"]
+            }
+            self._topics.append(_TopicKeys(topic, matcher, offsets))
         self._ask()
+
+    def _exists(self, topic: dict[str, Any]) -> bool:
+        try:
+            return bool(topic_id_of(self._connection, topic["topic"]) == topic["topic_id"])
+        except ClientFailed as failure:
+            if failure.kind is not FailureKind.NOT_FOUND:
+                raise
+            return False
 
     def _ask(self) -> None:
         """The broker refuses during the wait, and for an order that is held or cancelled."""
@@ -146,7 +155,10 @@ class TombstoneRun:
 
     def summary(self) -> list[dict[str, Any]]:
         """For each topic, counts of keys. `gone` counts the listed records whose key is no longer known."""
-        return [
+        nothing = dict.fromkeys(("due", "written", "tombstones", "gone", "overtaken"), 0)
+        why = "was deleted; while it is kept, the order waits until you purge or restore it"
+        deleted = [{"topic": n, **nothing, "newer": [], "warnings": [f"{n} {why}"]} for n in self._deleted]
+        return deleted + [
             {
                 "topic": topic.listed["topic"],
                 "due": len(topic.having("due")),
@@ -163,7 +175,7 @@ class TombstoneRun:
     def _read(self, topic: _TopicKeys, ranges: dict[int, range], *, aborted: bool) -> Iterator[Any]:
         name = topic.listed["topic"]
         yield from stored_records(self._connection, name, ranges, self._progress, aborted=aborted)
-        if topic_id_of(self._connection, name) != topic.listed["topic_id"]:
+        if not self._exists(topic.listed):
             raise Refused(f"{name} is no longer the topic that the order names", FailureKind.INVALID)
 
     def _read_keys(self, topic: _TopicKeys) -> None:

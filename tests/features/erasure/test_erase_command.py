@@ -197,6 +197,19 @@ def test_a_cache_in_a_tenants_namespace(desk):
 
 
 @pytest.mark.nightly
+def test_a_recreated_topic_gets_no_tombstone_and_holds_up_no_other(desk, rivven):
+    first, second = (desk.topic(("ann", "v"), settings=COMPACTED) for _ in range(2))
+    order = rivven(f"erase {first} {second} --key ann --yes -o json")["orders"][0]["id"]
+    reaches(desk, order, "needs_tombstones")
+    desk.admin.delete_topic(first)
+    desk.topic(name=first, settings=COMPACTED)
+    desk.send(first, ("ann", "new"), producer=desk.new_producer())
+    assert f"{first} was deleted" in rivven(f"erase tombstones {order} --yes")
+    reaches(desk, order, "complete")
+    assert (desk.stored(first), desk.stored(second)) == ([(0, 0, b"ann", b"new")], [])
+
+
+@pytest.mark.nightly
 def test_a_mirror_gets_its_tombstones_from_its_source(desk, rivven, tmp_path):
     with desk_in(tmp_path / "source") as source:
         topic = source.topic(("ann", "v"), ("bob", "v"), name="far", settings={"cleanup.policy": "compact"})
