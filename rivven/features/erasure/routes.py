@@ -39,7 +39,7 @@ def routes(service: Callable[[], ErasureService]) -> list[Route]:
             ErasureRequest,
             action="erase",
             names=lambda call: f"erasure:{call.body.id}",
-            facts=lambda call: {**_counts(call), "ticket": call.body.ticket},
+            facts=lambda call: {**_counts(call), "ticket": call.body.ticket, **call.outcome},
         ),
         read(
             *("/v1/erasures", Reach.DATA, sees, lambda call: service().listing(call)),
