@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from rivven.api.context import RequestContext
 from rivven.api.pacing import Pacing
 from rivven.clock import Clock
+from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import prefix_of
@@ -167,6 +168,8 @@ class Throttling:
             return 0
         fetched = _fetched(response) if isinstance(response, m.FetchResponse) else context.fetched or None
         sizes = _produced(request) if isinstance(request, m.ProduceRequest) else fetched or {}
+        if usage.mutations and _all_refused(response):
+            usage.mutations = 0  # Otherwise a caller without any right could use up a namespace's rate.
         fetches, mutates = fetched is not None, usage.mutations > 0
         asked, (known, buckets) = (self._version, subject, fetches, mutates, *sizes), context.session.buckets
         if asked != known:
@@ -251,6 +254,19 @@ class Throttling:
                 names = [*(request.topic_names or ()), *(topic.name or "" for topic in request.topics or ())]
                 return sum(max(1, self._partitions_of(name)) for name in names)
         return 0
+
+
+def _all_refused(response: object) -> bool:
+    match response:
+        case m.CreateTopicsResponse():
+            codes = [each.error_code for each in response.topics]
+        case m.CreatePartitionsResponse():
+            codes = [each.error_code for each in response.results]
+        case m.DeleteTopicsResponse():
+            codes = [each.error_code for each in response.responses]
+        case _:
+            return False
+    return {ErrorCode.NONE, ErrorCode.REQUEST_TIMED_OUT}.isdisjoint(codes)
 
 
 class ProduceQuotas(NamedTuple):

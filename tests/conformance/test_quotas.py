@@ -140,6 +140,9 @@ def test_creating_partitions_counts(admin: Client, limited: Limited) -> None:
     set_quotas(admin, limited.entity, controller_mutation_rate=10)
     creatable = m.CreateTopicsRequest.CreatableTopic(name=fresh(), num_partitions=15, replication_factor=1)
     request = m.CreateTopicsRequest(topics=[creatable], timeout_ms=10_000)
+    wrong = m.CreateTopicsRequest.CreatableTopic(name="no name", num_partitions=500, replication_factor=1)
+    refused = limited.call(ApiKey.CREATE_TOPICS, 7, m.CreateTopicsRequest(topics=[wrong], timeout_ms=10_000))
+    assert (bool(refused.topics[0].error_code), refused.throttle_time_ms) == (True, 0)
     answer = limited.call(ApiKey.CREATE_TOPICS, 7, request)
     assert answer.topics[0].error_code == 0, "a quota throttles, it never refuses"
     assert 300 < answer.throttle_time_ms <= 700
