@@ -30,6 +30,7 @@ from benches.scenarios import (
     cluster_limits,
     cluster_size,
     data_rules,
+    erasure,
     fixture,
     growth,
     postgres,
@@ -115,6 +116,10 @@ class Scenarios:
     def waiting_jobs(self) -> None:
         """Quick and due jobs in a queue with 100,000 waiting ones."""
         waiting_jobs.measure(self._report)
+
+    def erasure(self) -> None:
+        """A live load's delay while an erasure rewrites another topic's segments."""
+        erasure.measure(self._report, self._directory / "erasure")
 
     def transactions(self) -> None:
         """Short and long transactions beside Apache Kafka, and the cost of read_committed."""
