@@ -70,7 +70,7 @@ def erase() -> None:
 )
 @click.option("--dead-letters/--no-dead-letters", default=True, help="Search dead-letter topics too.")
 @click.option("--ticket", default="", metavar="TEXT", help="Your reference, which the certificate shows.")
-@click.option("--even-if-empty", is_flag=True, help="SoughtPlace an order although nothing matches.")
+@click.option("--even-if-empty", is_flag=True, help="Place an order although nothing matches.")
 @yes_option
 @dry_run_option
 @output_option

@@ -29,13 +29,13 @@ DIRECTORY_NAME = "erasures"
 
 STATEMENT = (
     "The records at the listed offsets, and all records below each partition's searched_from, were removed."
-    " Afterwards each listed node read its files again, and none of them had such a record. On a compacted"
-    " topic, so were the listed tombstones, and every value below compacted_to that a later one replaced."
-    " The broker does not know whose the records were: that the search found all of a person's records is"
-    " the requester's statement."
+    " On a compacted topic, so were the listed tombstones, and every value that a later one below"
+    " compacted_to had replaced. Afterwards each listed node read its files again, and found none of the"
+    " listed records.{bucket} The broker does not know whose the records were. That the search found all of"
+    " a person's records is the requester's statement."
 )
 
-_OF_THE_BUCKET = " The partitions' leaders found the same in the bucket's current objects."
+_OF_THE_BUCKET = " Nor did the partitions' leaders find one in the bucket's current objects."
 
 LIMITS = (
     "records from searched_to on, and topics and partitions that are not listed",
@@ -84,7 +84,7 @@ def fields_of(order: ErasureOrder, status: ErasureStatus, cluster_id: str) -> di
         "nodes": [node for node, _ in status.nodes],
         "bucket": status.bucket,
         "requester_states": {"undecodable": order.undecodable, "copies": list(order.copies)},
-        "statement": STATEMENT + (_OF_THE_BUCKET if status.bucket == "checked" else ""),
+        "statement": STATEMENT.format(bucket=_OF_THE_BUCKET if status.bucket == "checked" else ""),
         "does_not_cover": [*limits, *(f"by the requester's word: {each}" for each in order.copies), *LIMITS],
     }
 
