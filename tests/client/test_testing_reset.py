@@ -33,7 +33,7 @@ pytestmark = pytest.mark.slow
 OUT_OF_REACH = {
     *("Nodes", "Placement", "Holders", "SharedSecrets", "KeyOrders"),  # Only a cluster has them.
     *("UserSettingsFamily", "Roles", "Realms", "Endings", "Marks"),  # Only the Admin API changes them.
-    *("WasmModules", "Transforms", "Bridges", "Revocations"),  # The same.
+    *("WasmModules", "Transforms", "Bridges", "Revocations", "ErasureOrders"),  # The same.
     "RemoteKeys",  # It ends with its topic.
     "Inheritances",  # They go with their topics.
     "KeptLocation",  # The fixture's broker has no region.

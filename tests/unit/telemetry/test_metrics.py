@@ -98,6 +98,7 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.watch_log(lambda: 3.0, lambda: 4.0, lambda: 5.0, lambda: 6.0)
     metrics.watch_commits(lambda: 0.0, lambda: 128, lambda: "used")
     metrics.watch_unreadable(lambda: 17.0)
+    metrics.watch_erasures({"waiting": 2.0, "running": 3.0}.__getitem__)
     metrics.tls_section("server.tls")
     metrics.tls_reloaded("server.tls", True)
     metrics.tls_refused("server.tls", True)
@@ -220,6 +221,8 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_transaction_marker_retries_total": {(): 0},
         "rivven_log_bytes": {(): 5},
         "rivven_unreadable_batches": {(): 17},
+        "rivven_erasure_orders_waiting": {(): 2},
+        "rivven_erasure_orders_running": {(): 3},
         "rivven_disk_free_bytes": {(): 6},
     }
     names = [
