@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
 from pathlib import Path
@@ -15,6 +16,7 @@ from rivven_cli.output import show_one, show_rows
 from rivven_client.audit_access import USED
 from rivven_client.audit_report import SECTIONS, ReportDraft
 from rivven_client.calls import Item
+from rivven_client.failures import ClientFailed
 from rivven_keys.owners import why_failed
 
 _ACCESS = "kind", "namespace", "holder", "name", "state", "last_used", "unused_since", "note"
@@ -32,8 +34,12 @@ _POLICY = "default-src 'none'; style-src 'unsafe-inline'"
 _STYLE = (
     "body{font:14px sans-serif;margin:2em}table{border-collapse:collapse}th{background:#eee}"
     "th,td{border:1px solid #bbb;padding:.2em .5em;text-align:left;vertical-align:top}"
-    "td{white-space:pre-wrap;overflow-wrap:anywhere;unicode-bidi:isolate}"
+    "td{white-space:pre-wrap;max-width:20em;overflow-wrap:break-word;unicode-bidi:isolate}"
+    "@page{size:landscape}@media print{body{font-size:7pt;margin:0}"
+    "tr{break-inside:avoid}h2{break-after:avoid}}"
 )
+_BEFORE_A_SIGN = re.compile(r";(?=\s*[^\w\s])")
+"""In many countries a spreadsheet begins a cell after each semicolon, which must not become a formula."""
 
 
 def report_of_files(
@@ -46,15 +52,15 @@ def report_of_files(
         for line in lines:
             chain.feed(line)
         chain.ends("the files end here")
-        findings = [
-            f"{each['file']}:{each['line']}: {each['reason']}".removeprefix(":0: ")
-            for each in facts["findings"]
-        ]
-        draft.verdicts.append(
-            chain.verdict(findings, "" if facts["key"] else "there is no public key; see --key")
-        )
+        unchecked = "" if facts["key"] else "there is no public key; see --key"
+        draft.verdicts.append(chain.verdict(facts["findings"], unchecked))
     left_out = dict.fromkeys(SECTIONS, "only a running broker knows them: name no files")
-    return draft.finish({}, left_out | {"other nodes": "files do not show whether further trails exist"})
+    try:
+        return draft.finish({}, left_out | {"other nodes": "files do not show whether further trails exist"})
+    except ClientFailed as failure:  # No line of a damaged file may be readable.
+        if damage := [each["note"] for each in draft.verdicts if each["verdict"] == "broken"]:
+            raise CommandFailed(f"the chain is broken: {damage[0]}", "", Exit.STORAGE) from None
+        raise CommandFailed(failure.reason, "", Exit.REFUSED) from None
 
 
 def write_new(path: Path, lines: Iterator[str]) -> None:
@@ -118,7 +124,8 @@ def csv_lines(report: Item) -> Iterator[str]:
     notes = [{"note": note} for note in report["notes"]]
     for name, rows in (("report", [whole]), *_tables(report), ("notes", notes)):
         for row in rows:
-            yield csv_line([name, *(visible(_text(row.get(column))) for column in columns)])
+            cells = (visible(_text(row.get(column))) for column in columns)
+            yield csv_line([name, *(_BEFORE_A_SIGN.sub(r"\\x3b", each) for each in cells)])
 
 
 def html_lines(report: Item) -> Iterator[str]:
@@ -136,7 +143,7 @@ def html_lines(report: Item) -> Iterator[str]:
             yield "<p>None.</p>"
             continue
         columns = _columns(name, rows)
-        yield f"<table>{row_of('th', [_title(each) for each in columns])}"
+        yield f"<table><thead>{row_of('th', [_title(each) for each in columns])}</thead>"
         yield from (row_of("td", [row[each] for each in columns]) for row in rows)
         yield "</table>"
     yield "<h2>How to read this</h2>"

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from datetime import UTC, datetime
 
-from rivven_client.audit_chain import CHANGES, END, LOGINS, REQUESTS, TrailGaps, time_text
+from rivven_client.audit_chain import CHANGES, END, LOGINS, REQUESTS, TrailGaps, time_of
 from rivven_client.audit_uses import IMPLIED, UNKNOWN_RESOURCE, TrailUses
 from rivven_client.calls import Item
 
 USED, UNUSED, CANNOT_TELL = "used", "unused", "cannot tell"
 
+_ONLY_CONNECTED = "it had an open session, whose listings are not recorded"
 _UNRECORDED = ("describe", "rbac-")
 """These actions also filter listings, which leaves no line."""
 
@@ -125,11 +125,13 @@ class AccessJudge:
 
     def _doubt(self, holder: str, found: Iterable[tuple[str, bool]], allows: Sequence[Item]) -> str:
         if any(unnamed for _, unnamed in found):
-            return "some of its holder's requests are recorded without their names"
+            return "the names in some of its holder's requests are not known"
+        if holder.startswith("group:") and self._uses.lacks_groups:
+            return "some requests are recorded without all groups of their user"
         actions = [action for each in allows for action in each["actions"]]
         if actions and all(action.startswith(_UNRECORDED) for action in actions):
             absent = holder.startswith("user:") and holder != "user:*" and holder not in self._uses.users
-            if not absent or self._gaps_end[LOGINS]:
+            if not absent or holder in self._uses.connected or self._gaps_end[LOGINS]:
                 return "it may have shown names in a listing, which is not recorded"
         return ""
 
@@ -139,18 +141,16 @@ class AccessJudge:
             if token["state"] != "active":
                 continue
             kind, _, name = token["owner"].partition(":")
-            owner, made = f"{kind.lower()}:{name}", _time_of(token["issued_at_ms"])
-            login = _time_of(token["last_used_at_ms"] or 0)
+            owner, made = f"{kind.lower()}:{name}", time_of(token["issued_at_ms"])
+            login = time_of(token["last_used_at_ms"] or 0)
             last = max(
                 self._uses.tokens.get(token["id"], ""), login if self._since <= login < self._until else ""
             )
-            doubt = ""
-            if token["id"] in deployed or grants is None:
-                doubt = (
-                    "it is not known whether a transform needs it"
-                    if grants is None
-                    else "a transform needs it"
-                )
+            doubt = _ONLY_CONNECTED if token["id"] in self._uses.connected else ""
+            if grants is None:
+                doubt = "it is not known whether a transform needs it"
+            elif token["id"] in deployed:
+                doubt = "a transform needs it"
             elif self._uses.unnamed_tokens.get(owner, "") >= made:
                 doubt = "some of its owner's requests are recorded without their token"
             row = {
@@ -166,13 +166,10 @@ class AccessJudge:
             who = f"user:{user['name']}"
             marks = ["super user"] * user["super_user"] + ["disabled"] * (not user["enabled"])
             last, made = self._uses.users.get(who, ""), self._uses.changed.get(who, "")
-            state = self._state(last, "", made, [REQUESTS, LOGINS], dated=user["source"] == "metadata")
+            doubt = _ONLY_CONNECTED if who in self._uses.connected else ""
+            state = self._state(last, doubt, made, [REQUESTS, LOGINS], dated=user["source"] == "metadata")
             yield {"kind": "user", "namespace": "", "holder": who, "name": ", ".join(marks)} | state
 
 
 def _overlap(one: Item, other: Item) -> bool:
     return not one["namespace"] or other["namespace"] in ("", one["namespace"])
-
-
-def _time_of(ms: int) -> str:
-    return time_text(datetime.fromtimestamp(ms // 1000, UTC).replace(microsecond=ms % 1000 * 1000))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -27,10 +27,12 @@ _HIDDEN_WITHOUT = {
     "authorization": (REQUESTS,),
     "authentication": (LOGINS,),
     "data_rule": (UNMASKING,),
+    "residency": (DETAILS,),
     "acl_change": (CHANGES,),
     "role_change": (CHANGES,),
     "user_change": (CHANGES,),
 }
+_WRONG_CLOCK = "the lines go back in time, so the clock was wrong"
 _SPANS_KEPT = 100
 _FINDINGS_KEPT = 20
 _REPEATS_KEPT = 1_000
@@ -48,6 +50,9 @@ class TrailEvent(msgspec.Struct, gc=False):
     resource: str | None = None
     result: str | None = None
     reason: str | None = None
+    client_ip: str | None = None
+    listener: str | None = None
+    mechanism: str | None = None
     request_id: str | None = None
     tenant: str | None = None
     namespace: str | None = None
@@ -88,6 +93,10 @@ def time_text(moment: datetime) -> str:
     return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+def time_of(ms: int) -> str:
+    return time_text(datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=ms))
+
+
 def shifted(at: str, seconds: float) -> str:
     """A time some seconds later. One that is open, or has no such neighbour, stays as it is."""
     try:
@@ -116,6 +125,8 @@ class ChainReading:
         self._recent: dict[str, None] = {}
         self._busy = ""
         """The time of the last line but checkpoints, which go on while events are being dropped."""
+        self._behind = ""
+        """The time from which the clock went back, until a line has reached it again."""
         self._run_since = ""
         """When the broker's present run began, or "" while it is not running."""
         self._recorded: Collection[str] | None = None
@@ -140,7 +151,7 @@ class ChainReading:
             self._lines, self._next, self._head = self._lines + 1, event.sequence + 1, digest
             self._follow(event)
             self._take(event)
-        except (ValueError, TypeError, AttributeError, RecursionError):
+        except (ValueError, TypeError, AttributeError, OverflowError, RecursionError):
             self._find(f"what follows line {self._next - 1} is no audit line")
 
     def _is_repeat(self, digest: str) -> bool:
@@ -167,7 +178,11 @@ class ChainReading:
         if not self.first:
             self.first, self._run_since = at, at if event.sequence else ""
         if at < self.last and at < shifted(self.last, -2 * COUNT_SECONDS):
-            self.gap(at, self.last, "the lines go back in time, so the clock was wrong")
+            self._behind = max(self._behind, self.last)
+            self.gap(at, self.last, _WRONG_CLOCK)
+        elif "" < self._behind <= at:
+            self.gap(self._behind, at, _WRONG_CLOCK)
+            self._behind = ""
         self.last = at
         if self.of_tenant:
             self.stopped_at = ""
@@ -241,9 +256,12 @@ class ChainReading:
         self.lost_until(END, reason)
         self._end_run(self.last)
 
-    def verdict(self, findings: Collection[str], unchecked: str = "", note: str = "") -> Item:
+    def verdict(self, checked: Iterable[Item], unchecked: str = "", note: str = "") -> Item:
         """Adds what a check of the signatures has found, or why there was none. Doubt voids the chain."""
-        findings = [*findings, *self._findings]
+        findings = [
+            f"{each['file']}:{each['line']}: {each['reason']}".removeprefix(":0: ") for each in checked
+        ]
+        findings += self._findings
         if findings or unchecked:
             self.gap("", END, "the chain is broken" if findings else "the signatures were not checked")
         return {

@@ -21,12 +21,14 @@ SECTIONS = "grants", "tokens", "users"
 
 NOTES = (
     "Topics show what the trail has recorded. Whatever has no row may still have been used in a gap.",
-    "The numbers count requests, not records. A read may be an empty fetch, or the commit of an offset.",
-    "Times are in UTC. Repeated requests are recorded up to a minute late.",
+    "Wrote and read count allowed requests, also empty fetches, commits and registrations of schemas.",
+    "Refused counts denied requests, and the records that a data rule has refused.",
+    "Times are in UTC. Repeated requests and the copies of bridges are recorded up to a minute late.",
     "Unmasked names the masks that were lifted. Every reader of a topic without masks sees all of it.",
+    "Maybe unmasked names the masks that this reader has lifted on a topic that is not recorded.",
     "Readers of an exported topic stand under its alias, in the importer's namespace and trail.",
-    "Dead letters and transforms stand under the users whose rights they have.",
-    "Grants, tokens and users are those of today.",
+    "Dead letters, transforms and the reads of bridges stand under the users whose rights they have.",
+    "Grants, tokens and users are those of today. A tenant's are only in its own report.",
     "A grant is used if it covers an allowed request. What it shows in a listing is not recorded.",
 )
 
@@ -64,7 +66,8 @@ class ReportDraft:
 
     def chain(self, name: str) -> ChainReading:
         if name not in self.chains:
-            self.chains[name] = ChainReading(name, self._gaps, self.uses.take, of_tenant=bool(self._tenant))
+            take = partial(self.uses.take, name)
+            self.chains[name] = ChainReading(name, self._gaps, take, of_tenant=bool(self._tenant))
         return self.chains[name]
 
     def missing(self, name: str, reason: str) -> None:
@@ -152,12 +155,8 @@ def _verdicts(api: AdminApi, chains: Iterable[ChainReading]) -> list[Item]:
         checked = rest.verify_audit(api)
     except ClientFailed as failure:
         return [chain.verdict((), failure.reason) for chain in chains]
-    findings = [
-        f"{each['file']}:{each['line']}: {each['reason']}".removeprefix(":0: ")
-        for each in checked["findings"]
-    ]
     note = "" if checked["whole"] else "the node has checked the signatures of its newest lines only"
-    return [chain.verdict(findings, note=note) for chain in chains]
+    return [chain.verdict(checked["findings"], note=note) for chain in chains]
 
 
 def _read_nodes(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Item]:
@@ -169,6 +168,7 @@ def _read_nodes(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Ite
     for node, (own, coverage) in asked.items():
         chain, after = draft.chain(f"node {node}"), ""
         chain.in_cluster = nodes.clustered
+        draft.uses.had_sessions(coverage["connected"])
         try:
             while after is not None:
                 page = rest.audit_file(own, query={"since": since, "after": after})
@@ -195,6 +195,7 @@ def _read_nodes(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Ite
 def _read_tenant(api: AdminApi, since: str, until: str) -> tuple[ReportDraft, Item]:
     coverage = _coverage(api)
     draft = ReportDraft(since, min(until or END, coverage["complete_until"]), coverage["tenant"])
+    draft.uses.had_sessions(coverage["connected"])
     page = rest.audit_lines(api)
     end = page["end"]
     while page["items"]:

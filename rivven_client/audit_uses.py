@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
 
 import msgspec
+from msgspec.structs import asdict, replace
 
-from rivven_client.audit_chain import COUNT_SECONDS, DETAILS, TrailEvent, TrailGaps, shifted
+from rivven_client.audit_chain import COUNT_SECONDS, DETAILS, TrailEvent, TrailGaps, shifted, time_of
 from rivven_client.calls import Item
 
 IMPLIED = {
@@ -23,6 +25,9 @@ _TEXT_CHARACTERS = 1_024
 _PLAIN_ENGINES = ("acl", "rbac", "super-users")
 _ROLE_OF_RULE = re.compile(r"role:([^ ]+)|ALLOW .* for Role:([^ ]+) from [^ ]+$")
 _PENDING_KEPT = 10_000
+_GROUPS_RECORDED = 100
+_NAMES_KEPT = 10_000
+"""For one principal and action, or its refusals. Some clients invent a group or an id for each request."""
 
 _Decided = tuple[str, str, tuple[str, ...], tuple[str, ...], str, str, str]
 """The namespace, principal, groups, scope, rule, action and resource of an allowed decision."""
@@ -35,6 +40,7 @@ class _TopicUse(msgspec.Struct, gc=False):
     read: int = 0
     refused: int = 0
     unmasked: frozenset[str] = frozenset()
+    note: str = "this may have happened in the minute before or after the period"
 
 
 def _later(times: dict[str, str], name: str, at: str) -> None:
@@ -51,11 +57,14 @@ class TrailUses:
 
     def __init__(self, since: str, until: str, tenant: str, gaps: TrailGaps) -> None:
         self.since, self.until, self._late = since, until, shifted(until, COUNT_SECONDS)
-        self._tenant, self._gaps = tenant, gaps
+        self._tenant, self._gaps, self._early = tenant, gaps, shifted(since, COUNT_SECONDS)
         self.users: dict[str, str] = {}
         self.tokens: dict[str, str] = {}
         self.unnamed_tokens: dict[str, str] = {}
         """When a principal last acted in a line that does not say with which token."""
+        self.connected: set[str] = set()
+        """The principals and tokens that had an open session. Its listings leave no line."""
+        self.lacks_groups = False
         self.by_policy: set[str] = set()
         """The principals and groups that a policy has allowed something, perhaps for a role of theirs."""
         self.changed: dict[str, str] = {}
@@ -67,8 +76,13 @@ class TrailUses:
         self._lifts: dict[tuple[str, str, str, bool], list[str]] = {}
         """The first and last lift by place, principal, data rule, and whether the line names the topic."""
         self._intended: dict[tuple[str | None, str], list[str]] = {}
+        self._names = Counter[tuple[str, ...]]()
+        self._begun_later: set[str] = set()
 
-    def take(self, event: TrailEvent) -> None:
+    def had_sessions(self, sessions: Iterable[tuple[str, int]]) -> None:
+        self.connected.update(name for name, since_ms in sessions if time_of(since_ms) < self.until)
+
+    def take(self, trail: str, event: TrailEvent) -> None:
         at, kind, details = event.timestamp, event.event_type, event.details
         if at < self.since:
             return
@@ -77,11 +91,12 @@ class TrailUses:
             if ours:
                 self._date(event)
             return
-        if at >= self.until:
-            # A count may be about the period's last minute. Single decisions have the id of their request.
-            counted = "count" in details and not event.request_id and not details.get("first_use")
-            if not counted or at >= self._late:
-                return
+        if kind == "session" and ours and (at < self.until or "connected_at_ms" in details):
+            token = details.get("credential_id") if details.get("credential") == "token" else ""
+            since_ms = int(details.get("connected_at_ms", 0))
+            self.had_sessions((str(name), since_ms) for name in (event.principal, token))
+        if at >= self.until and (at >= self._late or not self._counts_back(trail, event)):
+            return
         if kind == "authorization":
             self._decision(event, ours)
         elif kind == "authentication" and event.result == "success" and ours:
@@ -92,10 +107,37 @@ class TrailUses:
             self._lifted(event, rule, named=topic != "*")
             if topic != "*":
                 self._topic(event, topic, event.principal or "").unmasked |= {rule}
+        elif kind == "data_rule" and event.action == "refuse" and event.resource != "topic:*":
+            self._refused(event, (event.resource or "").removeprefix("topic:"))
         elif kind == "residency" and event.action == "bridge-copy":
             self._topic(event, str(details.get("topic")), event.resource or "").wrote += 1
         elif kind in ("topic_create", "topic_delete") and event.result == "success":
             self._note_topic(event)
+
+    def _counts_back(self, trail: str, event: TrailEvent) -> bool:
+        """Whether a line after the period may count uses in its last minute."""
+        if event.event_type != "authorization":
+            return event.action == "bridge-copy"
+        details = event.details | {"count": 0, "first_use": None}
+        kind = trail + repr(
+            replace(event, sequence=0, previous="", timestamp="", request_id="", details=details)
+        )
+        if event.details.get("first_use"):
+            self._begun_later.add(kind)
+        return not event.request_id and kind not in self._begun_later  # A single decision has that id.
+
+    def _has_room(self, *whose: str) -> bool:
+        self._names[whose] += 1
+        return self._names[whose] <= _NAMES_KEPT
+
+    def _refused(self, event: TrailEvent, topic: str) -> None:
+        at, place, who = event.timestamp, _place(event), event.principal or ""
+        if (place, topic, who) in self._topics or self._has_room(place, who):
+            self._topic(event, topic, who).refused += int(event.details.get("count", 1))
+        else:
+            self._gaps.add(
+                place, shifted(at, -COUNT_SECONDS), at, (DETAILS,), f"{who} was refused more topics"
+            )
 
     def _acted(self, event: TrailEvent, token: object, *, named: bool) -> None:
         _later(self.users, event.principal or "", event.timestamp)
@@ -114,7 +156,7 @@ class TrailUses:
         elif resource.startswith("topic:") and resource not in ("topic:*", "topic:"):
             count = int(details.get("count", 1))
             if not allowed:
-                self._topic(event, resource[6:], who).refused += count
+                self._refused(event, resource[6:])
             elif action == "produce":
                 self._topic(event, resource[6:], who).wrote += count
             elif action == "consume":
@@ -129,6 +171,7 @@ class TrailUses:
         groups, rule = tuple(details.get("groups") or ()), str(details.get("rule") or "")
         if together or _is_incomplete(resource):
             resource = UNKNOWN_RESOURCE
+        self.lacks_groups |= len(groups) > _GROUPS_RECORDED or any(map(_is_incomplete, groups))
         if _is_incomplete(who) or "truncated" in details:
             self._gaps.add(
                 _place(event), shifted(at, -COUNT_SECONDS), at, ("requests",), "a line lacks names"
@@ -136,6 +179,8 @@ class TrailUses:
         if details.get("engine") not in _PLAIN_ENGINES and not together:
             self.by_policy.update((who, *(f"group:{group}" for group in groups)))
         key = event.namespace or "", who, groups, tuple(details.get("scope") or ()), rule, action, resource
+        if key not in self._decided and not self._has_room(key[0], who, action):
+            key = *key[:6], UNKNOWN_RESOURCE
         if at > self._decided.get(key, ""):
             self._decided[key] = at
 
@@ -148,6 +193,8 @@ class TrailUses:
             use.until = at
         elif at < use.since:
             use.since = at
+        if at < self.until and (at >= self._early or event.request_id or event.details.get("first_use")):
+            use.note = ""
         return use
 
     def _lifted(self, event: TrailEvent, rule: str, *, named: bool) -> None:
@@ -228,10 +275,10 @@ class TrailUses:
                 "namespace": place,
                 "topic": topic,
                 "principal": who,
-                **msgspec.structs.asdict(use),
+                **asdict(use),
                 "unmasked": sorted(use.unmasked),
                 "maybe_unmasked": [rule for rule in doubtful if rule not in use.unmasked],
-                "note": self._topic_notes.get((place, topic), ""),
+                "note": "; ".join(filter(None, (self._topic_notes.get((place, topic)), use.note))),
             }
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import asdict
+from itertools import takewhile
 from typing import Any
 
 from msgspec import msgpack
@@ -89,7 +90,8 @@ def read_trail(path: str, since: str, cursor: str, root_only: bool) -> dict[str,
 
 def _page(files: Files, paths: list[str], since: str, cursor: str) -> tuple[list[bytes], str | None]:
     firsts = [(first, name) for name in paths if (first := read_first(files.open(name, "read")))]
-    begun = max((first.sequence for first, _ in firsts if first.timestamp < since), default=0)
+    older = takewhile(lambda each: each[0].timestamp < since, firsts)  # A wrong clock may date later ones so.
+    begun = max((first.sequence for first, _ in older), default=0)
     sequence, position = map(int, cursor.split("-")) if cursor else (begun, 0)
     for first, name in firsts:
         if first.sequence >= sequence:

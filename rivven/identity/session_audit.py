@@ -16,6 +16,16 @@ def audit_sessions(sessions: Sessions, trail: AuditTrail) -> None:
     sessions.refused = lambda refusal: trail.event(_refusal_event(refusal))
 
 
+def connected(sessions: Sessions, tenant: str) -> dict[str, int]:
+    """When the oldest open session began, for each principal and API token of a tenant or the root."""
+    found: dict[str, int] = {}
+    for each in sessions.all():
+        if each.subject and tenant_of(each.subject.principal.realm) == tenant:
+            for name in filter(None, (principal_text(each.subject.principal), each.subject.token_id)):
+                found.setdefault(name, each.connected_at_ms)
+    return found
+
+
 def _refusal_event(refusal: Refusal) -> AuditEvent:
     subject, reason = refusal.subject, refusal.reason
     realm = refusal.realm if subject is None else subject.principal.realm
@@ -54,6 +64,7 @@ def _session_event(session: LiveSession, event_type: str, action: str, reason: s
             "credential_id": credential.id,
             "client_software": session.client_software,
             "tls": subject.tls,
+            "connected_at_ms": session.connected_at_ms,
             **({"transform": credential.transform} if credential.transform else {}),
         },
     )

@@ -23,6 +23,7 @@ from rivven.http.admin.audit import managed_tenant, root_only
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.http.admin.services import AdminServices
+from rivven.identity.session_audit import connected
 from rivven.rights.acl import describe_rule
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.roles import member_text, rules_of
@@ -38,6 +39,7 @@ class TrailCoverage(BaseModel):
     next_sequence: int = Field(default=0, description="This node's files must reach it to be complete.")
     events: list[str] = Field(default=[], description="The types that this node records at present.")
     nodes: dict[int, bool] = Field(default={}, description="For a tenant: whether each has stored its lines.")
+    connected: list[tuple[str, int]] = Field(description="Who has a session, or a token in one, since when.")
     all_tokens: bool = Field(description="Whether `GET /v1/tokens` shows you the tokens of all owners.")
 
 
@@ -93,29 +95,32 @@ async def _coverage(services: AdminServices, call: AdminRequest) -> TrailCoverag
         Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, WILDCARD
     )
     if call.realm is None:
+        present = connected(services.sessions, "")
         complete_ms, needed = await services.audit.trail.catch_up()
         return TrailCoverage(
             tenant="",
             complete_until=timestamp(complete_ms),
             next_sequence=needed,
             events=services.audit.trail.types,
+            connected=list(present.items()),
             all_tokens=all_tokens,
         )
     tenant, relay, nodes = managed_tenant(call), services.nodes(), services.metadata.image.nodes
 
-    async def caught_up(node: int) -> int:
+    async def caught_up(node: int) -> tuple[int, dict[str, int]]:
         try:
             up = node == relay.node_id or node in nodes.alive
-            return int(await relay.ask(node, CatchUpTrail(tenant))) if up else 0
+            return await relay.ask(node, CatchUpTrail(tenant)) if up else (0, {})
         except RivvenError:
-            return 0
+            return 0, {}
 
     ids = sorted({relay.node_id, *(key for key, node in nodes.by_id.items() if node.software)})
-    times = await asyncio.gather(*map(caught_up, ids))
+    times, of_nodes = zip(*await asyncio.gather(*map(caught_up, ids)), strict=True)
     return TrailCoverage(
         tenant=tenant,
         complete_until=timestamp(min(filter(None, times), default=call.now_ms)),
         nodes=dict(zip(ids, map(bool, times), strict=True)),
+        connected=[pair for each in of_nodes for pair in each.items()],
         all_tokens=all_tokens,
     )
 

@@ -114,7 +114,7 @@ class ReadAudit(Struct, tag="read-audit"):
 
 
 class CatchUpTrail(Struct, tag="catch-up"):
-    """Has the node store all that it owes a tenant's trail. The answer is the time up to which it has."""
+    """Has the node store all that it owes a tenant's trail. `TenantTrails.catch_up` answers."""
 
     tenant: str
 

@@ -22,7 +22,9 @@ from rivven.rights.acl import describe_rule
 from rivven.rights.authorizer import Action
 from rivven.rights.roles import member_text
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
-from rivven_cli.audit_report import csv_lines, html_lines, show_report
+from rivven_cli.audit_report import csv_lines, html_lines, report_of_files, show_report
+from rivven_cli.exits import CommandFailed
+from rivven_client import audit_uses
 from rivven_client.audit_report import ReportDraft, month_period, period_of
 from rivven_client.failures import WrongArgument
 from tests.unit.audit.world import ALICE, ALLOW, WRITE
@@ -147,6 +149,52 @@ def test_topics_are_summed_up_over_nodes_and_only_within_the_period():
     assert (found["verdict"], found["covered"], found["gaps"]) == ("intact", True, [])
 
 
+def test_what_began_after_the_period_is_not_in_it_and_counts_at_its_edges_say_so():
+    one, two = MadeUp(), MadeUp()
+    one.does(1_030, "before", "consume", "topic:t", count=9, first_use=False)
+    one.does(1_030, "within", "consume", "topic:t")
+    for who in "after", "moved":
+        one.does(100_010, who, "consume", "topic:t")
+    one.add(100_010, "data_rule", "unmask", "topic:t", "allowed", "user:after", details={"count": 1})
+    one.does(100_030, "after", "consume", "topic:t", count=9, first_use=False)
+    two.does(100_030, "moved", "consume", "topic:t", count=9, first_use=False)
+    two.add(100_040, "residency", "bridge-copy", "bridge:eu", details={"topic": "t"})
+    assert {row["principal"]: "may have" in row["note"] for row in report(one, two)["topics"]} == {
+        "bridge:eu": True,
+        "user:before": True,
+        "user:moved": True,
+        "user:within": False,
+    }
+
+
+def test_a_session_that_was_open_in_the_period_may_have_listed_names():
+    def ended(second, who, since):
+        details = {"credential": "token", "credential_id": who, "connected_at_ms": EPOCH_MS + 1000 * since}
+        trail.add(second, "session", "end", principal=f"user:{who}", details=details)
+
+    trail, names = MadeUp(), ["earlier", "later", "throughout"]
+    ended(900, "earlier", 10)
+    ended(200_000, "later", 150_000)
+    ended(200_000, "throughout", 10)
+    grants = [acl(f"User:{who}", Operation.DESCRIBE) for who in names]
+    held = {"grants": grants, "tokens": list(map(token, names)), "users": list(map(user, names))}
+    found = report(trail, **held)
+    for section in held:
+        assert [row["state"] for row in found[section]] == ["unused", "unused", "cannot tell"]
+
+
+def test_names_that_a_client_invents_have_a_bound(monkeypatch):
+    monkeypatch.setattr(audit_uses, "_NAMES_KEPT", 3)
+    trail = MadeUp()
+    for number in range(5):
+        trail.does(2_000, "ann", "join", f"group:{number}")
+        trail.does(2_000, "eve", "describe", f"topic:{number}", "denied")
+    grants = [acl(name=name, kind=ResourceType.GROUP) for name in "14"]
+    assert states(trail, *grants, acl("User:bob")) == ["used", "cannot tell", "unused"]
+    found = report(trail)
+    assert (len(found["topics"]), [gap["hides"] for gap in found["gaps"]]) == (3, [["details"]])
+
+
 def test_an_unmasking_without_its_topic_is_only_a_doubt():
     trail = MadeUp()
     for who in "old", "new", "upgraded", "masked":
@@ -239,6 +287,9 @@ GAPS = {
     "nothing shows that authorization": lambda: MadeUp(events=...).stop(5_000).start(5_000),
     "cut or changed": lambda: MadeUp().add(5_000, "audit", "file_changed"),
     "back in time": lambda: MadeUp().does(5_000, "x", "a", "b").does(3_000, "x", "a", "b"),
+    "clock was wrong": lambda: (
+        MadeUp().does(-9_000, "ann", "consume", "topic:orders").does(5_000, "x", "a", "b")
+    ),
     "has left the cluster": lambda: MadeUp().add(5_000, "cluster_change", "remove", "node:3"),
 }
 
@@ -363,6 +414,13 @@ def test_pages_follow_rotations_and_hide_tenants_without_breaking_the_chain(tmp_
     assert [each["name"] for each in found["left_out"]] == ["topics of tenants"]
 
 
+def test_a_file_with_a_wrong_date_makes_no_page_skip_the_files_before_it(tmp_path):
+    trail = MadeUp().does(2_000, "ann", "consume", "topic:t").does(-9_000, "x", "a", "b")
+    for name, line in zip((f".{0:020}", f".{1:020}", ""), trail.lines, strict=True):
+        (tmp_path / f"audit.log{name}").write_bytes(line + b"\n")
+    assert jobs.read_trail(str(tmp_path / "audit.log"), SINCE, "", False)["lines"].encode() == trail.lines[0]
+
+
 def test_early_counts_are_one_tenants_and_cannot_flood_the_trail():
     decisions, other = (
         Decisions(each=False),
@@ -402,7 +460,7 @@ def test_memory_does_not_grow_with_the_events():
 
 
 def test_names_stay_text_in_every_form(capsys):
-    names = ['=cmd|"/c"!A1', "<script>alert(1)</script>", "\x1b[2J\u202eevil\nrow", "half \ud800", "@x,y;z"]
+    names = ['=cmd|"/c"!A1', "<script>alert(1)</script>", "\x1b[2J\u202eevil\nrow", "half \ud800", "@x,y;=z"]
     trail = MadeUp()
     for name in names:
         trail.does(2_000, name, "describe", f"topic:{name}", "denied")
@@ -416,13 +474,19 @@ def test_names_stay_text_in_every_form(capsys):
     rows = list(csv.DictReader(io.StringIO(sheet)))
     assert [row["section"] for row in rows].count("topics") == len(names)
     assert not any(cell.startswith(("=", "@", "+", "-")) for row in rows for cell in row.values())
+    assert r"y\x3b=z" in sheet and ";=" not in sheet
     parser, tags, texts = HTMLParser(), set(), []
     parser.handle_starttag = lambda tag, attributes: tags.update([tag, *dict(attributes)])
     parser.handle_data = texts.append
     parser.feed(page)
     assert names[1] in texts
     of_the_head = {"html", "lang", "head", "meta", "charset", "http-equiv", "content", "title", "style"}
-    assert tags - of_the_head == {"body", "h1", "h2", "p", "table", "tr", "th", "td"}
+    assert tags - of_the_head == {"body", "h1", "h2", "p", "table", "thead", "tr", "th", "td"}
+
+
+def test_a_file_without_a_readable_line_is_broken_and_not_empty():
+    with pytest.raises(CommandFailed, match="the chain is broken"):
+        report_of_files({"log": [b"[1, 2]"]}, {"log": {"findings": [], "key": "pem"}}, "", "")
 
 
 def test_months():

@@ -28,6 +28,7 @@ from rivven.core.tasks import wait_for_event
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.tenants.audit.topics import TenantAuditTopics
+from rivven.identity.session_audit import connected
 
 _log = logging.getLogger("rivven.audit")
 
@@ -156,8 +157,9 @@ class TenantTrails:
         task.add_done_callback(self._recording.discard)
         return task
 
-    async def catch_up(self, tenant: str) -> int:
-        """Stores a tenant's events and counts so far, and returns up to when. Raises RivvenError."""
+    async def catch_up(self, tenant: str) -> tuple[int, dict[str, int]]:
+        """Stores a tenant's events so far. Returns up to when, and who is connected. Raises RivvenError."""
+        present = connected(self._s.sessions, tenant)
         counts, complete_ms = self._decisions.early_counts(tenant, self._s.clock.now_ms())
         await asyncio.wait({self._record(counts), *self._recording})
         topic = audit_topic_of(self._s.metadata.image, tenant)
@@ -168,7 +170,7 @@ class TenantTrails:
             outbox.hurry.set()
             if (await asyncio.wait([outbox.sending], timeout=CATCH_UP_SECONDS_MAX))[1]:
                 raise RivvenError("the tenant's trail is behind", ErrorCode.REQUEST_TIMED_OUT)
-        return complete_ms
+        return complete_ms, present
 
     def forget_ended(self) -> None:
         """Drops the state of deleted tenants, so a recreated tenant inherits no counts or first uses."""
