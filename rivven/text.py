@@ -28,6 +28,7 @@ _FORMULA: Final = ("=", "+", "-", "@", "'", "\uff1d", "\uff0b", "\uff0d", "\uff2
 """What spreadsheets take for the beginning of a formula, in full width too, and what protects from that."""
 _BREAKS: Final = ("\t", "\r", "\n")
 """The control characters that a CSV cell may hold unescaped."""
+_BEFORE_A_SIGN: Final = re.compile(r";(?=\s*[^\w\s])")
 _QUOTED: Final = re.compile(r'[",\r\n]')
 """What makes quotes necessary; Python's own writer overlooks line breaks before 3.13."""
 
@@ -134,6 +135,12 @@ def csv_line(cells: Iterable[str]) -> str:
     is escaped.
     """
     return ",".join(map(_csv_cell, cells))
+
+
+def audit_csv_line(cells: Iterable[str]) -> str:
+    """As `csv_line`, for names that anybody can put into the trail. In many countries a spreadsheet begins a
+    cell after each semicolon, which must not become a formula. The escape is valid inside JSON too."""
+    return csv_line(_BEFORE_A_SIGN.sub(r"\\u003b", each) for each in cells)
 
 
 def _csv_cell(text: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
 from pathlib import Path
@@ -10,7 +9,7 @@ from typing import Any
 
 import click
 
-from rivven.text import csv_line, visible
+from rivven.text import audit_csv_line, visible
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import show_one, show_rows
 from rivven_client.audit_access import USED
@@ -38,8 +37,6 @@ _STYLE = (
     "@page{size:landscape}@media print{body{font-size:7pt;margin:0}"
     "tr{break-inside:avoid}h2{break-after:avoid}}"
 )
-_BEFORE_A_SIGN = re.compile(r";(?=\s*[^\w\s])")
-"""In many countries a spreadsheet begins a cell after each semicolon, which must not become a formula."""
 
 
 def report_of_files(
@@ -119,13 +116,13 @@ def show_report(report: Item) -> None:
 def csv_lines(report: Item) -> Iterator[str]:
     """One table, whose column `section` says which of the others a row fills."""
     columns = list(dict.fromkeys(column for each in _TABLES.values() for column in each))
-    yield csv_line(["section", *columns])
+    yield audit_csv_line(["section", *columns])
     whole = report | {"name": report["tenant"], "note": f"coverage: {_summary(report)['coverage']}"}
     notes = [{"note": note} for note in report["notes"]]
     for name, rows in (("report", [whole]), *_tables(report), ("notes", notes)):
         for row in rows:
             cells = (visible(_text(row.get(column))) for column in columns)
-            yield csv_line([name, *(_BEFORE_A_SIGN.sub(r"\\x3b", each) for each in cells)])
+            yield audit_csv_line([name, *cells])
 
 
 def html_lines(report: Item) -> Iterator[str]:

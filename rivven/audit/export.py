@@ -24,7 +24,7 @@ from rivven.audit.events import (
     SUCCESS,
     json_line,
 )
-from rivven.text import csv_line
+from rivven.text import audit_csv_line
 
 Event = Mapping[str, Any]
 
@@ -51,12 +51,12 @@ OCSF_VERSION: Final = "1.5.0"
 
 def csv_header() -> str:
     """The first line of a CSV file."""
-    return csv_line(COLUMNS)
+    return audit_csv_line(COLUMNS)
 
 
 def to_csv(event: Event) -> str:
     """One event as a row of CSV."""
-    return csv_line(_cell(event.get(name)) for name in COLUMNS)
+    return audit_csv_line(_cell(event.get(name)) for name in COLUMNS)
 
 
 def _cell(value: object) -> str:

@@ -10,7 +10,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rivven.text import cell, csv_line, json_text, visible, yaml_text
+from rivven.text import audit_csv_line, cell, csv_line, json_text, visible, yaml_text
 
 NAMES = [
     "orders",
@@ -65,6 +65,10 @@ def test_a_line_break_is_no_row_of_its_own() -> None:
 )
 def test_no_cell_is_calculated_and_an_apostrophe_less_is_the_text(formula: str) -> None:
     assert rows(csv_line(["a", formula, f"'{formula}"])) == [["a", f"'{formula}", f"''{formula}"]]
+
+
+def test_no_formula_follows_a_semicolon_in_the_trail() -> None:
+    assert audit_csv_line(["x;=1+41", "a; b"]) == "x\\u003b=1+41,a; b"
 
 
 def test_a_spreadsheet_shows_what_does_not_print() -> None:

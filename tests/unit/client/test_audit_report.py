@@ -474,7 +474,7 @@ def test_names_stay_text_in_every_form(capsys):
     rows = list(csv.DictReader(io.StringIO(sheet)))
     assert [row["section"] for row in rows].count("topics") == len(names)
     assert not any(cell.startswith(("=", "@", "+", "-")) for row in rows for cell in row.values())
-    assert r"y\x3b=z" in sheet and ";=" not in sheet
+    assert r"y\u003b=z" in sheet and ";=" not in sheet
     parser, tags, texts = HTMLParser(), set(), []
     parser.handle_starttag = lambda tag, attributes: tags.update([tag, *dict(attributes)])
     parser.handle_data = texts.append
