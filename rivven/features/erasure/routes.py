@@ -29,6 +29,7 @@ def _counts(call: AdminRequest) -> Mapping[str, Fact]:
 
 def routes(service: Callable[[], ErasureService]) -> list[Route]:
     one, sees = "/v1/erasures/{id}", Filter("describe or erase on each of its topics")
+    sees_one = Filter("describe or erase on one of its topics; the others are left out")
     read = partial(Route, "GET", in_realms=True)
     change = partial(Route, "POST", audited="records_delete", rehearses=True, in_realms=True)
     return [
@@ -42,12 +43,12 @@ def routes(service: Callable[[], ErasureService]) -> list[Route]:
             facts=lambda call: {**_counts(call), "ticket": call.body.ticket, **call.outcome},
         ),
         read(
-            *("/v1/erasures", Reach.DATA, sees, lambda call: service().listing(call)),
+            *("/v1/erasures", Reach.DATA, sees_one, lambda call: service().listing(call)),
             "The erasure orders, oldest first",
             Listing[OrderInfo],
             query=PageQuery,
         ),
-        read(one, Reach.DATA, sees, lambda call: service().info(call), "An order's progress", OrderInfo),
+        read(one, Reach.DATA, sees_one, lambda call: service().info(call), "An order's progress", OrderInfo),
         read(
             *(f"{one}/records", Reach.DATA, sees, lambda call: service().records(call)),
             "The offsets that an order lists",

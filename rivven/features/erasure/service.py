@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 
 from rivven.audit.events import principal_text
 from rivven.cluster.metadata import erasure_rules
@@ -49,7 +50,7 @@ _TOPIC = ResourceType.TOPIC
 
 
 class ErasureService:
-    """Runs on the event loop. An order that the caller may not see does not exist for it."""
+    """Runs on the event loop. A caller sees an order's topics that it may see, and without any, no order."""
 
     def __init__(self, metadata: MetadataService, shelf: CertificateShelf) -> None:
         self._metadata = metadata
@@ -81,18 +82,19 @@ class ErasureService:
         if call.dry_run:
             return None
         await self._shelf.public_key()  # A node that cannot sign must say so before anything is removed.
-        return self._info(await self._metadata.submit(OrderErasure(order)))
+        return self._info(call, await self._metadata.submit(OrderErasure(order)))
 
     async def listing(self, call: AdminRequest) -> Listing[OrderInfo]:
         await self._catch_up()
         call.access.about_oneself()  # There may be no order whose topics could be asked about.
         own = [order for order in self._family.orders.values() if order.prefix == call.prefix]
-        seen = [order async for order in pausing(own) if _sees(call, (each.name for each in order.topics))]
+        seen = [order async for order in pausing(own) if any(_sees(call, t.name) for t in order.topics)]
         present = (order for order in seen if order.key in self._family.orders)
-        return page(present, lambda order: f"{order.requested_ms:015}-{order.id}", self._info, call.query)
+        shown = partial(self._info, call)
+        return page(present, lambda order: f"{order.requested_ms:015}-{order.id}", shown, call.query)
 
     async def info(self, call: AdminRequest) -> OrderInfo:
-        return self._info(await self._named(call))
+        return self._info(call, await self._named(call, any))
 
     async def records(self, call: AdminRequest) -> ErasureRecords:
         def shown(each: ErasedRange) -> SearchedPartition:
@@ -117,26 +119,23 @@ class ErasureService:
         )
 
     async def cancel(self, call: AdminRequest) -> OrderInfo | None:
-        order = await self._named(call)
+        order = await self._named(call, any)
+        names = [topic.name for topic in order.topics if _sees(call, topic.name)]
         # Whoever may change a topic's settings could hold the order for ever anyway.
-        rights = (
-            (each, topic.name)
-            for topic in order.topics
-            for each in (Operation.ERASE, Operation.ALTER_CONFIGS)
-        )
-        if not any(call.access.probe(operation, _TOPIC, name) for operation, name in rights):
-            call.require(Operation.ALTER_CONFIGS, _TOPIC, order.topics[0].name)
+        rights = Operation.ERASE, Operation.ALTER_CONFIGS
+        if not any(call.access.probe(right, _TOPIC, name) for name in names for right in rights):
+            call.require(Operation.ALTER_CONFIGS, _TOPIC, names[0])
             raise denied()
         command = CancelErasure(order.key, principal_text(call.subject.principal), call.body.abandon)
         await call.submit(self._metadata, command)
-        return None if call.dry_run else self._info(order)
+        return None if call.dry_run else self._info(call, order)
 
     async def tombstones(self, call: AdminRequest) -> OrderInfo | None:
         order = await self._named(call)
         for topic in [topic for topic in order.topics if topic.compacted] or order.topics:
             _require_erase(call, topic.name)
         await call.submit(self._metadata, NoteTombstones(order.key, _topics_of(call)))
-        return None if call.dry_run else self._info(self._family.orders.get(order.key, order))
+        return None if call.dry_run else self._info(call, self._family.orders.get(order.key, order))
 
     async def certificate(self, call: AdminRequest) -> Raw:
         await self._catch_up()
@@ -152,7 +151,7 @@ class ErasureService:
             names = [] if content is None else [topic["name"] for topic in json.loads(content)["topics"]]
         except (OSError, ValueError, LookupError, TypeError):
             raise StorageFailed("this node cannot read the certificate; ask another one") from None
-        if content is None or not _sees(call, map(call.stored, names)):
+        if content is None or not all(_sees(call, call.stored(name)) for name in names):
             raise not_found("no such order; a node keeps only the old certificates of its own time")
         return Raw(content)
 
@@ -164,14 +163,14 @@ class ErasureService:
         with suppress(RivvenError, TimeoutError):  # Without a quorum, the node shows what it knows.
             await self._news.wait(CATCH_UP_SECONDS)
 
-    async def _named(self, call: AdminRequest) -> ErasureOrder:
+    async def _named(self, call: AdminRequest, seen: Callable[[Iterable[bool]], bool] = all) -> ErasureOrder:
         await self._catch_up()
         order = self._family.orders.get(_key_of(call, call.path["id"]))
-        if order is None or not _sees(call, (topic.name for topic in order.topics)):
+        if order is None or not seen(_sees(call, topic.name) for topic in order.topics):
             raise not_found("no such order; a node keeps only the old certificates of its own time")
         return order
 
-    def _info(self, order: ErasureOrder) -> OrderInfo:
+    def _info(self, call: AdminRequest, order: ErasureOrder) -> OrderInfo:
         image, status = self._metadata.image, self._family.status[order.key]
         reports = self._family.reports.get(order.key, {})
         state: State = status.state
@@ -202,6 +201,7 @@ class ErasureService:
                 records=sum(listed.count(each.records) for each in topic.ranges),
             )
             for topic in order.topics
+            if _sees(call, topic.name)
         ]
         return OrderInfo(
             id=order.id,
@@ -215,7 +215,7 @@ class ErasureService:
             records=sum(topic.records for topic in topics),
             topics=topics,
             waiting_for=waiting_for,
-            problems=problems,
+            problems=problems if len(topics) == len(order.topics) else [],  # They name topics.
             done_bytes=sum(report.done_bytes for report in reports.values()),
             left_bytes=sum(report.left_bytes for report in reports.values()),
         )
@@ -246,8 +246,5 @@ def _require_erase(call: AdminRequest, name: str) -> None:
         raise lacks(Operation.ERASE, _TOPIC, local(name))
 
 
-def _sees(call: AdminRequest, names: Iterable[str]) -> bool:
-    sees = call.access.sees
-    return all(
-        sees(Operation.DESCRIBE, _TOPIC, name) or sees(Operation.ERASE, _TOPIC, name) for name in names
-    )
+def _sees(call: AdminRequest, name: str) -> bool:
+    return any(call.access.sees(right, _TOPIC, name) for right in (Operation.DESCRIBE, Operation.ERASE))

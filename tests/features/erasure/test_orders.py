@@ -9,6 +9,7 @@ from rivven.keys.erasure_certificate import RECORDS_FORMAT, CertificateRefused, 
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
 from tests.features.caches.web import web
+from tests.features.tiered_storage.tiered import alter
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.dev import DevBroker
@@ -72,6 +73,23 @@ def test_an_order_waits_a_day_in_sight_and_can_be_cancelled(broker, client, http
     trail.wait_for(broker, lambda each: (each["action"], each["result"]) == ("erase_cancel", "success"))
     audited = next(each for each in trail.events(broker) if order["digest"] in json.dumps(each))
     assert (audited["principal"], audited["details"]["ticket"]) == ("user:admin", "DPO-1")
+
+
+def test_a_second_topic_does_not_hide_an_order_from_the_owner_of_the_first(broker, client, http):
+    body, [own] = planned(client), planned(client)["topics"]
+    hidden, at = body["topics"][0]["topic"], f"{ORDERS}/{body['id']}"
+    body["topics"].append(own)
+    assert http.post(ORDERS, json=body).json()["records"] == 2
+    assert alter(client, hidden, erasure_enable="false").error_code == 0
+    with web(broker, owner := client.create_user()) as other:
+        client.allow(owner.user, Operation.DESCRIBE, ResourceType.TOPIC, own["topic"])
+        [seen] = other.get(ORDERS).json()["items"]
+        assert (seen["state"], seen["records"], seen) == ("held", 1, other.get(at).json())
+        assert other.get(f"{at}/records").status_code == 404
+        refused = other.post(f"{at}/cancel", json={})
+        assert refused.status_code == 403 and hidden not in refused.text + json.dumps(seen)
+        client.allow(owner.user, Operation.ALTER_CONFIGS, ResourceType.TOPIC, own["topic"])
+        assert other.post(f"{at}/cancel", json={}).json()["state"] == "cancelled"
 
 
 def test_an_order_needs_the_right_and_the_topics_consent(client, http):
