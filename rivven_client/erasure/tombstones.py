@@ -156,7 +156,7 @@ class TombstoneRun:
     def summary(self) -> list[dict[str, Any]]:
         """For each topic, counts of keys. `gone` counts the listed records whose key is no longer known."""
         nothing = dict.fromkeys(("due", "written", "tombstones", "gone", "overtaken"), 0)
-        why = "was deleted; while it is kept, the order waits until you purge or restore it"
+        why = "was deleted; the order waits until you purge it, or restore it under this name"
         deleted = [{"topic": n, **nothing, "newer": [], "warnings": [f"{n} {why}"]} for n in self._deleted]
         return deleted + [
             {

@@ -62,6 +62,8 @@ FAILURE_SECONDS, FAILURE_SECONDS_LONGEST = 1.0, 300.0
 """The backoff of a partition after an error, as each attempt may copy a segment in vain."""
 SETTLE_SECONDS_LEAST, SETTLE_SECONDS = 2.0, 600.0
 """How long replaced objects stay in the bucket: as long as the order has waited, within these bounds."""
+TOGETHER_MS = 600_000
+"""Only orders of one such period share a compaction. Else each would wait for the next one's tombstones."""
 
 _log = logging.getLogger("rivven.erasure")
 
@@ -78,6 +80,9 @@ class _Work:
 
 
 Reports = dict[str, ErasureReport]
+_WorkKey = tuple[PartitionKey, int]
+"""A partition, and the period of `TOGETHER_MS` in which its orders started, or -1 unless it is compacted."""
+_Parts = dict[_WorkKey, list[OrderedRange]]
 
 
 class Eraser:
@@ -101,8 +106,7 @@ class Eraser:
         self._keys = keys
         self._store = store
         self._node_id = metadata.node_id
-        self._work: dict[tuple[PartitionKey, bool], _Work] = {}
-        """By partition, and whether its orders are for a compacted topic."""
+        self._work: dict[_WorkKey, _Work] = {}
         self._confirmed: set[str] = set()
         """The orders whose records this process has found gone from its disk."""
         self._surveyed: set[str] = set()
@@ -176,7 +180,7 @@ class Eraser:
 
     # -- a turn ----------------------------------------------------------------------------------------------
 
-    async def _turn(self, orders: list[ErasureOrder]) -> set[tuple[PartitionKey, bool]]:
+    async def _turn(self, orders: list[ErasureOrder]) -> set[_WorkKey]:
         """Works on one tenant's orders and reports on them. Returns the keys of `_work` that it needs."""
         throttle, reports, parts = self._tools.throttle, {}, defaultdict(list)
         async for order in pausing(orders):
@@ -190,7 +194,7 @@ class Eraser:
                 if part.topic.lacks_tombstones and key[0] in self._metadata.image.topics_by_id:
                     reports[order.key] = replace(reports[order.key], clean=NOTHING)
                 else:
-                    parts[key, part.topic.compacted].append(part)
+                    parts[key, status.started_ms // TOGETHER_MS if part.topic.compacted else -1].append(part)
         until = throttle.spent + TURN_SECONDS * throttle.rate
 
         def has_time() -> bool:
@@ -237,23 +241,18 @@ class Eraser:
 
     # -- the disk --------------------------------------------------------------------------------------------
 
-    async def _clean_disk(
-        self,
-        parts: dict[tuple[PartitionKey, bool], list[OrderedRange]],
-        reports: Reports,
-        has_time: Callable[[], bool],
-    ) -> None:
+    async def _clean_disk(self, parts: _Parts, reports: Reports, has_time: Callable[[], bool]) -> None:
         hosted = set()
-        async for (key, compacted), own in pausing(parts.items()):
+        async for (key, period), own in pausing(parts.items()):
             if not self._row_says(key):
                 continue
             if (partition := self._partition(key)) is None:
                 _note(reports, own, NOTHING, "the replica is not open yet")
                 continue
             hosted.add(directory_name(key))
-            work = self._work.get((key, compacted))
+            work = self._work.get((key, period))
             if work is None or work.replica.partition is not partition or not work.replica.follows(own):
-                work = self._work[key, compacted] = _Work(ReplicaErasure(partition, own, self._tools))
+                work = self._work[key, period] = _Work(ReplicaErasure(partition, own, self._tools))
             replica = work.replica
             clean, problem = await self._attempt(work, replica.erase, has_time)
             left = 0 if clean else replica.left_bytes()
@@ -286,21 +285,16 @@ class Eraser:
 
     # -- the bucket ------------------------------------------------------------------------------------------
 
-    async def _clean_bucket(
-        self,
-        parts: dict[tuple[PartitionKey, bool], list[OrderedRange]],
-        reports: Reports,
-        has_time: Callable[[], bool],
-    ) -> None:
+    async def _clean_bucket(self, parts: _Parts, reports: Reports, has_time: Callable[[], bool]) -> None:
         async for report in pausing(list(reports.values())):
             if report.clean and self._disks_are_clean(report):
                 reports[report.key] = replace(report, clean=BUCKET)
         ready = {key for key, report in reports.items() if report.clean == BUCKET}
-        async for (key, compacted), every in pausing(parts.items()):
+        async for (key, period), every in pausing(parts.items()):
             if not (own := [part for part in every if part.key in ready]):
                 continue
             if self._row_says(key, leader=True) and key[0] in self._metadata.image.of(RemoteFolders).eras:
-                if (work := self._work.get((key, compacted))) is None:
+                if (work := self._work.get((key, period))) is None:
                     _note(reports, own, DISKS, "the replica is not open yet")
                 else:
                     await self._clean_objects(work, own, reports, has_time)

@@ -69,20 +69,20 @@ class ObjectErasure:
 
     async def erase(self, has_time: Callable[[], bool]) -> bool:
         """Returns True if the bucket is clean, and False if the turn is over. Raises RivvenError."""
-        remote = self.remote
-        if self._from_log:
-            began = self._clock.monotonic()
-            if not await remote.replace_from_log():
-                raise NotYet("the log changed while it was uploaded again")
-            self._from_log = False
-            await self._throttle.spend(remote.size_bytes, began)
         while self._replaced is None:
             if not has_time():
                 return False
-            await self._next_piece()
+            await (self._upload_again() if self._from_log else self._next_piece())
         if not self._done:
             await self._delete(self._replaced)
         return True
+
+    async def _upload_again(self) -> None:
+        began = self._clock.monotonic()
+        if not await self.remote.replace_from_log():
+            raise NotYet("the log changed while it was uploaded again")
+        self._from_log = False
+        await self._throttle.spend(self.remote.size_bytes, began)
 
     def _wanted(self, piece: Piece) -> bool:
         # The first piece may begin with a batch that has records below its base offset.
@@ -147,6 +147,7 @@ class ObjectErasure:
         self._done = True
 
     def _of_the_search(self, keys: set[str]) -> set[str]:
-        """Leaves out the objects that begin after the searched offsets. A busy topic always has some."""
-        bases = {key: key.removeprefix(self.remote.folder)[:_NAME_DIGITS] for key in keys}
+        """Leaves out what a busy topic keeps replacing: later pieces, and pages, which hold no records."""
+        pieces = (key for key in keys if not key.endswith(".page"))
+        bases = {key: key.removeprefix(self.remote.folder)[:_NAME_DIGITS] for key in pieces}
         return {key for key, base in bases.items() if not base.isdecimal() or int(base) < self._end}

@@ -81,8 +81,9 @@ class ReplicaErasure:
         self.strangers: set[int] = set()
         self._search = Search(0, lists_of(parts), strangers=self.strangers)
         self.done_bytes = 0
-        self._clean: LoadedLog | None = None
-        """The open log that was found clean. A truncation or a new copy replaces that object."""
+        self._read: LoadedLog | None = None
+        """The open log that was read last. A truncation or a new copy replaces that object."""
+        self._clean = False
         self._tombstone: Sighting | None = None
         """The first tombstone that was found. Nothing is read again until it expires."""
         self._last_pass: tuple[object, float, float] = None, 0.0, 0.0
@@ -99,7 +100,7 @@ class ReplicaErasure:
     @property
     def is_clean(self) -> bool:
         log = self.partition.log
-        return self._clean is not None and log.loaded is self._clean and log.online and not log.truncating
+        return self._clean and log.loaded is self._read and log.online and not log.truncating
 
     def left_bytes(self) -> int:
         log = self.partition.log
@@ -110,9 +111,9 @@ class ReplicaErasure:
     def failure_of(self, part: OrderedRange) -> str:
         """Why the order can never be certified, or "". Call it after `erase`."""
         partition = self.partition
-        if self.strangers and (
-            ours := self.strangers.intersection(listed.offsets(b"".join(lists_of([part]))))
-        ):
+        # A former leader's uncommitted records lie at the offsets of others until it has truncated them.
+        strangers = self.strangers if self.is_clean else None
+        if strangers and (ours := strangers.intersection(listed.offsets(b"".join(lists_of([part]))))):
             return f"offset {min(ours)} holds another record than at the search, which stays; search again"
         if not part.topic.compacted and was_compacted(partition):
             return WAS_COMPACTED
@@ -130,7 +131,10 @@ class ReplicaErasure:
             raise NotYet("the replica is offline")
         if log.key in claims:
             raise NotYet("the replica is being compacted or re-encrypted")
-        loaded = log.usable()
+        if (loaded := log.usable()) is not self._read:
+            self._read, self._clean = loaded, False
+            self.strangers.clear()
+            self._search.clean.clear()
         # Judge this before reading: a replica that is behind may copy a record that is sought meanwhile.
         behind = next(filter(None, (self._lack(part) for part in self._parts if part.certifies)), "")
         # An order must never move the log start, so the floor stays below this replica's own.
@@ -147,7 +151,7 @@ class ReplicaErasure:
             claims.discard(log.key)
         if behind or partition.log is not log or log.usable() is not loaded:
             raise NotYet(behind or "the replica was truncated meanwhile")
-        self._clean = loaded
+        self._clean = True
         return True
 
     def _lack(self, part: OrderedRange) -> str:
@@ -200,10 +204,11 @@ class ReplicaErasure:
         if self._tombstone is not None and log.config.compacted:
             self._check_expired(log, self._tombstone)
         while has_time():
-            hidden = Search(self._search.floor, ())
+            # A match that has fallen below the start since the search gets no tombstone.
+            hidden = Search(self.partition.log_start_offset, ())
             for segment in list(hidden.unread(log)):
                 await tools.segments.erase(log, segment, hidden)
-            reached = await tools.compactor.compacted_end(log)
+            reached = max(hidden.floor, await tools.compactor.compacted_end(log))
             # A copy of a log that was compacted to its end cannot be compacted again.
             whole = reached >= end or not log.size_bytes or log.tombstones_end >= max(1, log.high_watermark())
             found = await self._first_listed(log) if whole else None
@@ -239,6 +244,8 @@ class ReplicaErasure:
         tools, began = self._tools, self._tools.clock.monotonic()
         last, retry_at, pause = self._last_pass
         if state == last and began < retry_at:
+            if log.tombstones_end >= log.high_watermark():  # It must rise with each drop, and cannot.
+                raise NotYet("compaction drops no further tombstone until the partition gets one more record")
             raise NotYet("compaction waits for min.compaction.lag.ms, a transaction, an upload or room")
         await log.close_segments(end)
         size = log.size_bytes
