@@ -123,6 +123,17 @@ def held_by(order: ErasureOrder, image: MetadataImage) -> list[str]:
     return [local(each.name) for each, topic in topics if topic is not None and not _erasable(topic)]
 
 
+def queued_behind(order: ErasureOrder, image: MetadataImage, expiry_ms: int) -> bool:
+    """Whether a running order rewrites one of the same topics. Each start makes the nodes read those anew, so
+    a stream of orders would keep all from ending. One that runs for longer than a wait holds up no other."""
+    family, own = image.of(ErasureOrders), {each.topic_id for each in order.topics if not each.compacted}
+    return any(
+        abs(expiry_ms - family.status[other.key].started_ms) < order.wait_ms
+        and not own.isdisjoint(each.topic_id for each in other.topics)
+        for other in family.in_state("running")
+    )
+
+
 def _rows(order: ErasureOrder, image: MetadataImage) -> Iterator[PartitionRow]:
     for each in order.topics:
         if (topic := image.topics_by_id.get(each.topic_id)) is not None and topic.rows:

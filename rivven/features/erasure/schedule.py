@@ -11,7 +11,7 @@ from typing import Any
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, by_operator, timestamp
 from rivven.clock import Clock
 from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders, ErasureStatus, StartErasure
-from rivven.cluster.metadata.erasure_rules import held_by
+from rivven.cluster.metadata.erasure_rules import held_by, queued_behind
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.ages import Ages
 from rivven.errors import RivvenError
@@ -83,6 +83,7 @@ class ErasureSchedule:
                 StartErasure(order.key)
                 for order in (waiting if self._in_charge() else ())
                 if ages[order.requested_ms] >= max(order.wait_ms, own_ms) and not held_by(order, image)
+                if not queued_behind(order, image, self._clock.expiry_ms())
             ]
             with suppress(RivvenError):  # One commit starts them all, so that they share their rewrites.
                 await self._metadata.submit_all(due)

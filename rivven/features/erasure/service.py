@@ -178,6 +178,8 @@ class ErasureService:
         problems = [status.failure] if status.failure else []
         if state == "waiting" and (held := erasure_rules.held_by(order, image)):
             state, problems = "held", [f"{name} no longer has {ERASABLE}=true" for name in held]
+        elif state == "waiting" and erasure_rules.queued_behind(order, image, call.now_ms):
+            problems = ["after its wait, it starts when an earlier order for the same topic has ended"]
         elif state == "running":
             if any(each.lacks_tombstones and each.topic_id in image.topics_by_id for each in order.topics):
                 state = "needs_tombstones"

@@ -55,7 +55,7 @@ async def a_compacted_topic_has_lost_all_its_closed_segments(world):
 
 
 async def orders_come_faster_than_tombstones_expire(world):
-    await world.topic(name="c", **COMPACTED | {"delete_retention_ms": 12_000})
+    await world.topic(name="c", **COMPACTED | {"delete_retention_ms": 20_000})
     await world.produce(*((canary(person), b"value") for person in range(9)), name="c")
     for person in range(9):
         await world.write_tombstones(await world.order(person, "c"))
@@ -197,3 +197,22 @@ async def nodes_are_replaced_and_removed(world):
 def test_an_order_ends(story, backup, monkeypatch):
     monkeypatch.setattr(eraser, "TOGETHER_MS", 1000)
     ErasingWorld(size=4, backup=backup).prepare(monkeypatch).run(story)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("queued", [True, False])
+def test_a_stream_of_orders_lets_the_first_one_end(queued, monkeypatch):
+    """Old objects stay for 6 seconds, and a new order is due every 4."""
+
+    async def story(world):
+        await filled(world, **ERASABLE)
+        keys = []
+        for person in range(1, 12):
+            keys.append(world.submit(person, await world.plan(person, "t"), 12_000))
+            await asyncio.sleep(4)
+        assert (world.status(keys[0]).state == "complete") == queued
+
+    monkeypatch.setattr(eraser, "SETTLE_SECONDS", 6)
+    if not queued:
+        monkeypatch.setattr("rivven.features.erasure.schedule.queued_behind", lambda *_: False)
+    ErasingWorld(size=4, backup=True).prepare(monkeypatch).run(story)

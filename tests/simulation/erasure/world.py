@@ -230,11 +230,11 @@ class Erasing:
             topics.append(ErasedTopic(topic.name, topic.topic_id, tuple(ranges)))
         return tuple(topics)
 
-    def submit(self, person, topics):
+    def submit(self, person, topics, wait_ms=WAIT_MS):
         key = f"0-{len(self.persons):032x}"
         self.persons[key] = person
         self.decide(
-            OrderErasure(ErasureOrder(key, "", "user:a", "User:a", topics, WAIT_MS, digest_of(topics)))
+            OrderErasure(ErasureOrder(key, "", "user:a", "User:a", topics, wait_ms, digest_of(topics)))
         )
         return key
 
