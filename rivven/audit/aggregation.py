@@ -276,7 +276,7 @@ def _key(subject: Asking, action: Asked, decision: Decided) -> _Kind:
         subject.tls,
         subject.client_id,
         subject.scope,
-        subject.token_id,
+        getattr(subject, "token_id", ""),
         action.operation,
         action.resource_type,
         action.resource_name,

@@ -112,7 +112,7 @@ class Asked(Protocol):
 
 
 class Asking(Protocol):
-    """What the trail reads of a subject; `rights.authorizer.Subject` is one."""
+    """What the trail reads of a subject; `rights.authorizer.Subject` is one. A `token_id` is optional."""
 
     @property
     def principal(self) -> Principal: ...
@@ -130,8 +130,6 @@ class Asking(Protocol):
     def client_id(self) -> str: ...
     @property
     def scope(self) -> tuple[str, ...] | None: ...
-    @property
-    def token_id(self) -> str: ...
 
 
 def principal_text(principal: Principal) -> str:
@@ -204,7 +202,7 @@ def subject_details(subject: Asking) -> dict[str, Fact]:
         "tls": subject.tls,
         "client_id": subject.client_id,
         "scope": subject.scope,
-        "token_id": subject.token_id or None,
+        "token_id": getattr(subject, "token_id", "") or None,
     }
 
 
