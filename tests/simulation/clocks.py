@@ -5,7 +5,7 @@ import random
 from rivven.core.agreed_clock import AgreedClock
 from tests.unit.clock import WanderingClock
 
-DAY_MS = 86_400_000
+HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 LEAPS_MS = (8 * DAY_MS, 8 * DAY_MS, 90_000, -90_000, -8 * DAY_MS)
 REPORT_SECONDS = 0.25
 
@@ -48,7 +48,9 @@ class NodeClocks:
             for machine in self.machines.values():
                 machine.mend()
                 machine.drift = self.random.uniform(-0.001, 0)
-            self.random.choice(list(self.machines.values())).leap(self.random.choice((0, *leaps_ms)))
+            node, leap_ms = self.random.choice(list(self.machines)), self.random.choice((0, *leaps_ms))
+            # A report outlasts its machine by seconds, so equal leaps in a row could make a wrong majority.
+            self.machines[node].leap(leap_ms + (node * HOUR_MS if leap_ms >= DAY_MS else 0))
 
     def mend(self):
         """On a single machine, the operator also ends the hold."""

@@ -112,7 +112,6 @@ class ErasingHistory:
             "segment_ms": 1500,
             "encryption_enabled": str(self.sealed).lower(),
             "erasure_enable": "true",
-            "retention_ms": -1,  # Most clocks may be wrong at once, which retention would have to believe.
         }
         tiers = {"remote_storage_enable": "true", "local_retention_ms": 1000} if self.tiered else {}
         await world.topic((1, 2, 3), (2, 3, 4), **configs, **tiers)
