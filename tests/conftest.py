@@ -178,6 +178,7 @@ def _own_garbage(request: pytest.FixtureRequest) -> Iterator[None]:
 
     What survives, such as late imports and caches, would slow down every later collection."""
     yield
+    gc.enable()  # The commands that start a server turn it off, also when a test runs them in its process.
     if hasattr(request.config, "workerinput"):
         for problem in collect_garbage():
             with warnings.catch_warnings(action="always"):

@@ -8,6 +8,7 @@ for their time: none starts early, and none vanishes without a dead letter.
 
 import random
 from collections import Counter
+from importlib import import_module
 from uuid import UUID
 
 import pytest
@@ -441,6 +442,7 @@ class WaitingWorld(JobWorld):
 
 @pytest.fixture
 def small_pages(monkeypatch):
+    import_module("rivven.groups.share.groups")  # A first import under the patch would keep the small pages.
     monkeypatch.setattr(waiting, "PAGE_JOBS", 3)
     monkeypatch.setattr(waiting, "PAGES_AT_ONCE", 2)
     monkeypatch.setattr(jobs, "WAITING_MAX", 15)
