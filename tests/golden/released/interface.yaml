@@ -1,4 +1,4 @@
-# What programs and people rely on, as released with 86ef8d14: an entry may join, none may leave.
+# What programs and people rely on, as released with baa3ebb4: an entry may join, none may leave.
 
 commands:
   rivven: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout --version
@@ -45,8 +45,8 @@ commands:
     --timeout -o name
   produce: >-
     --admin-url --bootstrap-server --command-config --compression --context --encode --encode-keys --file
-    --header --json --keep-partitions --key --key-separator --key-subject --namespace --output --partition
-    --profile --schema-version --subject --tenant --timeout --tombstone -k -o -p topic values
+    --header --input-format --json --keep-partitions --key --key-separator --key-subject --namespace --output
+    --partition --profile --schema-version --subject --tenant --timeout --tombstone -k -o -p topic values
   consume: >-
     --admin-url --bootstrap-server --command-config --context --count --decode --exit-at-end --follow --format
     --from-beginning --grep --group --headers --keys --namespace --offset --output --partition --profile --raw
@@ -155,8 +155,8 @@ commands:
   profile: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   profile create: >-
     --admin-url --bootstrap-server --ca --cert --certificate --command-config --from --key --namespace
-    --no-tls --output --password-env --password-file --profile --replace --set --tenant --timeout --tls --use
-    --user -o name
+    --no-tls --output --password-env --password-file --profile --replace --set --tenant --timeout --tls
+    --token-file --use --user -o name
   profile delete: --dry-run --output --yes -o -y name
   profile list: --output -o
   profile use: --output -o name
@@ -234,13 +234,13 @@ commands:
     --topic -o
   tenant: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   tenant alter: >-
-    --admin-url --any-network --any-region --bootstrap-server --command-config --display-name
-    --key-rotation-days --namespace --network --output --profile --quota --region --remove-quota --tenant
-    --timeout -o name
+    --admin-url --any-network --any-region --audit-bytes --audit-days --bootstrap-server --command-config
+    --display-name --key-rotation-days --namespace --network --output --profile --quota --region
+    --remove-quota --tenant --timeout -o name
   tenant create: >-
-    --admin --admin-principal --admin-url --bootstrap-server --client-dir --command-config --display-name
-    --invite --issuers --key --key-rotation-days --namespace --network --output --password-file --profile
-    --quota --region --tenant --timeout -o name
+    --admin --admin-principal --admin-url --audit-bytes --audit-days --bootstrap-server --client-dir
+    --command-config --display-name --invite --issuers --key --key-rotation-days --namespace --network
+    --output --password-file --profile --quota --region --tenant --timeout -o name
   tenant delete: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y name
@@ -417,17 +417,18 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y name
   user disable: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o name
   user enable: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   user groups: >-
-    --add --admin-url --bootstrap-server --command-config --namespace --output --profile --remove --tenant
-    --timeout -o name
+    --add --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --remove
+    --tenant --timeout -o name
   user list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   user passwd: >-
-    --admin-url --bootstrap-server --command-config --generate --iterations --mechanism --namespace --output
-    --password-file --profile --tenant --timeout -o name
+    --admin-url --bootstrap-server --command-config --dry-run --generate --iterations --mechanism --namespace
+    --output --password-file --profile --tenant --timeout -o name
   user show: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   auth: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
@@ -443,8 +444,8 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y token_
   auth token rotate: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --overlap --profile --tenant
-    --timeout -o token_
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --overlap --profile
+    --tenant --timeout -o token_
   policy: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   policy check: --output --rbac --schema -o directory
   policy list: >-
@@ -456,14 +457,15 @@ commands:
     directory
   audit export: >-
     --action --admin-url --bootstrap-server --command-config --format --namespace --output --principal
-    --profile --resource --result --since --tenant --timeout --type --until -o files
+    --profile --reason --resource --result --since --tenant --timeout --type --unknown-user --until -o files
   audit search: >-
     --action --admin-url --bootstrap-server --command-config --limit --namespace --node --output --principal
-    --profile --remote --resource --result --since --tenant --timeout --type --until -o files
+    --profile --reason --remote --resource --result --since --tenant --timeout --type --unknown-user --until
+    -o files
   audit tail: >-
     --action --admin-url --bootstrap-server --command-config --follow --limit --lines --namespace --node
-    --output --principal --profile --remote --resource --result --since --tenant --timeout --type --until -f
-    -n -o files
+    --output --principal --profile --reason --remote --resource --result --since --tenant --timeout --type
+    --unknown-user --until -f -n -o files
   audit verify: >-
     --admin-url --bootstrap-server --command-config --head --key --namespace --node --output --partial
     --profile --remote --tenant --timeout -o files
@@ -485,8 +487,9 @@ commands:
     --timeout -o
   revocation: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
   revocation add: >-
-    --admin-url --bootstrap-server --certificate --command-config --fingerprint --forget-after --issued-before
-    --issuer --jti --namespace --output --profile --reason --serial --subject --tenant --timeout -o
+    --admin-url --bootstrap-server --certificate --command-config --dry-run --fingerprint --forget-after
+    --issued-before --issuer --jti --namespace --output --profile --reason --serial --subject --tenant
+    --timeout -o
   revocation list: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   revocation remove: >-
@@ -520,8 +523,8 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --topic --yes -o -y
   keys verify-certificate: --output --public-key -o file
-  tls: ""
-  tls crl: --ca --ca-key --dir --out --output --passphrase-file --reason --revoke --valid-for -o
+  tls: ''
+  tls crl: --ca --ca-key --dir --dry-run --out --output --passphrase-file --reason --revoke --valid-for -o
   tls expiry: --expires-within --output --within -o files
   tls init-ca: >-
     --ask-passphrase --cn --dir --force --key-type --output --passphrase-file --permit --valid-for -o
@@ -531,11 +534,11 @@ commands:
     --valid-for -o
   tls principal-test: --config --output --rule -o certificate
   tls verify-config: --ca --expires-within --output --within -o file
-  log: ""
+  log: ''
   log dump: --output --records -o paths
   log repair: --dry-run --log-start --output --position --remove-cut --yes -o -y path
   log verify: --output -o path
-  config: ""
+  config: ''
   config check: --dev --keys-only --output -o file
   config defaults: --output -o
   config sample: --output -o
@@ -547,8 +550,8 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --id --namespace --output --profile --tenant
     --timeout --yes -o -y name
   topic restore: >-
-    --admin-url --as --bootstrap-server --command-config --id --namespace --output --profile --tenant
-    --timeout -o name
+    --admin-url --allow-new-readers --as --bootstrap-server --command-config --dry-run --id --namespace
+    --output --profile --tenant --timeout -o name
   group alter: >-
     --admin-url --bootstrap-server --command-config --config --dry-run --namespace --output --profile --set
     --tenant --timeout --unset -o name
@@ -616,8 +619,9 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --principal --profile
     --tenant --timeout --yes -o -y ids
   revocation create: >-
-    --admin-url --bootstrap-server --certificate --command-config --fingerprint --forget-after --issued-before
-    --issuer --jti --namespace --output --profile --reason --serial --subject --tenant --timeout -o
+    --admin-url --bootstrap-server --certificate --command-config --dry-run --fingerprint --forget-after
+    --issued-before --issuer --jti --namespace --output --profile --reason --serial --subject --tenant
+    --timeout -o
   revocation delete: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y key
@@ -665,6 +669,42 @@ commands:
   bridge export: >-
     --admin-url --bootstrap-server --command-config --from --namespace --output --profile --tenant --timeout
     -o
+  server reload: --output --pid -o
+  queue: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  queue create: >-
+    --admin-url --bootstrap-server --command-config --dry-run --group --namespace --output --partitions
+    --profile --replication-factor --set --tenant --timeout -o -p -r name
+  authz denials: >-
+    --admin-url --bootstrap-server --by-address --command-config --namespace --output --profile --since
+    --tenant --timeout -o principal
+  cluster trust-clock: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout --yes -o -y node
+  erase: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout
+  erase cancel: >-
+    --abandon --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile
+    --tenant --timeout --yes -o -y order
+  erase certificate: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o file
+    order
+  erase describe: >-
+    --admin-url --bootstrap-server --command-config --namespace --no-wait --output --profile --tenant
+    --timeout --wait -o order
+  erase export-public-key: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  erase list: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+  erase records: >-
+    --admin-url --bootstrap-server --command-config --context --dead-letters --dry-run --even-if-empty --field
+    --header --key --key-field --keyring --namespace --no-dead-letters --output --profile --tenant --ticket
+    --timeout --undecodable --yes -o -y topics
+  erase tombstones: >-
+    --admin-url --bootstrap-server --command-config --context --dry-run --field --header --key --key-field
+    --keyring --namespace --output --profile --tenant --timeout --yes -o -y order
+  erase verify: --output --public-key -o file
+  audit report: >-
+    --admin-url --bootstrap-server --command-config --csv --html --json --key --month --namespace --output
+    --partial --profile --since --tenant --timeout --until -o files
 
 exit_codes: {OK: 0, FAILED: 1, USAGE: 2, CONFIG: 3, ADDRESS: 4, DATA_DIRECTORY: 5, NO_CREDENTIALS: 6,
   STORAGE: 7, KEYS: 8, UNFINISHED: 9, UNREACHABLE: 10, AUTHENTICATION: 11, DENIED: 12, NOT_FOUND: 13,
@@ -808,6 +848,20 @@ routes:
   /v1/wasm/vendors: GET POST
   /v1/wasm/vendors/{key_id}: DELETE
   /v1/whoami: GET
+  /v1/cluster/trust-clock: POST
+  /v1/audit/name-digest: GET
+  /v1/audit/exposed-tokens: GET
+  /v1/audit/coverage: GET
+  /v1/audit/file: GET
+  /v1/audit/grants: GET
+  /v1/authz/denials: GET
+  /v1/erasures: GET POST
+  /v1/erasures/{id}: GET
+  /v1/erasures/{id}/records: GET
+  /v1/erasures/{id}/cancel: POST
+  /v1/erasures/{id}/tombstones: POST
+  /v1/erasures/{id}/certificate: GET
+  /v1/erasure-key: GET
 
 configuration: >-
   admin.allowed_cidrs admin.bind admin.console admin.enabled admin.names admin.sso.client_id
@@ -827,31 +881,33 @@ configuration: >-
   auth.oidc.issuers[].ca_path auth.oidc.issuers[].clock_skew_secs auth.oidc.issuers[].discovery_url
   auth.oidc.issuers[].group_prefix auth.oidc.issuers[].group_roles auth.oidc.issuers[].groups_claim
   auth.oidc.issuers[].issuer auth.oidc.issuers[].jwks_refresh_secs auth.oidc.issuers[].jwks_url
-  auth.oidc.issuers[].prefix auth.oidc.issuers[].principal_claim auth.oidc.issuers[].token_types
-  auth.oidc.issuers_file auth.scram.decoy_shapes auth.scram.decoy_shapes[].iterations
-  auth.scram.decoy_shapes[].salt_bytes auth.scram.iterations auth.scram.min_iterations auth.users_file
-  authorization.allow_everyone_if_no_acl_found authorization.authorizers authorization.cedar.policy_dir
-  authorization.cedar.schema_path authorization.rbac.file authorization.shadow.acl.file
-  authorization.shadow.allow_everyone_if_no_acl_found authorization.shadow.authorizers
-  authorization.shadow.cedar.policy_dir authorization.shadow.cedar.schema_path authorization.shadow.rbac.file
-  authorization.shadow.super_users authorization.super_users auto.create.topics.enable broker cleanup.policy
-  client_metrics.authorization client_metrics.ca_path client_metrics.endpoint cluster.accepted_secret
-  cluster.balance cluster.balance_bytes_per_sec cluster.balance_down_secs cluster.balance_full_percent
-  cluster.balance_moves cluster.balance_pause_secs cluster.data_residency.allow_cross_region
-  cluster.data_residency.allowed_regions cluster.enrolment cluster.former_region cluster.found
-  cluster.isolated cluster.join cluster.listener.advertised cluster.listener.bind cluster.lost_disk
-  cluster.region cluster.secret cluster.session_timeout_secs cluster.tls.ca_path cluster.tls.cert_path
-  cluster.tls.key_password cluster.tls.key_path cluster.transport cluster.voters compression.gzip.level
-  compression.lz4.level compression.type compression.zstd.level connection.failed.authentication.delay.ms
-  connections.max.idle.ms connections.max.reauth.ms consumer.assignment.interval.ms
-  consumer.assignor.offload.enable consumer.heartbeat.interval.ms consumer.session.timeout.ms data_dir
-  data_governance.pii_detection.actions data_governance.pii_detection.actions[].severity
-  data_governance.pii_detection.actions[].type data_governance.pii_detection.enabled
-  data_governance.pii_detection.patterns data_governance.pii_detection.patterns[].check
-  data_governance.pii_detection.patterns[].name data_governance.pii_detection.patterns[].regex
-  data_governance.pii_detection.patterns[].severity data_governance.protect_masks default.replication.factor
-  delegation.token.expiry.time.ms delegation.token.max.lifetime.ms delete.retention.ms delete.topic.enable
-  delete.topic.grace.ms deletion.protection encryption.enabled encryption.key
+  auth.oidc.issuers[].prefix auth.oidc.issuers[].principal_claim auth.oidc.issuers[].token_path
+  auth.oidc.issuers[].token_types auth.oidc.issuers_file auth.oidc.kubernetes.api_server
+  auth.oidc.kubernetes.audiences auth.oidc.kubernetes.ca_path auth.oidc.kubernetes.token_path
+  auth.scram.decoy_shapes auth.scram.decoy_shapes[].iterations auth.scram.decoy_shapes[].salt_bytes
+  auth.scram.iterations auth.scram.min_iterations auth.users_file authorization.allow_everyone_if_no_acl_found
+  authorization.authorizers authorization.cedar.policy_dir authorization.cedar.schema_path
+  authorization.rbac.file authorization.shadow.acl.file authorization.shadow.allow_everyone_if_no_acl_found
+  authorization.shadow.authorizers authorization.shadow.cedar.policy_dir
+  authorization.shadow.cedar.schema_path authorization.shadow.rbac.file authorization.shadow.super_users
+  authorization.super_users auto.create.topics.enable broker cleanup.policy client_metrics.authorization
+  client_metrics.ca_path client_metrics.endpoint clock.leap.hold.ms cluster.accepted_secret cluster.balance
+  cluster.balance_bytes_per_sec cluster.balance_down_secs cluster.balance_full_percent cluster.balance_moves
+  cluster.balance_pause_secs cluster.data_residency.allow_cross_region cluster.data_residency.allowed_regions
+  cluster.enrolment cluster.former_region cluster.found cluster.isolated cluster.join
+  cluster.listener.advertised cluster.listener.bind cluster.lost_disk cluster.region cluster.secret
+  cluster.session_timeout_secs cluster.tls.ca_path cluster.tls.cert_path cluster.tls.key_password
+  cluster.tls.key_path cluster.transport cluster.voters compression.gzip.level compression.lz4.level
+  compression.type compression.zstd.level connection.failed.authentication.delay.ms connections.max.idle.ms
+  connections.max.reauth.ms consumer.assignment.interval.ms consumer.assignor.offload.enable
+  consumer.heartbeat.interval.ms consumer.session.timeout.ms data_dir data_governance.pii_detection.actions
+  data_governance.pii_detection.actions[].severity data_governance.pii_detection.actions[].type
+  data_governance.pii_detection.enabled data_governance.pii_detection.patterns
+  data_governance.pii_detection.patterns[].check data_governance.pii_detection.patterns[].name
+  data_governance.pii_detection.patterns[].regex data_governance.pii_detection.patterns[].severity
+  data_governance.protect_masks default.replication.factor delegation.token.expiry.time.ms
+  delegation.token.max.lifetime.ms delete.retention.ms delete.topic.enable delete.topic.grace.ms
+  deletion.protection encryption.enabled encryption.key erasure.enable erasure.wait.ms
   errors.deadletterqueue.auto.create.topics.enable errors.deadletterqueue.copy.record.enable
   errors.deadletterqueue.group.enable errors.deadletterqueue.topic.name
   errors.deadletterqueue.topic.name.prefix fetch.max.bytes file.delete.delay.ms flush.messages flush.ms
@@ -887,9 +943,9 @@ configuration: >-
   log.message.timestamp.after.max.ms log.message.timestamp.before.max.ms log.message.timestamp.type
   log.preallocate log.retention.bytes log.retention.check.interval.ms log.retention.hours
   log.retention.minutes log.retention.ms log.roll.hours log.roll.ms log.segment.bytes
-  log.segment.delete.delay.ms logging.format logging.level max.compaction.lag.ms max.connection.creation.rate
-  max.connections max.connections.per.ip max.decompressed.message.bytes max.message.bytes
-  max.producer.ids.per.partition message.max.bytes message.timestamp.after.max.ms
+  log.segment.delete.delay.ms log.wal.enable logging.format logging.level max.compaction.lag.ms
+  max.connection.creation.rate max.connections max.connections.per.ip max.decompressed.message.bytes
+  max.message.bytes max.producer.ids.per.partition message.max.bytes message.timestamp.after.max.ms
   message.timestamp.before.max.ms message.timestamp.type metrics.bind metrics.enabled
   min.cleanable.dirty.ratio min.compaction.lag.ms min.insync.replicas node.id node.rack num.partitions
   offset.metadata.max.bytes offsets.retention.check.interval.ms offsets.retention.minutes
@@ -908,7 +964,7 @@ configuration: >-
   server.tls.crl_path server.tls.enabled server.tls.key_password server.tls.key_path server.tls.min_version
   server.tls.sni server.tls.sni.NAME.cert_path server.tls.sni.NAME.key_password server.tls.sni.NAME.key_path
   server.tls_engine share.assignment.interval.ms share.assignor.offload.enable share.auto.offset.reset
-  share.delivery.count.limit share.heartbeat.interval.ms share.isolation.level
+  share.delivery.count.limit share.heartbeat.interval.ms share.isolation.level share.jobs.enable
   share.partition.max.record.locks share.record.lock.duration.ms share.renew.acknowledge.enable
   share.session.timeout.ms shutdown_timeout_secs socket.request.max.bytes storage.check_bytes_per_second
   storage.check_interval_secs storage.encryption.algorithm storage.encryption.data_key_lifetime_secs
@@ -926,40 +982,40 @@ configuration: >-
   storage.encryption.vault.auth.mount storage.encryption.vault.auth.role storage.encryption.vault.auth.role_id
   storage.encryption.vault.auth.secret_id storage.encryption.vault.auth.token storage.encryption.vault.ca_path
   storage.encryption.vault.key storage.encryption.vault.mount storage.encryption.vault.namespace
-  storage.encryption.vault.timeout_secs storage.remote.access_key_id storage.remote.allow_http
-  storage.remote.backup storage.remote.backup_interval storage.remote.bucket storage.remote.ca_path
-  storage.remote.cache_bytes storage.remote.endpoint_url storage.remote.external_id storage.remote.prefix
-  storage.remote.region storage.remote.role_arn storage.remote.secret_access_key storage.remote.timeout_secs
-  streams.acceptable.recovery.lag streams.assignment.interval.ms streams.assignor.name
-  streams.assignor.offload.enable streams.heartbeat.interval.ms streams.initial.rebalance.delay.ms
-  streams.num.standby.replicas streams.num.warmup.replicas streams.rack.aware.assignment.tags
-  streams.session.timeout.ms streams.task.offset.interval.ms tenants.issuer_networks tenants.policy_dir
-  tenants.topic_limits tenants.topic_limits.NAME.max tenants.topic_limits.NAME.min tracing.endpoint
-  tracing.sample_ratio transaction.max.timeout.ms transaction.state.log.num.partitions
-  transactional.id.expiration.ms transactional.ids.max.bytes unclean.leader.election.enable
-  validation.headers.max_count validation.headers.max_key_size validation.headers.max_value_size
-  validation.key.max_size validation.key.required validation.topic_name.max_length
-  validation.topic_name.pattern
+  storage.encryption.vault.timeout_secs storage.erasure_bytes_per_second storage.remote.access_key_id
+  storage.remote.allow_http storage.remote.backup storage.remote.backup_interval storage.remote.bucket
+  storage.remote.ca_path storage.remote.cache_bytes storage.remote.endpoint_url storage.remote.external_id
+  storage.remote.prefix storage.remote.region storage.remote.role_arn storage.remote.secret_access_key
+  storage.remote.timeout_secs streams.acceptable.recovery.lag streams.assignment.interval.ms
+  streams.assignor.name streams.assignor.offload.enable streams.heartbeat.interval.ms
+  streams.initial.rebalance.delay.ms streams.num.standby.replicas streams.num.warmup.replicas
+  streams.rack.aware.assignment.tags streams.session.timeout.ms streams.task.offset.interval.ms
+  tenants.issuer_networks tenants.policy_dir tenants.topic_limits tenants.topic_limits.NAME.max
+  tenants.topic_limits.NAME.min tracing.endpoint tracing.sample_ratio transaction.max.timeout.ms
+  transaction.state.log.num.partitions transactional.id.expiration.ms transactional.ids.max.bytes
+  unclean.leader.election.enable validation.headers.max_count validation.headers.max_key_size
+  validation.headers.max_value_size validation.key.max_size validation.key.required
+  validation.topic_name.max_length validation.topic_name.pattern
 
 names:
   rivven.audit.chain: AUDIT Chain GENESIS Head Line SIGNED_PREFIX line_hash split_signature with_signature
   rivven.audit.events: >-
     ALLOWED AUDIT AUDITED_CHANGES AUTHENTICATION AUTHORIZATION Asked Asking AuditEvent CHANGES CLUSTER_NAME
-    DENIED DETAILS_MAX Decided EVENT_TYPES FAILURE INTENT LIFECYCLE LINE_BYTES_MAX LIST_ITEMS_MAX SESSION
-    SUCCESS TEXT_CHARS_MAX UNKNOWN UTC action_word encode operation_of principal_text resource_text
-    subject_details timestamp
+    DATA_RULE DENIED DETAILS_MAX Decided EVENT_TYPES FAILURE INTENT LIFECYCLE LINE_BYTES_MAX LIST_ITEMS_MAX
+    RESIDENCY SESSION SUCCESS TEXT_CHARS_MAX UNKNOWN USAGE UTC VIEW_AS action_word by_operator encode in_realm
+    json_line operation_of principal_text resource_text subject_details timestamp
   rivven.audit.sinks: >-
     AUDIT AuditSink AuditUnavailable BATCH_BYTES_MAX BATCH_LINES_MAX Delivery FAILURE NO_SPACE Opened
     QueueLimits RETRY_SECONDS SinkBroken SinkFailed SinkQueue ThreadDelivery
   rivven.security.authn.authenticator: >-
     AuthContext Authenticated Authenticator CERTIFICATE_MECHANISM Challenge Credential Credentials Deferred
-    NO_CREDENTIAL Rejected
+    NO_CREDENTIAL Rejected TRANSFORM
   rivven.security.authz.authorizer: >-
     Action Authorizer Decision NAME_CHARACTERS_KEPT Subject Verdict canonical_host
   rivven.security.keys.provider: >-
-    BLOB_BYTES_MAX BuiltInProvider Destruction ENTRY_POINTS KEY_ID_CHARACTERS_MAX KekInfo KeyContext KeyGone
-    KeyLifecycle KeyMismatch KeyProvider KeyProviderError KeyRefused PLAIN_BYTES_MAX ProviderUnavailable
-    WrappedKey
+    BLOB_BYTES_MAX BuiltInProvider Destruction ENTRY_POINTS GCP_VERSIONS KEY_ID_CHARACTERS_MAX KekInfo
+    KeyContext KeyGone KeyLifecycle KeyMismatch KeyProvider KeyProviderError KeyRefused PLAIN_BYTES_MAX
+    ProviderUnavailable WrappedKey
   rivven.testing: Broker BrokerFailed
   rivven.testing.authorizers: AllowAll DenyAll
   rivven.testing.canary: SHORTEST disguises leaks
@@ -970,15 +1026,16 @@ names:
   rivven.testing.threads: STEPS_MAX StepThreads StepWorker
   rivven.testing.unsynced: Directory Inode PAGE_BYTES SECTOR_BYTES VERSIONS_MAX
   rivven.types: >-
-    ANONYMOUS AUDITED_CHANGES AclBinding AclFilter CLUSTER_NAME Operation PatternType Permission Principal
-    ResourceType Revocable TopicPartition WILDCARD
+    ANONYMOUS AUDITED_CHANGES AclBinding AclFilter CLUSTER_NAME Consent KAFKA_OPERATIONS Operation PatternType
+    Permission Principal ResourceType Revocable TopicPartition WILDCARD
   rivven_client: >-
     Admin Avro BYTES BadValue Cache CircuitOpen ClientFailed Connection Consumer FailureKind Format JSON Job
-    JsonSchema Login Model NotAllowed OIDC OutcomeUnknown Payloads PipelinedClient Producer Profile
-    ProfileError Protobuf Query Record Refused Reject ResilientClient Sent TEXT TLS Transaction Unavailable
-    Worker find_profile settings_for
+    JobTimedOut JsonSchema Login Model NotAllowed OIDC OutcomeUnknown Payloads People PipelinedClient Producer
+    Profile ProfileError Protobuf Query Record Refused Reject ResilientClient Sent TEXT TLS Transaction
+    Unavailable Worker find_profile settings_for
   rivven_client.payloads: PayloadDamaged PayloadError PayloadNotSealed PayloadRefused Payloads
   rivven_client.sync: Admin Cache Consumer PipelinedClient Producer ResilientClient Worker
+  rivven_client.taskiq: RivvenBroker UnknownTask
   rivven_keys.keyring_file: >-
-    KEYRING_NAME KEY_BYTES KeyringAway KeyringFile MAGIC NONCE_BYTES PLAIN_BYTES_MAX SALT_BYTES SEALED
-    TAG_BYTES keyring_at
+    CLIENT_PACKAGES KEYRING_NAME KEY_BYTES KeyringAway KeyringFile MAGIC NONCE_BYTES PLAIN_BYTES_MAX
+    SALT_BYTES SEALED TAG_BYTES keyring_at

@@ -3,22 +3,13 @@ API, keys and settings of the configuration, names that programs and packages im
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from importlib import import_module
 from pathlib import Path
 
-import click
 import pytest
-import yaml
 
-from rivven_cli.exits import Exit
-from rivven_cli.main import cli
-from tests.conformance.web import web_of
-from tests.shipped.broker import ShippedBroker
-from tools.pages.configuration import configuration_page
-
-RELEASED = yaml.safe_load(Path(__file__).with_name("interface.yaml").read_text(encoding="utf-8"))
+from tests.golden.released.interface import RECORDED, commands, configuration, exit_codes, routes
 
 
 def gone(released: Mapping[str, str], now: Mapping[str, set[str]]) -> list[str]:
@@ -31,36 +22,22 @@ def gone(released: Mapping[str, str], now: Mapping[str, set[str]]) -> list[str]:
     ]
 
 
-def commands(command: click.Command, path: str = "") -> Iterator[tuple[str, set[str]]]:
-    """Every command with its options."""
-    options = {name for param in command.params for name in (*param.opts, *param.secondary_opts)}
-    yield path or "rivven", options
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            inner = command.get_command(context, name)
-            assert inner is not None
-            yield from commands(inner, f"{path} {name}".strip())
-
-
 def test_commands_and_options() -> None:
-    assert not gone(RELEASED["commands"], dict(commands(cli)))
+    assert not gone(RECORDED["commands"], dict(commands()))
 
 
 def test_exit_codes() -> None:
-    assert RELEASED["exit_codes"].items() <= {item.name: int(item) for item in Exit}.items()
+    assert RECORDED["exit_codes"].items() <= exit_codes().items()
 
 
 def test_keys_and_settings_of_the_configuration() -> None:
-    """The page is made from what the broker accepts."""
-    now = set(re.findall(r"^\| `([^`]+)` \|", configuration_page(), re.MULTILINE))
-    assert not set(RELEASED["configuration"].split()) - now
+    assert not set(RECORDED["configuration"].split()) - configuration()
 
 
 def test_names_that_programs_import() -> None:
     assert not [
         f"{module}.{name}"
-        for module, names in RELEASED["names"].items()
+        for module, names in RECORDED["names"].items()
         for name in names.split()
         if not hasattr(import_module(module), name)
     ]
@@ -68,10 +45,7 @@ def test_names_that_programs_import() -> None:
 
 @pytest.mark.slow
 def test_routes_of_the_admin_api(tmp_path: Path) -> None:
-    with ShippedBroker(tmp_path / "broker") as broker:
-        document = web_of(broker).get("/openapi.json").json
-    now = {path: {method.upper() for method in methods} for path, methods in document["paths"].items()}
-    assert not gone(RELEASED["routes"], now)
+    assert not gone(RECORDED["routes"], routes(tmp_path / "broker"))
 
 
 def test_what_is_gone_is_told() -> None:
