@@ -19,7 +19,7 @@ from tests.conformance.sharing import Sharer, configure
 from tests.features.dead_letters.queues import letters, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FOURTH_RELEASE, program_of
 from tests.shipped.tenants import rivven_as
 from tests.shipped.threads import NewThreads
 from tests.shipped.waiting import until
@@ -272,7 +272,7 @@ def test_an_older_broker_makes_a_queue_without_notes(tmp_path, older):
         broker = site[1]
     else:
         site = broker = ShippedBroker(tmp_path, settings=SETTINGS)
-        broker.program = program_of(RELEASED, tmp_path)
+        broker.program = program_of(FOURTH_RELEASE, tmp_path)
     with site:
         made = rivven_as(broker, None, "queue", "create", "jobs", "--partitions", "1")
         assert made.returncode == 0 and "lacks share.jobs.enable=true" in made.stderr, made.stderr

@@ -16,7 +16,7 @@ from tests.connect.shop import Shop, line_of, ordered, rebuilt
 from tests.features.transforms.runners import Runner
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FOURTH_RELEASE, program_of
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
@@ -326,11 +326,11 @@ def test_the_check_names_each_setting_for_a_user_without_further_rights(servers,
         servers.agree(runner.logged)
 
 
-def test_the_slot_and_position_of_the_release_survive_a_failover_after_the_upgrade(servers, tmp_path):
+def test_the_slot_and_position_of_0_4_0_survive_a_failover_after_the_upgrade(servers, tmp_path):
     shop, standby = servers.shop, servers.standby()
     servers.wait_for(standby)
     shop.sql("insert into orders values (1)")
-    released = {"program": program_of(RELEASED, tmp_path), "config": {"host": "127.0.0.1"}}
+    released = {"program": program_of(FOURTH_RELEASE, tmp_path), "config": {"host": "127.0.0.1"}}
     with servers.runner(tmp_path / "old", **released) as runner:
         runner.says("the source streams")
         runner.stop()

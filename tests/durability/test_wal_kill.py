@@ -13,7 +13,7 @@ from tests.durability.ledger import Ledger
 from tests.durability.load import PARTITIONS, SETTLE_SECONDS_MAX, Load, Site, stored
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import FOURTH_RELEASE, program_of
 from tests.shipped.file_systems import fill, small_ext4
 from tests.shipped.wal import WIDE, in_wal, is_live, lose_unsynced, make_live, wal_files, write_to_all
 
@@ -108,8 +108,8 @@ def test_a_full_disk_gets_the_files_back(tmp_path, stop):
             check(site, load, stop)
 
 
-def test_the_released_version_opens_the_directory_only_after_a_clean_stop(tmp_path):
-    released = program_of(RELEASED, tmp_path)
+def test_a_release_without_the_log_opens_the_directory_only_after_a_clean_stop(tmp_path):
+    released = program_of(FOURTH_RELEASE, tmp_path)
     with ShippedBroker(tmp_path / "broker").unharmed() as broker:
         site = logging_site(broker)
 

@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "86ef8d14"
+RELEASED = "baa3ebb4"
+"""0.5.0, which knows cluster level 9."""
+FOURTH_RELEASE = "86ef8d14"
+"""It knows cluster level 8: no write-ahead log, erasure orders or notes of jobs."""
 THIRD_RELEASE = "b705b5c1"
 """It knows cluster level 6: no kept topics, dead letters, dry runs of routes or fence of the bucket."""
 SECOND_RELEASE = "c8cf2fad"

@@ -66,7 +66,7 @@ PAST_READERS_LEVEL = 9
 TRIM_WATCH_LEVEL = 9
 """From this level on, every node notes a trim of a topic whose records dead letters have copied."""
 
-LEVELS = (1, 9)
+LEVELS = (1, 10)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""
 

@@ -14,13 +14,13 @@ from tests.golden.released.features import OLD, TENANTS, Features
 from tests.shipped.broker import ADMIN
 from tests.shipped.command import RIVVEN
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, THIRD_RELEASE, program_of
+from tests.shipped.earlier import FOURTH_RELEASE, THIRD_RELEASE, program_of
 from tests.shipped.tenants import admin_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-@pytest.fixture(params=[RELEASED, pytest.param(THIRD_RELEASE, marks=pytest.mark.nightly)])
+@pytest.fixture(params=[FOURTH_RELEASE, pytest.param(THIRD_RELEASE, marks=pytest.mark.nightly)])
 def features(request, tmp_path, seaweed):  # noqa: F811
     return Features(tmp_path / "features", seaweed).unpack(request.param)
 

@@ -14,7 +14,7 @@ from tests.durability.transacting import AnyNode, read_by_librdkafka
 from tests.features.dead_letters.queues import letters
 from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.earlier import RELEASED, SECOND_RELEASE, THIRD_RELEASE
+from tests.shipped.earlier import FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE
 from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
 
@@ -25,9 +25,10 @@ ARCHIVES = [
     pytest.param(
         (commit, kind),
         id=f"{commit}-{kind}",
-        marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit != RELEASED),
+        marks=[pytest.mark.cluster] * (kind != "one-killed")
+        + [pytest.mark.nightly] * (commit != FOURTH_RELEASE),
     )
-    for commit in (RELEASED, THIRD_RELEASE, SECOND_RELEASE)
+    for commit in (FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
     for kind in KINDS
 ]
 since_86ef8d14 = pytest.mark.parametrize("site", ARCHIVES[: -2 * len(KINDS)], indirect=True, scope="module")

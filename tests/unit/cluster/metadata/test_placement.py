@@ -168,7 +168,7 @@ def test_approval_is_for_one_key():
 
 def test_the_levels_of_this_release():
     """The one test that spells the newest level. The others derive it from `LEVELS`."""
-    assert LEVELS == (1, 9)
+    assert LEVELS == (1, 10)
 
 
 def test_the_level_rises_when_all_know_it_and_then_keeps_older_versions_out():
