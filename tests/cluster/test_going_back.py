@@ -1,0 +1,219 @@
+"""The previous release opens and verifies all that this version leaves at a clean stop after heavy use.
+
+That is the promise of "Go back" in docs/operate/upgrade.md, for a single node and for a cluster whose level
+was not raised. The test then upgrades again, because whatever this version keeps beside the logs must not
+hide what the release has written meanwhile.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from rivven.protocol import messages as m
+from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
+from tests.conformance.transactional import Transactional, settled, stable_offset, worst
+from tests.durability.transacting import PROTOCOL, AnyNode, read_by_librdkafka
+from tests.golden.released.sites import create, initialise
+from tests.shipped.broker import ADMIN, ShippedBroker
+from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN, execute
+from tests.shipped.connection import Account
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.tenants import api_of
+from tests.shipped.wal import WIDE, make_live
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
+
+RELEASED_LEVEL = 9
+COMMITS = 400
+"""Each has an offset for every partition of the wide topic."""
+TRANSACTIONS = 60
+JOBS = 60
+SETTINGS = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1}
+SMALL_AUDIT_FILES = {"allowed": "each", "rotation": {"max_bytes": 65_536}}
+
+
+class Installation:
+    """A single node or three, in directories that the release has initialised."""
+
+    def __init__(self, directory: Path, size: int, encrypted: bool) -> None:
+        self.released = program_of(RELEASED, directory)
+        extra = {"audit": SMALL_AUDIT_FILES, "storage": {"encryption": {"enabled": encrypted}}}
+        options = {"settings": SETTINGS, "protocols": (PROTOCOL,), "extra": extra}
+        if size == 1:
+            self.cluster = None
+            self.nodes = [ShippedBroker(directory / "node", **options)]
+        else:
+            self.cluster = ShippedCluster(directory, size, **options)
+            self.nodes = list(self.cluster.nodes.values())
+        first = self.nodes[0]
+        execute(["rm", "-rf", *first.directory.glob("broker-data*")], check=True)
+        admin = Account(ADMIN, initialise(first, self.released))
+        for node in self.nodes:
+            node.admin = admin
+
+    @contextmanager
+    def running(self, program: Path) -> Iterator[AnyNode]:
+        """Run that version on all nodes during the block, and stop them cleanly."""
+        with ExitStack() as stack:
+            for node in self.nodes:
+                node.program = program
+                node.spawn()
+                stack.callback(lambda node=node: node.running and node.kill())
+            for node in self.nodes:
+                node.wait_until_ready()
+            if self.cluster:
+                self.cluster.wait_whole()
+                assert api_of(self.nodes[0]).get("/v1/cluster")["level"] == RELEASED_LEVEL
+            self.connections = [node.connection(PROTOCOL) for node in self.nodes]
+            with AnyNode(self.connections) as client:
+                yield client
+            for node in self.nodes:
+                node.end()
+
+    def leader_of(self, topic: str) -> AnyNode:
+        leader = self.cluster.leader(topic) if self.cluster else 1
+        return AnyNode([self.connections[leader - 1]])
+
+    def verify_with_release(self) -> None:
+        for node in self.nodes:
+            execute([self.released, "log", "verify", node.data], check=True)
+            trail = ["audit", "verify", node.data / "audit", "-o", "json"]
+            by_release = json.loads(execute([self.released, *trail], check=True).stdout)
+            by_this_version = json.loads(execute([RIVVEN, *trail], check=True).stdout)
+            assert by_release["lines"] == by_this_version["lines"]
+
+
+class Usage:
+    """Commits, transactions and jobs, with what the brokers must answer about them afterwards."""
+
+    def __init__(self, installation: Installation) -> None:
+        self.installation = installation
+        self.offset = 0
+        self.transactions = 0
+        self.committed: list[int] = []
+        self.producer: Transactional | None = None
+        self.jobs = 0
+
+    def create_topics(self, client: AnyNode) -> None:
+        node_ids = list(range(1, len(self.installation.nodes) + 1))
+        for topic in ("ledger", "jobs"):
+            create(client, topic, node_ids)
+        client.create_topic("wide", WIDE)
+        assert configure(client, "jobs", auto_offset_reset="earliest") == 0
+
+    def commit(self, client: AnyNode, count: int) -> None:
+        kind = m.OffsetCommitRequest
+        for _ in range(count):
+            self.offset += 1
+            partitions = [
+                kind.OffsetCommitRequestPartition(partition_index=index, committed_offset=self.offset + index)
+                for index in range(WIDE)
+            ]
+            topic = kind.OffsetCommitRequestTopic(name="wide", partitions=partitions)
+            assert worst(settled(client, 8, kind(group_id="readers", topics=[topic]))) == 0
+
+    def transact(self, client: AnyNode, count: int) -> None:
+        """Every third transaction is aborted. The last stays open, and the next call ends it."""
+        if self.producer is None:
+            self.producer = Transactional(client, "writer", protocol=2)
+            assert self.producer.init() == 0
+        self.producer.client = client
+        for _ in range(count):
+            if self.transactions:
+                commits = self.transactions % 3 != 0
+                assert self.producer.end(commits) == 0
+                if commits:
+                    self.committed.append(self.transactions)
+            self.transactions += 1
+            assert self.producer.send("ledger", b"%d" % self.transactions) == 0
+            assert self.producer.send_offset("writer", "ledger", self.transactions) == 0
+
+    def work(self, client: AnyNode, count: int) -> None:
+        """Accept jobs one by one. The last is released instead, and the next call must get it again."""
+        worker = Sharer(client, "jobs")
+        with self.installation.leader_of("jobs") as leader:
+            worker.connect(leader)
+            if self.jobs:
+                unfinished = self.jobs - 1
+                assert worker.wait() == [(b"%d" % unfinished, 2)]
+                assert worker.acknowledge((unfinished, unfinished, ACCEPT)) == 0
+            end = self.jobs + count
+            for job in range(self.jobs, end):
+                client.produced("jobs", b"%d" % job)
+                assert worker.wait() == [(b"%d" % job, 1)]
+                assert worker.acknowledge((job, job, RELEASE if job == end - 1 else ACCEPT)) == 0
+            self.jobs = end
+
+    def go_on(self, client: AnyNode) -> None:
+        """Check all that was done so far, and add a little of each kind."""
+        asked = m.OffsetFetchRequest(group_id="readers", topics=None)
+        [topic] = settled(client, 7, asked).topics
+        offsets = {each.partition_index: each.committed_offset for each in topic.partitions}
+        assert offsets == {index: self.offset + index for index in range(WIDE)}
+        assert client.committed("writer", "ledger").committed_offset == self.committed[-1]
+        assert Transactional(client, "writer").described().transaction_state == "Ongoing"
+        assert client.values("jobs") == [b"%d" % job for job in range(self.jobs)]
+        assert Sharer(client, "jobs").progress() == (self.jobs - 1, 1)
+        self.commit(client, 2)
+        self.transact(client, 3)
+        self.work(client, 2)
+
+    def finish(self, client: AnyNode) -> None:
+        assert self.producer.end() == 0
+        self.committed.append(self.transactions)
+        assert stable_offset(client, "writer", "ledger") == self.transactions
+        self.assert_ledger_is_read()
+
+    def assert_ledger_is_read(self) -> None:
+        expected = {"ledger": [b"%d" % number for number in self.committed]}
+        connection = self.installation.connections[0]
+        self.installation.nodes[0].until(lambda: read_by_librdkafka(connection, ["ledger"]) == expected)
+
+
+def count_wide_records(client: AnyNode) -> list[int]:
+    return [len(client.values("wide", partition=index)) for index in range(WIDE)]
+
+
+@pytest.mark.parametrize(
+    ("size", "encrypted"),
+    [
+        pytest.param(1, False, id="single-plain"),
+        pytest.param(1, True, id="single-encrypted", marks=pytest.mark.nightly),
+        pytest.param(3, True, id="cluster-encrypted", marks=pytest.mark.cluster),
+        pytest.param(3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]),
+    ],
+)
+def test_the_release_serves_and_verifies_what_a_clean_stop_under_load_leaves(tmp_path, size, encrypted):
+    installation = Installation(tmp_path, size, encrypted)
+    nodes, usage = installation.nodes, Usage(installation)
+    with installation.running(installation.released) as client:
+        usage.create_topics(client)
+
+    with installation.running(RIVVEN) as client:
+        make_live(installation.connections[0], "wide", *nodes)
+        usage.commit(client, COMMITS)
+        usage.transact(client, TRANSACTIONS)
+        usage.work(client, JOBS)
+    # A second run loads that history, and finds closed audit files at its start.
+    with installation.running(RIVVEN) as client:
+        usage.go_on(client)
+        make_live(installation.connections[0], "wide", *nodes)
+        record_counts = count_wide_records(client)
+    assert any(list(node.data.glob("audit/audit.log.0*")) for node in nodes), "no trail has rotated"
+    installation.verify_with_release()
+
+    with installation.running(installation.released) as client:
+        assert count_wide_records(client) == record_counts
+        usage.assert_ledger_is_read()
+        usage.go_on(client)
+
+    with installation.running(RIVVEN) as client:
+        usage.go_on(client)
+        usage.finish(client)
+    installation.verify_with_release()
