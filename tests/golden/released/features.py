@@ -1,4 +1,4 @@
-"""Three encrypted nodes with tenants, a transform, a bridge and a bucket, as a release leaves them.
+"""Three encrypted nodes with tenants, a transform, a bridge, a bucket and erasures, as a release leaves them.
 
 `python -m tests.golden.released.features COMMIT` writes the archive with the code of that commit. It holds
 the nodes' directories after a kill, the directory of the bridge's source, and the objects of the bucket.
@@ -14,6 +14,7 @@ from pathlib import Path
 
 from rivven_client.admin import path
 from tests.conformance.client import Client
+from tests.durability.transacting import AnyNode
 from tests.features.data_rules.canary import CARDS, make_reader, order
 from tests.features.tiered_storage.backups import FEW_PARTITIONS, SCHEMA, commit, topic_id, wait_for_backup
 from tests.features.tiered_storage.seaweed import Seaweed
@@ -21,6 +22,7 @@ from tests.features.tiered_storage.tiered import QUICK, TIERED, produce, segment
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module
 from tests.features.transforms.runners import CommittedReader, transform_runner
+from tests.golden.released import unfinished
 from tests.golden.released.sites import (
     CLUSTER_SECRET,
     HERE,
@@ -34,6 +36,7 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
 from tests.shipped.earlier import program_of
+from tests.shipped.erasures import NO_WAIT, wait_for_order
 from tests.shipped.tenants import ShippedTenant, admin_of, api_of, make_tenant
 
 SOURCE_ADDRESS = "127.0.0.1:9871"
@@ -42,6 +45,7 @@ SOURCE_ADDRESS = "127.0.0.1:9871"
 PREFIX = "released/"
 TENANTS = ("acme", "globex")
 OLD = [b"old record %d " % number * 20 for number in range(300)]
+PEOPLE = [unfinished.ERASED_BY_RELEASE, *OLD[:100], unfinished.ERASED_AFTER_UPGRADE, *OLD[100:]]
 TOKENS = CARDS | {"name": "tokens", "config": {"fields": ["card"], "mask_patterns": {"card": "{token}"}}}
 
 # S3 refuses a client whose clock is wrong, so the nodes run on today's, and nothing may expire.
@@ -52,12 +56,12 @@ ENCRYPTED = {"encryption": {"enabled": True}}
 class Features:
     """The configured cluster and the source of its bridge. Neither runs yet."""
 
-    def __init__(self, directory, seaweed):
+    def __init__(self, directory, seaweed, settings=None):
         self.directory, self.seaweed, self.notes = directory, seaweed, {}
         remote = seaweed.settings(prefix=PREFIX, backup=True, backup_interval=0.5)
         self.cluster = ShippedCluster(
             directory,
-            settings=FEW_PARTITIONS | QUICK | FOR_EVER,
+            settings=FEW_PARTITIONS | QUICK | FOR_EVER | (settings or {}),
             extra={"storage": ENCRYPTED | {"remote": remote}},
         )
         self.cluster.secret_path.write_bytes(CLUSTER_SECRET)
@@ -156,16 +160,36 @@ def fill_bridge(features, admin):
     return [reader.user, reader.password]
 
 
-def fill_bucket(features):
+def fill_tiered_topic(features, name, values, **settings):
+    """At least the first half of the values ends up in the bucket alone."""
     cluster = features.cluster
-    cluster.create_topic(name="tiered", **TIERED)
-    produce(cluster.connection(), "tiered", OLD)
-    tiered = topic_id(cluster[1], "tiered")
-    cluster.until(lambda: all(min(segments(node, tiered), default=0) for node in cluster.nodes.values()))
+    cluster.create_topic(name=name, **TIERED, **settings)
+    produce(cluster.connection(), name, values)
+    tiered = topic_id(cluster[1], name)
+
+    def first_local_offset():
+        return min(min(segments(node, tiered), default=0) for node in cluster.nodes.values())
+
+    cluster.until(lambda: first_local_offset() > len(values) // 2)
+
+
+def fill_people(features):
+    """Both orders are about records in the bucket. The second has started, and waits for a killed node."""
+    cluster, api = features.cluster, api_of(features.cluster[1])
+
+    def kill_a_follower():
+        wait_for_backup(cluster[1])
+        cluster[2 if cluster.quorum().leader_id == 3 else 3].kill()
+
+    fill_tiered_topic(features, "people", PEOPLE, erasure_enable="true")
+    with AnyNode([node.connection() for node in cluster.nodes.values()]) as client:
+        notes = unfinished.fill_erasures(api, client, "people", kill_a_follower)
+    wait_for_order(api, notes["open"], lambda order: order["state"] == "running")
+    return notes
 
 
 def write(commit, program, directory, seaweed):
-    features = Features(directory, seaweed)
+    features = Features(directory, seaweed, NO_WAIT)
     cluster, notes = features.cluster, features.notes
     for broker in (features.source, *cluster.nodes.values()):
         broker.program = program
@@ -174,10 +198,10 @@ def write(commit, program, directory, seaweed):
     with features.running(), admin_of(cluster[1]) as admin:
         fill_transform(features, admin)
         notes["reader"] = fill_bridge(features, admin)
-        fill_bucket(features)
+        fill_tiered_topic(features, "tiered", OLD)
         for name in TENANTS:
             notes[name] = fill_tenant(features, name)
-        wait_for_backup(cluster[1])
+        notes["erasures"] = fill_people(features)
     (directory / "bucket").mkdir()
     notes["objects"] = {}
     for number, key in enumerate(seaweed.keys(PREFIX)):

@@ -22,6 +22,7 @@ from tests.shipped.connection import Account
 from tests.shipped.earlier import program_of
 
 FIRST_WRITER = "16b1ebc6"
+"""The commit that introduced the log, before 0.5.0."""
 KINDS = ("plain", "encrypted")
 TOPIC = "logged"
 VALUES = [[b"record %d of partition %d" % (n, partition) for n in range(4)] for partition in (0, 1)]
@@ -40,10 +41,10 @@ def configured(kind, directory):
     return ShippedBroker(directory, protocols=(PROTOCOL,), extra=extra)
 
 
-def restored(kind, directory):
+def restored(commit, kind, directory):
     """A broker on a copy of the archive. It does not run yet."""
     broker = configured(kind, directory)
-    with tarfile.open(HERE / f"{FIRST_WRITER}-logged-{kind}.tar.xz") as archive:
+    with tarfile.open(HERE / f"{commit}-logged-{kind}.tar.xz") as archive:
         unpack(archive, directory)
     broker.admin = Account(ADMIN, json.loads((directory / "notes.json").read_text())["password"])
     return broker

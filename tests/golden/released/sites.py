@@ -1,8 +1,8 @@
 """The three installations whose directories a release leaves in archives, and what it stores in them.
 
 `python -m tests.golden.released.sites COMMIT [KIND...]` writes the archives with the code of that commit.
-They hold no signing key in the clear: the plain ones have no audit trail, and the nodes' keys are made from
-their ids. Passwords and keyrings in them were made for these tests alone.
+They hold no signing key in the clear: the plain ones have no audit trail, and the keys of nodes and of
+erasure certificates are put in afterwards. Passwords and keyrings in them were made for these tests alone.
 """
 
 import base64
@@ -19,12 +19,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from rivven.protocol import messages as m
 from rivven.tls import pki
+from rivven_client import rest
 from tests.conformance.client import batch
 from tests.conformance.member import Member, classic_join
 from tests.conformance.sharing import ACCEPT, REJECT, RELEASE, Sharer, configure, send_dead_letters
 from tests.conformance.streaming import Thread, converge, internal, part
 from tests.conformance.transactional import Transactional, settled, worst
 from tests.durability.transacting import AnyNode
+from tests.features.tiered_storage.tiered import alter
+from tests.golden.released import unfinished
 from tests.shipped.broker import ADMIN, ShippedBroker, unpack
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
@@ -32,17 +35,21 @@ from tests.shipped.connection import Account, Connection
 from tests.shipped.earlier import program_of, write_program
 from tests.shipped.pki import make_pki
 from tests.shipped.ports import free_ports
+from tests.shipped.tenants import api_of
+from tests.shipped.wal import WIDE, lose_unsynced, make_live
 
 HERE = Path(__file__).parent
 KINDS = ("one-killed", "two-processes", "three-encrypted")
 PROTOCOL = "sasl_plaintext"
 CLUSTER_SECRET = base64.b64encode(b"the secret of a test, 32 bytes..")
+ERASURE_KEY = b"the erasure key of a test......."
 TEN_MINUTES_MS = 600_000
 SETTINGS = {
     f"group.{kind}.{bound}session.timeout.ms": TEN_MINUTES_MS
     for kind in ("consumer", "share", "streams")
     for bound in ("", "max.")
 } | {"group.streams.initial.rebalance.delay.ms": 0, "delete.topic.grace.ms": 86_400_000}
+SETTINGS |= unfinished.ERASURES_WAIT
 
 BEFORE_ALL_ARCHIVES = datetime(2025, 1, 1, tzinfo=UTC)
 
@@ -61,6 +68,11 @@ import sys
 from cryptography.hazmat.primitives.asymmetric import ec
 if sys.orig_argv[-1] == "node-1001":
     ec.generate_private_key = lambda curve: ec.derive_private_key(1001, curve)
+"""
+
+SMALL_WRITE_AHEAD_LOG = """
+from rivven.log import wal
+wal.FILE_BYTES = 4 << 20
 """
 
 
@@ -106,6 +118,19 @@ class Site:
             if home.parent.exists():
                 write_node_key(home, node_id)
 
+    def write_erasure_key(self):
+        if self.kind == "three-encrypted":
+            return  # It makes a key of its own, which its key stores encrypt.
+        for home in list(self.homes.values()) or [self.brokers[0].data]:
+            if home.exists():
+                (home / "record-erasure.key").touch(0o600)
+                (home / "record-erasure.key").write_bytes(ERASURE_KEY)
+
+    def leader_of(self, client, topic):
+        """A client of the node that leads partition 0."""
+        leader = client.describe_topic(topic).partitions[0].leader_id
+        return AnyNode([self.connections[sorted(self.homes or [1]).index(leader)]])
+
     @contextmanager
     def running(self, program):
         """Yields a client that offers each request to all nodes."""
@@ -133,7 +158,9 @@ class Site:
             addresses = [section["listener"]["bind"] for section in self.cluster.sections.values()]
             self.cluster.change(1, join=addresses[1:])
         self.notes = json.loads((self.directory / "notes.json").read_text())
-        return program_with_clock(self.directory, self.notes["ended_ns"])
+        if "erasures" in self.notes:
+            self.write_erasure_key()
+        return program_with_clock(self.directory, self.notes["ended_ns"] + unfinished.WAIT_MS * 1_000_000)
 
 
 def program_with_clock(directory, start_ns):
@@ -159,7 +186,8 @@ def initialise(broker, program):
 def write_archive(name, directory, paths):
     def without_secrets(member):
         member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
-        return None if Path(member.name).name in ("peer.key", "disk-reserve") else member
+        left_out = ("peer.key", "record-erasure.key", "disk-reserve")
+        return None if Path(member.name).name in left_out else member
 
     with tarfile.open(HERE / f"{name}.tar.xz", "w:xz") as archive:
         for path in paths:
@@ -248,25 +276,43 @@ def fill_letters(client, leader):
     assert sharer.progress(client) == (0, 2)
 
 
+def fill_people(site, client):
+    """`people` has a record that is erased, one whose order is open, and two that stay."""
+    assert alter(client, "people", erasure_enable="true").error_code == 0
+    client.produced("people", b"stays", unfinished.ERASED_BY_RELEASE)
+    client.produced("people", unfinished.ERASED_AFTER_UPGRADE, b"stays too")
+    return unfinished.fill_erasures(api_of(site.brokers[0]), client, "people")
+
+
 def write(commit, kind, program, directory):
     site = Site(kind, directory)
     site.remove_stored()
     site.notes = {"password": initialise(site.brokers[0], program)}
     site.write_node_keys()
+    site.write_erasure_key()
     with site.running(program) as client, AnyNode(site.connections[-1:]) as leader:
         nodes = list(site.homes) or [1]
         site.brokers[0].until(lambda: len(client.metadata().brokers) == len(nodes))
         if site.cluster:
             site.cluster.wait_whole()
-        for name in ("ledger", "classic", "consumer", "streams", "share", "jobs"):
+        for name in ("ledger", "classic", "consumer", "streams", "share", "jobs", "later", "people"):
             create(client, name, nodes)
+        site.notes["erasures"] = fill_people(site, client)
+        if kind == "one-killed":  # The power fails, and the last records are only in the write-ahead log.
+            make_live(site.connections[0], client.create_topic("wide", WIDE), *site.brokers)
         assert client.produce("ledger", batch(b"elsewhere"), partition=1).error_code == 0
         fill_kept(client, nodes)
         fill_letters(client, leader)
         site.notes |= {"groups": fill_groups(client, leader), "producers": fill_transactions(client)}
+        login = {"servers": site.connections[0].bootstrap, "auth": (ADMIN, site.notes["password"])}
+        unfinished.fill_waiting_jobs(client, leader, "later", login | {"tls": False})
+        order = rest.get_erasure(api_of(site.brokers[0]), site.notes["erasures"]["open"])
+        assert order["state"] == "waiting", "the writer was too slow"
+        queue_id = client.topic_id("later")
         for broker in site.brokers:
             if kind == "one-killed":
                 broker.kill()
+                assert queue_id in lose_unsynced(broker)
             else:
                 broker.end()
     (directory / "notes.json").write_text(json.dumps(site.notes | {"ended_ns": time.time_ns()}))
@@ -276,6 +322,8 @@ def write(commit, kind, program, directory):
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as place:
         writer = program_of(sys.argv[1], Path(place))
-        Path(place, f"source-{sys.argv[1]}", "sitecustomize.py").write_text(KEY_OF_THE_SECOND_PROCESS)
+        Path(place, f"source-{sys.argv[1]}", "sitecustomize.py").write_text(
+            KEY_OF_THE_SECOND_PROCESS + SMALL_WRITE_AHEAD_LOG
+        )
         for each in sys.argv[2:] or KINDS:
             write(sys.argv[1], each, writer, Path(place, each))

@@ -1,4 +1,4 @@
-"""Tenants, a transform, a bridge and a bucket go on where the released version left them on three nodes.
+"""Tenants, a transform, a bridge, a bucket and erasures go on where a release left them on three nodes.
 `features.py` says what the archive holds."""
 
 import shutil
@@ -10,17 +10,24 @@ from tests.features.tiered_storage.backups import go_on, key_store, restore, wai
 from tests.features.tiered_storage.conftest import seaweed  # noqa: F401
 from tests.features.tiered_storage.tiered import consume, produce
 from tests.features.transforms.runners import CommittedReader
+from tests.golden.released import unfinished
 from tests.golden.released.features import OLD, TENANTS, Features
 from tests.shipped.broker import ADMIN
 from tests.shipped.command import RIVVEN
 from tests.shipped.connection import Account
-from tests.shipped.earlier import FOURTH_RELEASE, THIRD_RELEASE, program_of
-from tests.shipped.tenants import admin_of
+from tests.shipped.earlier import FOURTH_RELEASE, RELEASED, THIRD_RELEASE, program_of
+from tests.shipped.tenants import admin_of, api_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-@pytest.fixture(params=[FOURTH_RELEASE, pytest.param(THIRD_RELEASE, marks=pytest.mark.nightly)])
+@pytest.fixture(
+    params=[
+        RELEASED,
+        pytest.param(FOURTH_RELEASE, marks=pytest.mark.nightly),
+        pytest.param(THIRD_RELEASE, marks=pytest.mark.nightly),
+    ]
+)
 def features(request, tmp_path, seaweed):  # noqa: F811
     return Features(tmp_path / "features", seaweed).unpack(request.param)
 
@@ -64,10 +71,19 @@ def assert_the_bridge_goes_on(features, monkeypatch):
     assert go_on(cluster.connection(), "shipping", "masked-copies", 2) == [1, 2]
 
 
+def assert_the_erasure_reaches_the_bucket(features):
+    cluster = features.cluster
+    certificates = unfinished.assert_erasures_go_on(api_of(cluster[1]), features.notes["erasures"])
+    assert [each["bucket"] for each in certificates] == ["checked", "checked"]
+    assert values(cluster.connection(), "people") == OLD
+
+
 def assert_all_goes_on(features, monkeypatch):
     assert_tenants_are_kept(features)
     assert_the_transform_goes_on(features)
     assert_the_bridge_goes_on(features, monkeypatch)
+    if "erasures" in features.notes:  # Releases before 0.5.0 have none.
+        assert_the_erasure_reaches_the_bucket(features)
     produce(features.cluster.connection(), "tiered", [b"new"])
     assert values(features.cluster.connection(), "tiered") == [*OLD, b"new"]
     wait_for_backup(features.cluster[1])

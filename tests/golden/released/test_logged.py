@@ -9,13 +9,15 @@ from crc32c import crc32c
 from rivven.log.files import OsFiles
 from rivven.log.offline.dump import dump_segment
 from tests.conformance.client import Client
-from tests.golden.released.logged import KINDS, PROTOCOL, TOPIC, VALUES, is_logged, restored
+from tests.golden.released.logged import FIRST_WRITER, KINDS, PROTOCOL, TOPIC, VALUES, is_logged, restored
+from tests.shipped.earlier import RELEASED
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("commit", [RELEASED, pytest.param(FIRST_WRITER, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_start_serves_the_records_that_only_the_write_ahead_log_has(kind, tmp_path):
-    broker = restored(kind, tmp_path)
+def test_a_start_serves_the_records_that_only_the_write_ahead_log_has(commit, kind, tmp_path):
+    broker = restored(commit, kind, tmp_path)
     segments = broker.data.glob("partitions/*/*.log")
     assert [len(list(dump_segment(OsFiles(), str(path)))) for path in segments] == [1, 1]
     with broker, Client(broker.connection(PROTOCOL)) as client:
@@ -26,7 +28,7 @@ def test_a_start_serves_the_records_that_only_the_write_ahead_log_has(kind, tmp_
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_page_is_enough_to_read_the_frames(kind, tmp_path):
-    data = restored(kind, tmp_path).data
+    data = restored(RELEASED, kind, tmp_path).data
     content, found = (data / "wal-0").read_bytes(), []
     assert is_logged(data) and content[:12] == b"RVWL\0\1\0\0\0\0\0\x10"
     assert content[28:4096] == crc32c(content[:28]).to_bytes(4).ljust(4068, b"\0")

@@ -1,5 +1,6 @@
-"""Transactions, every kind of group, kept topics and dead letters go on where a released version left them:
-on one node that was killed, with two processes, and on three encrypted nodes. See `sites.py`."""
+"""Transactions, every kind of group, kept topics, dead letters, waiting jobs and erasure orders go on where a
+released version left them: on one node that was killed, with two processes, and on three encrypted nodes.
+See `sites.py`."""
 
 import pytest
 
@@ -10,11 +11,12 @@ from tests.conformance.member import Member, described
 from tests.conformance.sharing import ACCEPT, TAKES_LETTERS, Sharer
 from tests.conformance.streaming import Thread
 from tests.conformance.transactional import Transactional, committed_values, settled, stable_offset, worst
-from tests.durability.transacting import AnyNode, read_by_librdkafka
+from tests.durability.transacting import read_by_librdkafka
 from tests.features.dead_letters.queues import letters
+from tests.golden.released import unfinished
 from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.earlier import FOURTH_RELEASE, SECOND_RELEASE, THIRD_RELEASE
+from tests.shipped.earlier import FOURTH_RELEASE, RELEASED, SECOND_RELEASE, THIRD_RELEASE
 from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
 
@@ -25,12 +27,12 @@ ARCHIVES = [
     pytest.param(
         (commit, kind),
         id=f"{commit}-{kind}",
-        marks=[pytest.mark.cluster] * (kind != "one-killed")
-        + [pytest.mark.nightly] * (commit != FOURTH_RELEASE),
+        marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit != RELEASED),
     )
-    for commit in (FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
+    for commit in (RELEASED, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
     for kind in KINDS
 ]
+since_baa3ebb4 = pytest.mark.parametrize("site", ARCHIVES[: -3 * len(KINDS)], indirect=True, scope="module")
 since_86ef8d14 = pytest.mark.parametrize("site", ARCHIVES[: -2 * len(KINDS)], indirect=True, scope="module")
 
 
@@ -38,6 +40,7 @@ since_86ef8d14 = pytest.mark.parametrize("site", ARCHIVES[: -2 * len(KINDS)], in
 def site(request, tmp_path_factory):
     commit, kind = request.param
     site = Site(kind, tmp_path_factory.mktemp(kind))
+    site.commit = commit
     with site.running(site.restore(commit)) as site.client:
         if site.cluster:
             site.cluster.wait_whole()
@@ -100,8 +103,7 @@ def test_a_streams_thread_keeps_its_epoch_and_tasks(site):
 
 def test_a_share_group_delivers_only_what_was_not_accepted(site):
     sharer = Sharer(site.client, "share")
-    leader = site.client.describe_topic("share").partitions[0].leader_id
-    with AnyNode([site.connections[sorted(site.homes or [1]).index(leader)]]) as client:
+    with site.leader_of(site.client, "share") as client:
         sharer.connect(client)
         assert sharer.wait() == [(b"released", 2), (b"released too", 2)]
         assert sharer.acknowledge((1, 1, ACCEPT), (3, 3, ACCEPT)) == 0
@@ -113,7 +115,9 @@ def test_a_kept_topic_is_restored_beside_its_successor(site):
     api, client = api_of(site.brokers[0]), site.client
     kept = [each["topic"] for each in deleted_topics(api)]
     assert kept == ["kept"]
-    assert "only today's permissions" in restore_topic(api, "kept", "returned", None)["warnings"][0]
+    warnings = restore_topic(api, "kept", "returned", None).get("warnings", [])
+    lacks_past_readers = any("only today's permissions" in warning for warning in warnings)
+    assert lacks_past_readers == (site.commit == FOURTH_RELEASE)
     until(lambda: client.values("returned") == [b"read", b"not read yet"])
     until(lambda: client.committed("keeper", "returned").committed_offset == 1)
     assert client.values("kept") == [b"successor"]
@@ -133,3 +137,17 @@ def test_waiting_dead_letters_are_written_once_their_topic_exists(site):
         (b"rejected", "1", True),
         (b"given up", "2", False),
     }
+
+
+@since_baa3ebb4
+def test_delayed_and_retrying_jobs_are_delivered_when_they_are_due(site):
+    with site.leader_of(site.client, "later") as leader:
+        unfinished.assert_waiting_jobs_go_on(site.client, leader, "later", api_of(site.brokers[0]))
+
+
+@since_baa3ebb4
+def test_a_certificate_is_kept_and_an_open_erasure_order_is_finished(site):
+    unfinished.assert_erasures_go_on(api_of(site.brokers[0]), site.notes["erasures"])
+    assert site.client.values("people") == [b"stays", b"stays too"]
+    for segment in site.directory.glob("node-*/broker-data/**/*.log"):
+        assert unfinished.ERASED_AFTER_UPGRADE not in segment.read_bytes()
