@@ -6,6 +6,7 @@ can simulate disk crashes for both. Positions are explicit, and every disk failu
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import stat
@@ -57,6 +58,32 @@ class KeyFileSystem(Protocol):
     def remove(self, path: str) -> None: ...
     def sync_directory(self, path: str) -> None: ...
     def lock(self, path: str) -> Lock | None: ...
+
+
+def path_exists(path: str | os.PathLike[str]) -> bool:
+    """Whether a name is there. False means that it is certainly absent; if that cannot be seen, this raises.
+
+    Callers create, delete or skip things because of the answer. `os.path.exists` does not suit them, since it
+    is also false in a folder that cannot be read, and after a disk error. Raises OSError.
+    """
+    try:
+        os.lstat(path)
+    except NotADirectoryError:
+        return False
+    except FileNotFoundError:
+        _refuse_dangling_link_above(os.fspath(path))
+        return False
+    return True
+
+
+def _refuse_dangling_link_above(path: str) -> None:
+    """Raises OSError if `path` is missing only because a link on the way to it leads nowhere."""
+    folder = os.path.dirname(path)
+    while folder and not os.path.exists(folder):
+        if os.path.islink(folder):
+            # Not ENOENT, which callers take for "deleted meanwhile".
+            raise OSError(errno.ENOLINK, "Link to a missing folder, whose volume may not be mounted", folder)
+        folder = os.path.dirname(folder)
 
 
 def open_private(path: str, mode: OpenMode) -> int:
@@ -114,7 +141,7 @@ class PrivateFiles:
         return _Descriptor(open_private(path, mode))
 
     def exists(self, path: str) -> bool:
-        return os.path.lexists(path)
+        return path_exists(path)
 
     def make_directory(self, path: str) -> None:
         os.mkdir(path, 0o700)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from rivven.clock import Clock
 from rivven.config.models import Config
+from rivven.log.identity import READ_ONLY_HINT
 
 OWN_MEMORY_BYTES = 256 << 20
 """An allowance for the interpreter, the worker processes and a modest number of partitions."""
@@ -117,7 +118,7 @@ def volume_hint(data_dir: Path) -> str | None:
         except OSError:
             continue
         if flags & os.ST_RDONLY:
-            return f"{path} is on a read-only file system: mount a writable volume there, or change data_dir"
+            return f"{path} is on a read-only file system: {READ_ONLY_HINT}"
         if os.access(path, os.R_OK | os.W_OK | os.X_OK):
             return None
         return (

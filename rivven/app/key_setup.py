@@ -6,7 +6,7 @@ import asyncio
 import json
 
 from rivven.app.metadata import offline_metadata
-from rivven.app.storage import QUORUM_JOURNAL
+from rivven.app.storage import QUORUM_JOURNAL, is_there
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.keys.bootstrap import BOOTSTRAP_NAME
@@ -26,13 +26,13 @@ def make_keys(config: Config) -> dict[str, str]:
             "set it to true: keys are made for what will be encrypted",
             ExitCode.CONFIG,
         )
-    if bootstrap.exists():
+    if is_there(bootstrap):
         raise StartFailed(
             f"{bootstrap}: this data directory has keys already",
             "nothing was changed; rivven keys rotate makes a new key-encryption key",
             ExitCode.DATA_DIRECTORY,
         )
-    if config.cluster is not None and (config.cluster.join or (config.data_dir / QUORUM_JOURNAL).exists()):
+    if config.cluster is not None and (config.cluster.join or is_there(config.data_dir / QUORUM_JOURNAL)):
         raise StartFailed(
             "in a cluster, a node makes its keys when it starts",
             "nothing was changed; start it",

@@ -9,7 +9,14 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from rivven.app.storage import BOOTSTRAP_NAME, METADATA_JOURNAL, QUORUM_JOURNAL, RESTORING_NAME, SEALED_MARK
+from rivven.app.storage import (
+    BOOTSTRAP_NAME,
+    METADATA_JOURNAL,
+    QUORUM_JOURNAL,
+    RESTORING_NAME,
+    SEALED_MARK,
+    is_there,
+)
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.log.directory import PARTITIONS_NAME
@@ -23,7 +30,7 @@ def require_data(config: Config, exit_code: ExitCode = ExitCode.KEYS) -> None:
     """
     data_dir = config.data_dir
     store = config.storage.encryption.key_directory_of(data_dir)
-    if not os.path.lexists(store / SEALED_MARK) or not _is_empty(data_dir):
+    if not _is_empty(data_dir) or not is_there(store / SEALED_MARK, exit_code):
         return
     if config.cluster is None:
         way = (

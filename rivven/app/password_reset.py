@@ -19,7 +19,7 @@ from rivven.app.metadata import offline_metadata, offline_storage
 from rivven.app.missing_data import require_data
 from rivven.app.processes.layout import as_only_process
 from rivven.app.processes.role import ProcessRole
-from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL
+from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, is_there
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
 from rivven.clock import SystemClock
@@ -42,8 +42,8 @@ MAJORITY_SECONDS = 20.0
 def reset_password(config: Config, name: str) -> FirstAdmin:
     """Give the user another password and return both. Raises StartFailed."""
     require_data(config)
-    alone = (config.data_dir / METADATA_JOURNAL).exists()
-    if not alone and not (config.data_dir / QUORUM_JOURNAL).exists():
+    alone = is_there(config.data_dir / METADATA_JOURNAL)
+    if not alone and not is_there(config.data_dir / QUORUM_JOURNAL):
         raise StartFailed(
             f"{config.data_dir} is no broker's data directory",
             "name it with --data-dir, or the broker's configuration with --config",

@@ -25,6 +25,7 @@ from rivven.app.host_checks import warn_about_host
 from rivven.app.missing_data import require_data
 from rivven.app.process import bound_allocator, raise_descriptor_limit, settle, settle_late_imports
 from rivven.app.reloading import answer
+from rivven.app.storage import refusing_file_errors
 from rivven.app.systemd import notify
 from rivven.clock import SystemClock
 from rivven.config.models import Config
@@ -160,7 +161,8 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
     try:
         async with asyncio.timeout(None) as limit:
             tasks.spawn(give_up(), "signals during the start")
-            await broker.start()
+            with refusing_file_errors():
+                await broker.start()
     except TimeoutError:
         if not limit.expired():
             raise

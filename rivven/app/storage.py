@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -28,6 +29,7 @@ from rivven.log.identity import (
     DirectoryNotPermitted,
     DirectoryRefused,
     become_member,
+    hint_for,
     lock_directory,
 )
 from rivven.log.reserve import DiskReserve, ReservedFiles
@@ -38,6 +40,8 @@ from rivven.machine.journal_sealing import is_sealed
 from rivven.machine.local_journal import LocalJournal
 from rivven.telemetry import Metrics
 from rivven.telemetry.recent_commits import WalState
+from rivven_keys.files import path_exists
+from rivven_keys.owners import why_failed
 
 if TYPE_CHECKING:  # only an encrypted broker needs it
     from rivven.app.encryption import Encryption
@@ -98,7 +102,7 @@ class Storage:
     def open(self, cluster_id: str | None = None, *, restoring: bool = False) -> LogDirectory:
         """Lock and open the directory. Raises StartFailed."""
         config = self._config
-        if not restoring and os.path.exists(config.data_dir / RESTORING_NAME):
+        if not restoring and is_there(config.data_dir / RESTORING_NAME):
             reason = f"{config.data_dir} holds a restore that has not finished"
             raise StartFailed(reason, "run `rivven cluster restore` again", ExitCode.DATA_DIRECTORY)
         try:
@@ -155,7 +159,7 @@ class Storage:
     def _refuse_if_sealed_before(self) -> None:
         """Prevent turning encryption off by removing files from the data directory. Raises StartFailed."""
         store = self._config.storage.encryption.key_directory_of(self._config.data_dir)
-        if os.path.lexists(store / SEALED_MARK):
+        if is_there(store / SEALED_MARK, ExitCode.KEYS):
             raise StartFailed(
                 f"{self._config.data_dir / BOOTSTRAP_NAME}: is missing, and by the key store {store} the"
                 " metadata was encrypted",
@@ -324,9 +328,26 @@ class Storage:
         return self.directory
 
 
+@contextmanager
+def refusing_file_errors(exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> Iterator[None]:
+    """Turns the error of a file or folder into StartFailed, with its path and a hint."""
+    try:
+        yield
+    except OSError as error:
+        if error.filename is None:  # Only its traceback tells what failed.
+            raise
+        raise StartFailed(f"{error.filename}: {why_failed(error)}", hint_for(error), exit_code) from None
+
+
+def is_there(path: Path, exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> bool:
+    """Whether a file or folder exists. Raises StartFailed if that cannot be seen."""
+    with refusing_file_errors(exit_code):
+        return path_exists(path)
+
+
 def is_new(config: Config) -> bool:
-    """Whether no broker has opened the data directory yet."""
-    return not os.path.exists(config.data_dir / IDENTITY_NAME)
+    """Whether no broker has opened the data directory yet. Raises StartFailed."""
+    return not is_there(config.data_dir / IDENTITY_NAME)
 
 
 def _topic_of(name: str) -> UUID | None:

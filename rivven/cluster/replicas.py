@@ -420,7 +420,7 @@ class Replicas:
             if part is None or part.era != era:
                 part = None
                 # A restored partition has a remote part whatever its settings say.
-                if uploaded or self._directory.files.exists(f"{partition.log.path}/{REMOTE_START_NAME}"):
+                if uploaded or self._has_remote_start(partition):
                     from rivven.cluster.tiering.part import RemotePart
 
                     part = RemotePart(partition, era, has_bucket=self.has_bucket)
@@ -437,6 +437,14 @@ class Replicas:
                 " and answers KAFKA_STORAGE_ERROR for records that are only in the bucket",
                 hosted.name,
             )
+
+    def _has_remote_start(self, partition: Partition) -> bool:
+        try:
+            return self._directory.files.exists(f"{partition.log.path}/{REMOTE_START_NAME}")
+        except OSError as error:
+            # Served without its remote part, the partition would seem to have lost its older records.
+            partition.log.take_offline(str(error))
+            return False
 
     async def _review_all(self, hosted: _HostedTopic) -> None:
         if self.review is not None:

@@ -15,7 +15,6 @@ Every write is durable before it takes effect. A damaged file is reported by nam
 from __future__ import annotations
 
 import json
-import os
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -26,7 +25,6 @@ from rivven.keys import key_file
 from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.public_keys import safe_name
 from rivven.log.files import Files, Lock
-from rivven_keys.owners import why_denied
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     KEY_ID_CHARACTERS_MAX,
@@ -186,8 +184,6 @@ def open_key_store(files: Files, path: str, cluster_id: str, *, may_create: bool
     was ever encrypted needs its original store, not an empty one. Raises KeyProviderError."""
     with disk_failures(path):
         there = files.exists(f"{path}/{STATE_NAME}")
-    if not there and os.path.isdir(path) and not os.access(path, os.X_OK):
-        raise KeyRefused(f"{path}: Permission denied: {why_denied(path)}")
     if not there and not may_create:
         raise KeyRefused(f"{path}: there is no key store; mount it, or restore it from its own backup")
     for directory in (path, *(f"{path}/{name}" for name in (_TOPICS, _SECRETS, _PUBLIC))):

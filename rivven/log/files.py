@@ -23,7 +23,7 @@ from typing import Protocol, TypeVar
 from rivven.log.descriptors import is_shortage, with_retries
 from rivven.log.syncfs import load_syncfs
 from rivven.records.memory import uncleared
-from rivven_keys.files import OPEN_FLAGS
+from rivven_keys.files import OPEN_FLAGS, path_exists
 from rivven_keys.files import Buffer as Buffer
 from rivven_keys.files import Lock as Lock
 from rivven_keys.files import OpenMode as OpenMode
@@ -99,7 +99,9 @@ class Files(Protocol):
         """Names in a directory, in no order."""
         ...
 
-    def exists(self, path: str) -> bool: ...
+    def exists(self, path: str) -> bool:
+        """False only if the name is certainly absent. Raises OSError if that cannot be seen."""
+        ...
 
     def size(self, path: str) -> int:
         """Bytes of a file, without opening it."""
@@ -358,7 +360,7 @@ class OsFiles:
         return os.listdir(directory)
 
     def exists(self, path: str) -> bool:
-        return os.path.lexists(path)
+        return path_exists(path)
 
     def size(self, path: str) -> int:
         return os.stat(path).st_size
@@ -408,7 +410,7 @@ class OsFiles:
         return stat.f_bavail * stat.f_frsize
 
     def disk_of(self, path: str) -> int:
-        while not os.path.exists(path) and path not in ("", "/"):
+        while not path_exists(path) and path not in ("", "/"):
             path = os.path.dirname(path)
         return os.stat(path or ".").st_dev
 

@@ -25,6 +25,10 @@ FORMAT = 2
 Only members of a cluster have format 2."""
 IDENTITY_BYTES_MAX = 65536
 """The size limit of the identity file, which holds five short values."""
+READ_ONLY_HINT = (
+    "if a disk error made it read-only (see dmesg), check the disk, repair the file system and mount it"
+    " again; otherwise mount the volume writable"
+)
 
 
 class DirectoryRefused(StorageFailed):
@@ -117,16 +121,23 @@ def become_member(files: Files, path: str, identity: DirectoryIdentity) -> Direc
 
 def refusal(path: str, error: OSError) -> DirectoryRefused:
     """Translate an operating system error at start-up into a refusal with a hint."""
-    reason = why_failed(error)
+    reason, hint = why_failed(error), hint_for(error)
+    if error.filename not in (None, path):
+        reason = f"{error.filename}: {reason}"
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
-        return DirectoryNotPermitted(
-            f"data directory {path} is not readable and writable: {reason}",
-            "give the directory to the user that runs the broker (chown -R, chmod 700)",
-        )
-    hint = "check the path and the disk"
-    if error.errno in NO_SPACE:
-        hint = "make a few MiB of room on its disk; once started, the broker keeps enough to delete topics"
+        return DirectoryNotPermitted(f"data directory {path} is not readable and writable: {reason}", hint)
     return DirectoryRefused(f"data directory {path} cannot be used: {reason}", hint)
+
+
+def hint_for(error: OSError) -> str:
+    """What the operator should do about a file or folder that a start cannot use."""
+    if error.errno in (errno.EACCES, errno.EPERM):
+        return "give the directory to the user that runs the broker (chown -R, chmod 700)"
+    if error.errno == errno.EROFS:
+        return READ_ONLY_HINT
+    if error.errno in NO_SPACE:
+        return "make a few MiB of room on its disk; once started, the broker keeps enough to delete topics"
+    return "check the path and the disk, and that every volume is mounted"
 
 
 def _make_with_parents(files: Files, path: str) -> None:

@@ -759,7 +759,7 @@ class LogStore:
             context.log_error(f"{self!r}: segments are not exchanged: {error}")
             return False
         except OSError as error:
-            if error.errno in NO_SPACE and context.files.exists(prepared.path):
+            if error.errno in NO_SPACE and _is_uncommitted(context.files, prepared):
                 context.log_error(f"{self!r}: no room to exchange segments, the old ones stay: {error}")
             elif not self.deleted:  # deletion renames the directory under us
                 context.committer.fail(error)
@@ -807,6 +807,14 @@ def _commit(files: Files, directory: str, prepared: PreparedSegment) -> File:
     file = files.open(prepared.path, "write")
     swap.commit(files, directory, prepared)
     return file
+
+
+def _is_uncommitted(files: Files, prepared: PreparedSegment) -> bool:
+    """Whether the copy certainly has its first name still, so that the swap has not begun."""
+    try:
+        return files.exists(prepared.path)
+    except OSError:
+        return False
 
 
 def _rename_away(files: Files, paths: Sequence[str]) -> None:

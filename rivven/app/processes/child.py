@@ -51,6 +51,7 @@ class SupervisedBroker(Broker):
         super().__init__(config, config_path=config_path)
         self.role = role
         self._link = link
+        self._stored: list[int] = []
 
     async def start(self) -> None:
         reader, self._writer = await asyncio.open_connection(sock=self._link)
@@ -83,11 +84,12 @@ class SupervisedBroker(Broker):
 
     def _members(self) -> list[int]:
         """Returns this machine's additional node ids. Unregistered nodes are found by their directory."""
-        stored = stored_ids(self.services.config)
+        with suppress(StartFailed):  # While the folder cannot be read, the last listing counts.
+            self._stored = stored_ids(self.services.config)
         return [
             node_id
             for node_id, node in self.services.metadata.image.nodes.by_id.items()
-            if node.beside == self.services.config.node.id or (not node.software and node_id in stored)
+            if node.beside == self.services.config.node.id or (not node.software and node_id in self._stored)
         ]
 
     async def _remove_emptied(self) -> dict[int, int]:
@@ -95,7 +97,7 @@ class SupervisedBroker(Broker):
         wanted, left = node_ids(self.services.config.node.id, self.role.wanted), {}
         for node_id in set(self._members()).difference(wanted):
             left[node_id] = self.services.metadata.image.of(Topics).replica_counts[node_id]
-            if not left[node_id] and not has_partitions(self.services.config, node_id):
+            if not left[node_id] and self._is_emptied(node_id):
                 with suppress(RivvenError):
                     await self.services.metadata.submit(RemoveNode(node_id))
                     del left[node_id]
@@ -105,6 +107,12 @@ class SupervisedBroker(Broker):
                     )
         self._send("members", self._members())
         return left
+
+    def _is_emptied(self, node_id: int) -> bool:
+        try:
+            return not has_partitions(self.services.config, node_id)
+        except OSError:
+            return False  # That process reports why its folder cannot be read.
 
     async def _await_surplus(self) -> None:
         looks = 0

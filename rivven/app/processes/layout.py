@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from rivven.app.processes.role import node_ids, position
-from rivven.app.storage import QUORUM_JOURNAL
+from rivven.app.storage import QUORUM_JOURNAL, is_there
 from rivven.config.cluster import SECRET_VARIABLE
 from rivven.config.load import ConfigError, validate
 from rivven.config.models import Config
@@ -18,6 +18,7 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.files import OsFiles
 from rivven.peers.secret import new_secret
+from rivven_keys.files import path_exists
 
 PEER_PORT = 9393
 DEV_PORT_STEP = 10
@@ -35,7 +36,7 @@ def use_new_secret() -> None:
 
 def as_only_process(config: Config) -> Config:
     """Returns the configuration for one process. A directory that had several stays a one-node cluster."""
-    had_several = all((config.data_dir / name).exists() for name in (PROCESSES_NAME, QUORUM_JOURNAL))
+    had_several = all(is_there(config.data_dir / name) for name in (PROCESSES_NAME, QUORUM_JOURNAL))
     if config.cluster is not None or not had_several:
         return config
     use_new_secret()
@@ -63,13 +64,15 @@ def _refused(reason: str, hint: str = "see docs/operate/processes.md") -> StartF
 
 
 def stored_ids(config: Config) -> list[int]:
-    """Returns the node ids of the additional processes that have a data directory."""
+    """Returns the node ids of the additional processes that have a data directory. Raises StartFailed."""
     ids = node_ids(config.node.id, PROCESSES_MAX)[1:]
-    return [node_id for node_id in ids if os.path.lexists(_below(config.data_dir, node_id))]
+    return [node_id for node_id in ids if is_there(_below(config.data_dir, node_id))]
 
 
 def has_partitions(config: Config, node_id: int) -> bool:
-    return any(_below(config.data_dir, node_id).glob(f"{PARTITIONS_NAME}/*"))
+    """Whether a process has anything in its folder of partitions. Raises OSError if that cannot be seen."""
+    folder = _below(config.data_dir, node_id) / PARTITIONS_NAME
+    return path_exists(folder) and bool(os.listdir(folder))
 
 
 def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
@@ -84,7 +87,7 @@ def set_aside(config: Config, node_id: int, now_ms: int) -> list[str]:
     places = [encryption.key_directory_of(config.data_dir), *(file.parent for file in files if file)]
     kept = []
     for path in (_below(place, node_id) for place in (*places, config.data_dir)):
-        if os.path.lexists(path):
+        if path_exists(path):
             kept.append(str(path.rename(path.with_name(f"{node_id}.removed-{now_ms}"))))
             OsFiles().sync_directory(str(path.parent))
     return kept

@@ -50,10 +50,10 @@ _MISCONFIGURED = (ExitCode.CONFIG, ExitCode.ADDRESS, ExitCode.NO_CREDENTIALS, Ex
 
 def run(config: Config, *, config_path: Path | None, ready_file: Path | None) -> int:
     """Serve until a signal, and return the exit code."""
-    stored, count = layout.stored_ids(config), config.processes.count
-    if not stored and count in (None, 1):
-        return _run_only_process(config, config_path, ready_file)
     try:
+        stored, count = layout.stored_ids(config), config.processes.count
+        if not stored and count in (None, 1):
+            return _run_only_process(config, config_path, ready_file)
         if count is None:
             count = position(config.node.id, stored[-1]) + 1
             raise StartFailed(

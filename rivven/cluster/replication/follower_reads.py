@@ -32,7 +32,10 @@ def _has_wrong_times(log: PartitionLog, loaded: LoadedLog, result: ReadResult) -
         return False
     segment = loaded.segments[loaded.number_of(result.first_offset)]
     if segment.index is None:  # The times file is loaded only together with the index.
-        return log.context.files.exists(times_path(segment.data.path))
+        try:
+            return log.context.files.exists(times_path(segment.data.path))
+        except OSError as error:
+            raise log.context.refused(error, "the broker's disk refused the read") from error
     return segment.wrong_timestamps
 
 

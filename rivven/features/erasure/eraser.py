@@ -168,11 +168,12 @@ class Eraser:
         waiting = self._family.in_state("waiting")
         for order in [order for order in waiting if order.key not in self._surveyed]:
             async for key, part in pausing(self._parts(order, ErasureStatus(order.key))):
-                if (
-                    (partition := self._partition(key))
-                    and not part.topic.compacted
-                    and was_compacted(partition)
-                ):
+                partition = self._partition(key)
+                try:
+                    refused = partition and not part.topic.compacted and was_compacted(partition)
+                except OSError:
+                    continue  # Other orders must go on. The work on this replica asks again, and waits.
+                if refused:
                     report = ErasureReport(order.key, self._node_id, "", failure=_at(part, WAS_COMPACTED))
                     await self._metadata.submit(ReportErasure((report,)))
                     break
@@ -401,7 +402,14 @@ def _note(
 
 def _note_failures(reports: Reports, parts: list[OrderedRange], replica: ReplicaErasure) -> None:
     for part in parts:
-        if part.certifies and not reports[part.key].failure and (failure := replica.failure_of(part)):
+        if not part.certifies or reports[part.key].failure:
+            continue
+        try:
+            failure = replica.failure_of(part)
+        except OSError:  # The order must neither be certified, nor hold up the others.
+            _note(reports, [part], NOTHING, "the partition's directory cannot be read")
+            continue
+        if failure:
             reports[part.key] = replace(reports[part.key], failure=_at(part, failure))
 
 

@@ -39,6 +39,7 @@ from rivven.log.identity import LOCK_NAME, lock_directory
 from rivven.machine.journal_frames import slices
 from rivven.remote.store import OwnerMark
 from rivven.telemetry import Metrics
+from rivven_keys.files import path_exists
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProvider, KeyRefused
 
 _STORE_PARTS = ("topics", "secrets", "public", "certificates", "plain", "plans", "keks", STATE_NAME)
@@ -53,7 +54,7 @@ def check_empty(config: Config) -> None:
 
 
 def _held(directory: Path) -> list[str]:
-    return sorted(set(os.listdir(directory)) - {"lost+found", LOCK_NAME}) if directory.exists() else []
+    return sorted(set(os.listdir(directory)) - {"lost+found", LOCK_NAME}) if path_exists(directory) else []
 
 
 def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
@@ -62,15 +63,16 @@ def _clear(config: Config, cluster_id: str, now_ms: int) -> None:
     lock = lock_directory(OsFiles(), str(config.data_dir))
     try:
         check_empty(config)
-        if (keys / STATE_NAME).exists():
+        if path_exists(keys / STATE_NAME):
             open_key_store(files, str(keys), cluster_id, may_create=False).close()
         if RESTORING_NAME not in _held(config.data_dir):
             os.close(os.open(config.data_dir / RESTORING_NAME, os.O_CREAT | os.O_WRONLY, 0o600))
             files.sync_directory(str(config.data_dir))
         for path in (config.data_dir / name for name in _held(config.data_dir) if name != RESTORING_NAME):
             shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
-        for store in (*keys.glob(f"{PROCESSES_NAME}/*/"), keys):
-            for name in (name for name in _STORE_PARTS if (store / name).exists()):
+        further = keys / PROCESSES_NAME
+        for store in (*(further.iterdir() if path_exists(further) else ()), keys):
+            for name in (name for name in _STORE_PARTS if path_exists(store / name)):
                 key_file.make_directory(files, str(aside := store / f"before-restore-{now_ms}"))
                 (store / name).rename(aside / name)
     finally:
