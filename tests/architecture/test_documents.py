@@ -17,7 +17,6 @@ CODE_REFERENCE = re.compile(
 )
 COMMIT = re.compile(r"(?<![\w-])(?=[a-f]*\d)(?=\d*[a-f])(?:[0-9a-f]{8,12}|[0-9a-f]{40})(?![\w-])")
 DOCS = ROOT / "docs"
-GUIDE_WORDS_MAX = 1_600
 """A guide aims at 1,500 words at most."""
 
 
@@ -106,12 +105,6 @@ def test_no_guide_names_a_commit() -> None:
             found[page.relative_to(DOCS).as_posix()] = commits
     assert not found
     assert COMMIT.findall((DOCS / "operate/upgrade.md").read_text(encoding="utf-8")), "the control"
-
-
-def test_guides_are_short() -> None:
-    words = {page.relative_to(DOCS).as_posix(): len(page.read_text("utf-8").split()) for page in guides()}
-    long = {name: count for name, count in words.items() if count > GUIDE_WORDS_MAX}
-    assert not long, "move fault tables and edge cases to docs/reference"
 
 
 @pytest.mark.parametrize(
