@@ -35,7 +35,7 @@ from rivven.cluster.metadata.bucket_fence import AdvanceFence
 from rivven.cluster.metadata.commands import InitialiseCluster, ReserveProducerIds
 from rivven.cluster.metadata.key_orders import GiveOrder
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, Node
-from rivven.cluster.metadata.placement import AlterSynced, ReplaceNode
+from rivven.cluster.metadata.placement import AlterSynced, ElectLongestLogs, ReplaceNode
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tokens import RecordTokenUses
 from rivven.cluster.replicas import Replicas
@@ -67,7 +67,15 @@ _log = logging.getLogger("rivven.cluster")
 SYNC_CHECK_SECONDS = 0.5
 """Anybody may ask /syncedz, so the partitions are not examined more often than this."""
 
-_ROUTINE = (AdvanceFence, AlterSynced, InitialiseCluster, KeepAuditHead, RecordTokenUses, ReserveProducerIds)
+_ROUTINE = (
+    AdvanceFence,
+    AlterSynced,
+    ElectLongestLogs,
+    InitialiseCluster,
+    KeepAuditHead,
+    RecordTokenUses,
+    ReserveProducerIds,
+)
 """Routine commands that nodes send on their own. They grant no access, so forwarding is not audited."""
 
 _SUBJECTS = ("operation", "name", "user", "token_id", "topic_id", "node_id", "fingerprint")
@@ -393,7 +401,7 @@ class Cluster:
             self._next_sync_check = self._clock.monotonic() + SYNC_CHECK_SECONDS
             node = self._config.node.id
             self._synced = all(
-                node in row.synced or node in row.adding or row.leader < 0
+                row.is_trusted(node) or node in row.adding or row.leader < 0
                 for topic in self._log.committed.image.topics_by_id.values()
                 for row in topic.rows
                 if node in row.hosts

@@ -32,6 +32,7 @@ class Call(IntEnum):
     SUBMIT = 5
     FETCH = 6
     QUORUM = 7
+    LOG_ENDS = 8
     USERS = 20
     AUDIT = 21
     KEYS = 22

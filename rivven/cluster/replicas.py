@@ -184,7 +184,7 @@ class Replicas:
         if partition is None or partition.kept:
             raise self._not_here(topic, index)
         # A replica outside the ISR may hold records that an unclean election has discarded.
-        if not partition.leads and (partition.row is None or self._node_id not in partition.row.synced):
+        if not partition.leads and (partition.row is None or not partition.row.is_trusted(self._node_id)):
             raise NotLeaderOrFollower
         return partition
 

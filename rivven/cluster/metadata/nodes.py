@@ -66,6 +66,9 @@ PAST_READERS_LEVEL = 9
 TRIM_WATCH_LEVEL = 9
 """From this level on, every node notes a trim of a topic whose records dead letters have copied."""
 
+DOUBTS_LEVEL = 10
+"""From this level on, every node knows which replicas are in doubt after a crash, and compares their logs."""
+
 LEVELS = (1, 10)
 """The lowest and the highest cluster level (Kafka's metadata version) that this release supports. A new kind
 of event or call raises the highest, and is used only after `UpgradeCluster`."""

@@ -1,12 +1,18 @@
 """The partition state: a partition's replicas, its ISR and its leader, and the transitions between states.
 
 Every replica in `synced` (the stored ISR) has all committed records, so only those may lead. The set shrinks
-below `min.insync.replicas` only when a replica is lost or purged. Each function returns the next state, or
-the same object if nothing changes. States are stored packed and big-endian::
+below `min.insync.replicas` only when a replica is lost or purged.
+
+A member whose node has crashed is *in doubt*: its disk may have damaged the last second's records, which a
+start cannot tell from a torn write. It stays in `synced`, so nothing is committed without it, but leads only
+after it has caught up with a leader, or has proved to have the longest log (`cluster/replication/doubts`).
+
+Each function returns the next state, or the same object if nothing changes. States are stored packed and
+big-endian::
 
     index i32 | leader i32 | leader epoch i32 | partition epoch i32 | unclean epoch i32 | replicas u8
     then for each replica: node id i32 | state u8 (1 synced, 2 adding, 4 removing, 8 failed, 16 purged,
-    32 refilling)
+    32 refilling, 64 doubted)
 """
 
 from __future__ import annotations
@@ -49,6 +55,8 @@ class PartitionRow(Struct, frozen=True, gc=False):
     """Replicas of a kept topic whose nodes have given up their files for disk space, and fetch nothing."""
     refilling: tuple[int, ...] = ()
     """Replicas that were purged when the topic was restored, and have not caught up since."""
+    doubted: tuple[int, ...] = ()
+    """Members of `synced` whose nodes have crashed, and whose logs nobody has compared since."""
 
     @property
     def hosts(self) -> tuple[int, ...]:
@@ -83,9 +91,58 @@ class PartitionRow(Struct, frozen=True, gc=False):
         spare = len({*self.adding, *self.purged}) if self.purged else len(self.adding)
         return min(min_insync, len(self.replicas) - spare or 1)
 
+    def is_trusted(self, node: int | None) -> bool:
+        """Whether the node's replica certainly has all committed records."""
+        return node in self.synced and node not in self.doubted
+
     def in_sync(self, alive: Collection[int]) -> tuple[int, ...]:
         """Returns Kafka's ISR: the live, healthy members of `synced`. The rest may still be elected."""
-        return tuple(node for node in self.synced if node in alive and node not in self.failed)
+        return tuple(
+            node
+            for node in self.synced
+            if node in alive and node not in self.failed and node not in self.doubted
+        )
+
+    def in_doubt(self, alive: Collection[int]) -> tuple[int, ...]:
+        """Returns the members that would be in the ISR, had their nodes not crashed."""
+        return tuple(node for node in self.doubted if node in alive and node not in self.failed)
+
+    @property
+    def comparable(self) -> tuple[int, ...]:
+        """The replicas whose logs count when all live members are in doubt.
+
+        Those outside `synced` count too: after a common power failure the controller may have fenced a slow
+        node, and so dropped it from the ISR, before it knew that the others had crashed as well.
+        """
+        partial = without(self.adding + self.refilling, self.synced)
+        return without(self.hosts, self.failed + partial)
+
+
+class LogEnd(Struct, frozen=True, array_like=True, gc=False):
+    """Where a replica's log ends, as its node has said in the node epoch `node_epoch`."""
+
+    node_id: int
+    node_epoch: int
+    last_epoch: int
+    """The leader epoch of the last record."""
+    end: int
+    epoch_start: int
+    """The offset at which `last_epoch` begins."""
+    epoch_before: int
+    """The leader epoch of the record before that offset."""
+
+    @property
+    def length(self) -> tuple[int, int]:
+        """Orders logs as Raft does: a later epoch counts for more than a higher offset."""
+        return self.last_epoch, self.end
+
+    def continues(self, other: LogEnd) -> bool:
+        """Whether this log certainly has all of the other, and more. An epoch has only one writer."""
+        if self.end <= other.end:
+            return False
+        if other.end == 0 or self.last_epoch == other.last_epoch:
+            return True
+        return self.epoch_before == other.last_epoch and other.end <= self.epoch_start
 
 
 class PartitionRules(Struct, frozen=True):
@@ -112,6 +169,8 @@ def changed(row: PartitionRow, **fields: Any) -> PartitionRow:
     for name in ("synced", "adding", "removing", "failed", "purged", "refilling"):
         if members := fields.get(name, getattr(row, name)):
             fields[name] = tuple(node for node in replicas if node in members)
+    if doubted := fields.get("doubted", row.doubted):
+        fields["doubted"] = tuple(node for node in fields.get("synced", row.synced) if node in doubted)
     if row.throttle and not fields.get("adding", row.adding):
         fields["throttle"] = 0
     if row.automatic and not (fields.get("adding", row.adding) or fields.get("removing", row.removing)):
@@ -135,8 +194,10 @@ def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     if row.moving:
         row = _ended_if_complete(row, rules)
     serving = row.in_sync(rules.alive)
+    in_doubt = row.in_doubt(rules.alive)
     if serving and len(serving) < len(row.synced):
-        row = _shrunk(row, without(row.synced, serving), rules)
+        # Live members in doubt stay. Those that seem to serve may have crashed too, and not be fenced yet.
+        row = _shrunk(row, without(row.synced, serving + in_doubt), rules)
     candidates = without(serving, rules.draining) or serving
     if row.leader in candidates:
         return row
@@ -144,7 +205,34 @@ def settled(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
         return changed(row, leader=candidates[0])
     if row.leader != NO_LEADER:
         row = changed(row, leader=NO_LEADER)
-    return elected_uncleanly(row, rules) if rules.unclean else row
+    if rules.unclean and not in_doubt:  # Members in doubt elect one of themselves, which loses nothing.
+        return elected_uncleanly(row, rules)
+    return row
+
+
+def compared(
+    row: PartitionRow, ends: Collection[LogEnd], may_join: Collection[int], rules: PartitionRules
+) -> PartitionRow:
+    """Ends the doubt about the longest logs, so that one of them leads. `ends` are those of live nodes.
+
+    Damage only shortens a log. So if any compared member is whole, the longest has every committed record:
+    either it continues that member's log, or its last record is of a later epoch, and so follows all that is
+    committed. The second argument does not hold outside `synced`, where a replica may have missed commits.
+    Such a replica therefore wins only if it continues the best member's log, and is in `may_join`.
+    """
+    by_node = {each.node_id: each for each in ends}
+    members = row.in_doubt(rules.alive)
+    if row.leader != NO_LEADER or not members or without(members, by_node):
+        return row  # A live member that was not heard could be made to cut off its records.
+    candidates = [by_node[node] for node in members]
+    best = max(candidates, key=lambda each: each.length)
+    for node in without(row.comparable, row.synced):
+        may_lead = node in by_node and node in may_join and not predecessors(row, node, rules)
+        if may_lead and by_node[node].continues(best):
+            candidates.append(by_node[node])
+    greatest = max(each.length for each in candidates)
+    longest = tuple(each.node_id for each in candidates if each.length == greatest)
+    return settled(changed(row, synced=row.synced + longest, doubted=without(row.doubted, longest)), rules)
 
 
 def elected_uncleanly(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
@@ -153,7 +241,8 @@ def elected_uncleanly(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     for node in without(without(row.replicas, row.purged + row.refilling) or row.replicas, row.failed):
         if node in rules.alive and not predecessors(row, node, rules):
             marks = {"purged": without(row.purged, (node,)), "refilling": without(row.refilling, (node,))}
-            return changed(row, leader=node, synced=(node,), unclean_epoch=row.leader_epoch + 1, **marks)
+            epoch = row.leader_epoch + 1
+            return changed(row, leader=node, synced=(node,), doubted=(), unclean_epoch=epoch, **marks)
     return row
 
 
@@ -162,7 +251,7 @@ def altered(
 ) -> PartitionRow:
     """Applies as much of a leader's ISR change as is safe. The partition epoch rises in any case, which tells
     the leader that no retry of its request can take effect later."""
-    marks = {"failed": without(row.failed, joining), "refilling": without(row.refilling, joining)}
+    marks = {name: without(getattr(row, name), joining) for name in ("failed", "refilling", "doubted")}
     row = changed(row, synced=(*row.synced, *joining), **marks)
     for node in joining:
         row = _succeeded(row, node, rules)
@@ -189,17 +278,25 @@ def _succeeded(row: PartitionRow, node: int, rules: PartitionRules) -> Partition
     return changed(row, replicas=without(row.replicas, old), adding=adding, leader=leader)
 
 
-def restarted(row: PartitionRow, node: int, rules: PartitionRules, *, clean: bool) -> PartitionRow:
-    """Returns the state after a node has registered. If that node led, a new leader epoch begins."""
+def restarted(
+    row: PartitionRow, node: int, rules: PartitionRules, *, clean: bool, doubts: bool
+) -> PartitionRow:
+    """Returns the state after a node has registered. If that node led, a new leader epoch begins.
+
+    `doubts` is False below the cluster level at which all nodes know them.
+    """
     row = settled(row, replace(rules, alive=rules.alive - {node}, unclean=False))
     if node in row.failed:
         row = changed(row, failed=without(row.failed, (node,)))
-    if not clean and not rules.durable and node in row.synced:
-        # With relaxed flushing, the crash may have lost committed records of this replica.
-        if others := without(row.synced, (node,)):
-            row = changed(row, synced=others)
-        else:
-            row = changed(row, unclean_epoch=row.leader_epoch + 1)
+    if not clean and node in row.synced:
+        if not rules.durable:
+            # With relaxed flushing, the crash may have lost committed records of this replica.
+            if others := without(row.synced, (node,)):
+                row = changed(row, synced=others)
+            else:
+                row = changed(row, unclean_epoch=row.leader_epoch + 1)
+        elif doubts and without(row.comparable, (node,)):  # An only replica has none to compare with.
+            row = changed(row, doubted=(*row.doubted, node))
     return settled(row, rules)
 
 
@@ -267,7 +364,7 @@ def pack_rows(rows: Iterable[tuple[int, PartitionRow]]) -> bytes:
     for index, row in rows:
         epochs = (row.leader_epoch, row.partition_epoch, row.unclean_epoch)
         parts.append(_HEAD.pack(index, row.leader, *epochs, len(row.replicas)))
-        states = (row.synced, row.adding, row.removing, row.failed, row.purged, row.refilling)
+        states = (row.synced, row.adding, row.removing, row.failed, row.purged, row.refilling, row.doubted)
         parts.append(_pack_replicas(row.replicas, *states))
     return b"".join(parts)
 
@@ -283,7 +380,7 @@ def _pack_replicas(replicas: tuple[int, ...], *states: tuple[int, ...]) -> bytes
 @lru_cache(1024)
 def _unpack_replicas(packed: bytes) -> tuple[tuple[int, ...], ...]:
     states = list(_REPLICA.iter_unpack(packed))
-    bits = (0, 1, 2, 4, 8, 16, 32)
+    bits = (0, 1, 2, 4, 8, 16, 32, 64)
     return tuple(tuple(node for node, state in states if state & bit == bit) for bit in bits)
 
 
@@ -296,10 +393,11 @@ def unpack_rows(data: bytes) -> tuple[tuple[int, PartitionRow], ...]:
         position = start + count * _REPLICA.size
         if position > len(data):
             break
-        replicas, synced, adding, removing, broken, gone, behind = _unpack_replicas(data[start:position])
+        sets = _unpack_replicas(data[start:position])
+        replicas, synced, adding, removing, broken, gone, behind, doubted = sets
         row = PartitionRow(replicas, synced, leader, epoch, version, unclean, adding, removing, broken)
-        if gone or behind:
-            row = replace(row, purged=gone, refilling=behind)
+        if gone or behind or doubted:
+            row = replace(row, purged=gone, refilling=behind, doubted=doubted)
         rows.append((index, row))
     if position != len(data):
         raise ValueError("a partition's row is cut")

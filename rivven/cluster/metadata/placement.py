@@ -22,6 +22,7 @@ from rivven.cluster.metadata.family import Decided, EventCodec, Image
 from rivven.cluster.metadata.identifiers import Identifiers, ProducerIdsReserved
 from rivven.cluster.metadata.internal_replicas import fitted_minimum, follows_voters
 from rivven.cluster.metadata.nodes import (
+    DOUBTS_LEVEL,
     ENCRYPTED,
     INTERNAL_REPLICAS_LEVEL,
     PURGED_REPLICAS_LEVEL,
@@ -31,7 +32,7 @@ from rivven.cluster.metadata.nodes import (
     NodeRemoved,
     Nodes,
 )
-from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow, PartitionRules, without
+from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd, PartitionRow, PartitionRules, without
 from rivven.cluster.metadata.regions import Location, check_location
 from rivven.cluster.metadata.remote_keys import RemoteKeys
 from rivven.cluster.metadata.topics import (
@@ -54,7 +55,7 @@ RECOVERY_LEAP = 1_000_000
 
 
 class RegisterNode(Struct, frozen=True):
-    """Command: register a node. `clean` is False if it may have lost unflushed records. Reply: its epoch."""
+    """Command: register a node. `clean` is False if it has crashed since the last time. Reply: its epoch."""
 
     node: Node
     clean: bool
@@ -116,6 +117,20 @@ class AlterSynced(Struct, frozen=True):
 
     node_id: int
     changes: tuple[SyncedChange, ...]
+
+
+class ComparedLogs(Struct, frozen=True):
+    """The ends of a partition's replicas, while it had no leader in `leader_epoch`."""
+
+    partition: PartitionId
+    leader_epoch: int
+    ends: tuple[LogEnd, ...]
+
+
+class ElectLongestLogs(Struct, frozen=True):
+    """Command: let the longest log lead where all live ISR members are in doubt. Reply: None."""
+
+    partitions: tuple[ComparedLogs, ...]
 
 
 class FailReplicas(Struct, frozen=True):
@@ -196,6 +211,7 @@ class Placement:
         FailReplicas,
         PurgeReplicas,
         ElectLeaders,
+        ElectLongestLogs,
         Reassign,
         ChooseReplicas,
         FitMinimums,
@@ -317,10 +333,8 @@ def _register(draft: _Draft, command: RegisterNode) -> int:
     draft.put_node(
         replace(node, epoch=nodes.counter + 1, alive=True, draining=draining, throttle=old.throttle)
     )
-    draft.change_all(
-        node.node_id,
-        lambda row, rules: partition_state.restarted(row, node.node_id, rules, clean=command.clean),
-    )
+    restarted = partial(partition_state.restarted, clean=command.clean, doubts=nodes.level >= DOUBTS_LEVEL)
+    draft.change_all(node.node_id, lambda row, rules: restarted(row, node.node_id, rules))
     return nodes.counter + 1
 
 
@@ -469,6 +483,22 @@ def _elect(draft: _Draft, command: ElectLeaders) -> list[RivvenError | None]:
     return [draft.change(partition, elect) for partition in command.partitions]
 
 
+def _elect_longest(draft: _Draft, command: ElectLongestLogs) -> None:
+    lives = {(node.node_id, node.epoch) for node in draft.nodes.by_id.values() if node.alive}
+
+    def elect(logs: ComparedLogs, row: PartitionRow, rules: PartitionRules) -> PartitionRow:
+        if row.leader_epoch != logs.leader_epoch:
+            return row  # There has been a leader since, so the logs may have changed.
+        # A node that has registered again may have crashed, and lost more.
+        ends = [each for each in logs.ends if (each.node_id, each.node_epoch) in lives]
+        keys = draft.image.of(RemoteKeys).by_topic.get(logs.partition[0])
+        may_join = [node for node in row.replicas if not keys or keys.may_join(row, draft.nodes, node)]
+        return partition_state.compared(row, ends, may_join, rules)
+
+    for logs in command.partitions:
+        draft.change(logs.partition, partial(elect, logs))
+
+
 def _elect_preferred(row: PartitionRow, rules: PartitionRules) -> PartitionRow:
     first = row.replicas[0]
     if row.leader == first:
@@ -561,6 +591,7 @@ _DECISIONS: dict[type, Callable[[_Draft, Any], Any]] = {
     FailReplicas: _fail_replicas,
     PurgeReplicas: _purge_replicas,
     ElectLeaders: _elect,
+    ElectLongestLogs: _elect_longest,
     Reassign: _reassign,
     ChooseReplicas: _choose_replicas,
     FitMinimums: _fit_minimums,

@@ -128,13 +128,14 @@ class Damage:
             if replicas.directory.online:
                 await replicas.sync_with(self._metadata.image, replicas.unhosted)
             image = self._metadata.image
+            alive = image.nodes.alive
             missing = tuple(
                 (topic_id, index)
                 for topic_id in replicas.unhosted
                 if (topic := image.topics_by_id.get(topic_id))
                 for index, row in enumerate(topic.rows)
                 if node_id in row.synced
-                and without(row.in_sync(image.nodes.alive), (node_id,))
+                and without(row.in_sync(alive) + row.in_doubt(alive), (node_id,))
                 and replicas.partition(topic.name, index) is None
             )
             if missing:

@@ -271,7 +271,7 @@ class Leader:
         if follower.end < replica.log.written_end:  # It is -1 if the follower must truncate or reset its log.
             session.offer(cursor)
         self._watched[replica] = None
-        if self.full or follower.lagging or node not in leadership.row.synced:
+        if self.full or follower.lagging or not leadership.row.is_trusted(node):
             self._decide(replica)
         else:  # A healthy member's position changes no ISR.
             self.progressed(replica)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping
 from msgspec import Struct
 
 from rivven.cluster.metadata.nodes import Node
-from rivven.cluster.metadata.partition_state import PartitionRow
+from rivven.cluster.metadata.partition_state import PartitionRow, without
 from rivven.cluster.metadata.placement import PartitionId, SyncedChange
 from rivven.cluster.replication.follower_state import LogView
 from rivven.cluster.replication.messages import Diverged, Position
@@ -172,7 +172,7 @@ class Leadership:
         able = [
             nodes[node]
             for node, follower in self.followers.items()
-            if node in self.row.synced and node in nodes and nodes[node].alive
+            if self.row.is_trusted(node) and node in nodes and nodes[node].alive
             if follower.end >= 0 and not follower.lagging and node not in full
         ]
         return next((node.node_id for node in able if not node.draining and len(able) >= self.floor), None)
@@ -181,7 +181,8 @@ class Leadership:
         """Returns the node to take over from a leader that reaches the voters, but that no in-sync follower
         reaches. One `silent` follower is not enough: either end of that link may be at fault."""
         others = [node for node in self.row.synced if node in self.followers]
-        able = [node for node in others if node in nodes and nodes[node].alive and not nodes[node].draining]
+        trusted = without(others, self.row.doubted)
+        able = [node for node in trusted if node in nodes and nodes[node].alive and not nodes[node].draining]
         stranded = all(node in silent for node in others) and len(able) >= max(2, self.floor)
         return able[0] if stranded else None
 
@@ -213,7 +214,9 @@ class Leadership:
             if follower.lagging:
                 if node in synced:
                     leaving.append(node)
-            elif node not in synced and node not in full and self.has_caught_up(follower, high_watermark):
+            elif self.row.is_trusted(node) or node in full:
+                continue
+            elif self.has_caught_up(follower, high_watermark):  # For a member, joining ends the doubt.
                 known = nodes.get(node)
                 if known and known.alive and known.epoch == follower.node_epoch and has_keys(self, node):
                     joining.append((node, follower.node_epoch))

@@ -25,6 +25,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.backlog import Backlog, named
 from rivven.cluster.replication.damage import Damage
+from rivven.cluster.replication.doubts import Doubts
 from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
 from rivven.cluster.replication.leader_state import Leadership
@@ -87,6 +88,7 @@ class Replication:
         )
         self._leader.has_keys = self._has_keys
         self._damage = Damage(replicas, metadata, membership, self.review, metrics)
+        self._doubts = Doubts(replicas, metadata, membership, links, clock)
         self._context = FollowerContext(
             replicas,
             links,
@@ -112,6 +114,7 @@ class Replication:
         self._tasks.spawn(self._watch_disk(), "hand over when the disk is full")
         self._tasks.spawn(self._watch_lease(), "let clients go when this node is cut off")
         self._damage.start(self._tasks)
+        self._doubts.start(self._tasks)
         self._metrics.watch_replication(
             leaders=lambda: len(self._leader.replicas),
             under_replicated=lambda: sum(
@@ -213,6 +216,7 @@ class Replication:
         if row is not None and old is not None and row is not old and row.leader == node_id:
             self._note_changes(replica, old, row)
         self._damage.look_at(replica)
+        self._doubts.look_at(replica)
         if changed:
             self._announce(replica)
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import pytest
 
+from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.retention import run_retention
 from rivven.errors import RivvenError
@@ -30,7 +31,11 @@ EXCUSED = re.compile(r"by the test|No such file or directory: '[^']*-\d'|No spac
 
 
 class Expiring(World):
-    """Its records are far younger than the default retention of a week."""
+    """Its records are far younger than the default retention. It has the newest cluster level."""
+
+    def enrol(self, node, levels=LEVELS):
+        super().enrol(node, levels)
+        self.decide(UpgradeCluster())
 
     async def started(self, process):
         process.tasks.spawn(

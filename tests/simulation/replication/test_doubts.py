@@ -1,0 +1,205 @@
+"""Nodes lose their power, and some disks damage the last second's records, which no start can notice.
+
+Nothing committed is lost as long as one whole replica comes back within `ABSENT_SECONDS` of the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from rivven.cluster.metadata import partition_state
+from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
+from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
+from rivven.cluster.metadata.placement import SettleRows
+from rivven.cluster.replication import doubts
+from rivven.cluster.replication.doubts import ABSENT_SECONDS
+from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
+from tests.seeds import seeds
+from tests.simulation.replication.nodes import World
+
+SEEDS = seeds(20)
+SEEDS_PER_TEST = 10
+REPLICAS = ((1, 2, 3), (2, 3, 1), (3, 1, 2))
+LAGGING_FILES = (f"/data/{ENDS_NAME}", f"/data/{CHECKPOINT_NAME}")
+
+
+class Doubting(World):
+    def enrol(self, node, levels=LEVELS):
+        super().enrol(node, levels)
+
+    async def begin(self, *replicas, **configs):
+        self.decide(UpgradeCluster())
+        await self.topic(*replicas, **configs)
+        self.committed = [[] for _ in replicas]
+        await self.write()
+
+    async def write(self):
+        for index, values in enumerate(self.committed):
+            values.append(b"%d" % len(values))
+            await self.produce((b"key", values[-1]), index=index)
+        await self.whole()
+
+    def segments(self, node):
+        copies = filter(None, (self.copy(node, index) for index in range(len(self.committed))))
+        return [copy.log.usable().active.data.path for copy in copies]
+
+    async def lose_power(self, nodes, damaged):
+        """The last write is acknowledged, and the `damaged` disks keep no trace of it."""
+        before = {
+            node: {path: self.disks[node].content(path) for path in (*LAGGING_FILES, *self.segments(node))}
+            for node in damaged
+        }
+        await self.write()
+        for node in nodes:
+            self.kill(node)
+        for node, contents in before.items():
+            for path, content in contents.items():
+                self.disks[node].put(path, content)
+
+    async def settled(self):
+        rows = range(len(self.committed))
+        await self.until(lambda: all(self.row(index).leader in self.up for index in rows), 2 * ABSENT_SECONDS)
+        await self.until(lambda: not any(self.up.keys() & self.row(index).doubted for index in rows))
+        await self.whole()
+
+    async def check(self):
+        await self.settled()
+        for index, values in enumerate(self.committed):
+            for node in self.up.keys() & self.row(index).replicas:
+                records = await self.read(self.copy(node, index))
+                assert [value for _, value in records.values()] == values, "a committed record is lost"
+
+
+async def random_outages(world):
+    chance = world.random
+    unclean = chance.choice(("true", "false"))
+    await world.begin(
+        *REPLICAS, min_insync_replicas=chance.choice((1, 2)), unclean_leader_election_enable=unclean
+    )
+    for _ in range(3):
+        down = chance.sample(world.ids, chance.choice((1, 2, 3, 3)))
+        damaged = chance.sample(down, chance.randint(1, min(2, len(down))))
+        await world.lose_power(down, damaged)
+        # The controller notices each death before the node registers again, or not at all.
+        steps = [(world.spawn, node) for node in chance.sample(down, len(down))]
+        for node in down:
+            if chance.random() < 0.5:
+                steps.insert(chance.randint(0, steps.index((world.spawn, node))), (world.fence, node))
+        if unclean == "true":  # An unclean election may lose anything, so none must become due.
+            steps = [step for step in steps if step[0] == world.spawn]
+        world.loss = 0.03
+        for step, node in steps:
+            step(node)
+            world.decide(SettleRows())
+            await asyncio.sleep(chance.choice((0.001, 0.05, 1.5)))
+        world.loss = 0
+        await world.start(*world.ids)
+        await world.check()
+
+
+def simulate(numbers):
+    for seed in numbers:
+        print(f"seed {seed}")
+        Doubting(seed).run(random_outages)
+
+
+@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
+@pytest.mark.slow_variants
+def test_outages_with_unnoticed_damage_lose_no_committed_record(first):
+    simulate(range(first, first + SEEDS_PER_TEST))
+
+
+def _trusting(row, node, rules, *, clean, doubts, restarted=partition_state.restarted):
+    return restarted(row, node, rules, clean=clean, doubts=False)
+
+
+def _first_leads(row, ends, may_join, rules, compared=partition_state.compared):
+    return compared(row, [replace(each, last_epoch=0, end=0) for each in ends], may_join, rules)
+
+
+RULES = {
+    "a crashed node is in doubt": (partition_state, "restarted", _trusting),
+    "the longest log leads": (partition_state, "compared", _first_leads),
+    "late replicas are waited for": (doubts, "ABSENT_SECONDS", 0),
+    "replicas outside the ISR count": (PartitionRow, "comparable", property(lambda row: row.synced)),
+}
+
+
+@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.slow
+def test_without_the_rule_a_committed_record_is_lost(rule, monkeypatch):
+    monkeypatch.setattr(*RULES[rule])
+    with pytest.raises(AssertionError, match="a committed record is lost"):
+        simulate(range(100))
+
+
+def test_a_crashed_leader_yields_to_a_member_that_stopped_cleanly():
+    async def scenario(world):
+        await world.begin((1, 2))
+        await world.lose_power([1], damaged=[1])
+        await world.stop(2)
+        await world.start(1)
+        await asyncio.sleep(ABSENT_SECONDS / 2)
+        assert world.row().leader == NO_LEADER
+        await world.start(2)
+        assert world.row().leader == 2
+        await world.check()
+
+    Doubting().run(scenario)
+
+
+def test_two_of_three_nodes_serve_after_a_wait_although_the_third_never_returns():
+    async def scenario(world):
+        await world.begin((1, 2, 3))
+        await world.lose_power(world.ids, damaged=[1])
+        await world.start(1, 2)
+        world.fence(3)
+        await world.until(lambda: world.row().leader != NO_LEADER, 2 * ABSENT_SECONDS)
+        assert world.row().leader == 2
+        await world.check()
+        await world.write()
+
+    Doubting().run(scenario)
+
+
+def test_the_only_node_that_returns_leads_after_a_wait_and_warns(caplog):
+    async def scenario(world):
+        await world.begin((1, 2))
+        await world.lose_power([1, 2], damaged=[])
+        await world.start(1)
+        world.fence(2)
+        await world.until(lambda: world.row().leader == 1, 2 * ABSENT_SECONDS)
+        await world.until(lambda: "t-0: after its crash this node leads without a comparison" in caplog.text)
+
+    Doubting().run(scenario)
+
+
+def test_a_live_member_that_cannot_be_asked_is_waited_for_however_long():
+    async def scenario(world):
+        await world.begin((1, 2))
+        await world.lose_power([1, 2], damaged=[1])
+        world.cut = {(1, 2), (2, 1)}
+        await world.start(1, 2)
+        await asyncio.sleep(3 * ABSENT_SECONDS)
+        assert world.row().leader == NO_LEADER
+        world.cut = set()
+        await world.check()
+
+    Doubting().run(scenario)
+
+
+def test_a_member_whose_replica_is_offline_is_not_waited_for():
+    async def scenario(world):
+        await world.begin((1, 2))
+        segment = world.segments(1)[0]
+        world.kill(1, power=False)
+        world.kill(2, power=False)
+        world.disks[1].put(segment, b"")
+        await world.start(1, 2)
+        await world.until(lambda: world.row().leader == 2, ABSENT_SECONDS / 2)
+        await world.check()
+
+    Doubting().run(scenario)
