@@ -156,6 +156,8 @@ def repair(
                 return
             if output == "table" and (rows := [*facts["given_up"], *facts["may_be_lost"]]):
                 show_rows(output, rows, ("path", "position", "first_offset", "last_offset", "reason"))
+            for reason in facts["replayed_despite"]:
+                warn(reason)
             if facts["given_up"] and not found.fenced and found.is_member:
                 warn(
                     "in a cluster, give up only what no other replica has: a start copies a damaged one anew"
@@ -196,7 +198,8 @@ def _name_further(path: Path) -> None:
 
 def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
     """What is given up, and what else the lost frames of a write-ahead log may have cost."""
-    frames, damage = found.wal or ([], [])
+    frames = [] if found.wal is None else found.wal.frames
+    damage = [] if found.wal is None else found.wal.damage
     empty = dict.fromkeys(("path", "position", "bytes", "first_offset", "last_offset", "reason"))
     lost = [
         {
@@ -212,7 +215,9 @@ def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
     of_wal = [
         empty | {"path": place.path, "position": place.position or None, "reason": place.reason}
         for place in damage
+        if place.costs_records
     ]
+    unproven = [f"{place.path}: {place.reason}" for place in damage if not place.costs_records]
     reason = "may have had acknowledged records from this offset on"
     doubts = [
         empty | {"path": doubt.path, "first_offset": doubt.first_offset, "reason": reason}
@@ -223,12 +228,15 @@ def _losses(found: Repair, losses: list[Loss]) -> dict[str, Any]:
         "may_be_lost": lost + doubts if found.fenced else doubts,
         "offline_replicas": list(found.fenced),
         "replayed_frames": len(frames),
+        "replayed_despite": unproven,
     }
 
 
 def _risky_steps(facts: dict[str, Any]) -> list[str]:
     """What the repair will do that needs a confirmation."""
     steps = []
+    if facts["replayed_despite"]:
+        steps.append("trust that it belongs here, because it fits the segments")
     if facts["log_start"] is not None:
         steps.append(f"let the log start at offset {facts['log_start']}")
     if parts := len(facts["given_up"]):

@@ -14,9 +14,9 @@ A member of a cluster writes version 2 with REPLICATED_FLAG, and 16 bytes more::
 `durable-ends` tells recovery what it must never lose. It is written in every commit round before anything is
 acknowledged, and synced every SYNC_SECONDS. An older entry is still true, because an end only grows; a
 truncation syncs the lower end before it cuts. Version 2 says that a write-ahead log has newer ends, and must
-be replayed::
+be replayed. It names that log, unless release 0.5.0 wrote it::
 
-    "RVDE" | version u16 | zeros to 64, then per partition:
+    "RVDE" | version u16 | log id 16 | zeros to 64, then per partition:
     topic id 16 | partition i32 | durable end i64 | bytes kept aside i64 | zeros 24 | CRC-32C of these u32
 """
 
@@ -312,7 +312,10 @@ UNKNOWN_END = -1
 as durable.
 """
 
-_head = Struct(">4sH58x")
+UNNAMED_LOG = bytes(16)
+"""Stands for the id of a write-ahead log that has none, or whose id was lost with `durable-ends`."""
+
+_head = Struct(">4sH16s42x")
 _end_entry = Struct(">16siqq24x")
 _crc = Struct(">I")
 _end = Struct(">q")
@@ -365,14 +368,12 @@ class DurableEnds:
         """Start the periodic syncs of `durable-ends`, which run on the worker `syncer`."""
         self._threads, self._syncer = threads, syncer
 
-    @property
-    def logged(self) -> bool:
-        """Whether the directory has a write-ahead log that a start must replay."""
-        return bool(_head.unpack_from(self._image)[1] == ENDS_VERSION)
+    def mark(self, log_id: bytes | None) -> Job:
+        """Name the write-ahead log that a start must replay, or None.
 
-    def mark(self, *, logged: bool) -> Job:
-        """Change `logged`. Returns a job for the commit thread that syncs the change or raises OSError."""
-        self._image[: _head.size] = _head_of(logged)
+        Returns a job for the commit thread that syncs the change or raises OSError.
+        """
+        self._image[: _head.size] = _head_of(log_id)
         return self._saving([0])
 
     def raise_to(self, ends: dict[bytes, int]) -> Job:
@@ -472,6 +473,10 @@ class DurableEnds:
             self._timer = self._threads.later(SYNC_SECONDS, self._sync_due)
         return lambda: self._write(content, start)
 
+    def sync(self) -> None:
+        """Make durable what rounds have written so far. Any thread may call. Raises OSError."""
+        self._file.sync()
+
     def close(self) -> None:
         """Stop the periodic syncs."""
         self._threads = None
@@ -502,7 +507,7 @@ class DurableEnds:
 
     def _sync(self) -> None:
         try:
-            self._file.sync()
+            self.sync()
         except OSError as error:
             _log.warning("%s: not synced: %s", self._path, error)
 
@@ -516,17 +521,31 @@ class DurableEnds:
         return slot
 
 
-def _head_of(logged: bool) -> bytes:
-    return _head.pack(ENDS_MAGIC, ENDS_VERSION if logged else 1)
+def _head_of(log_id: bytes | None) -> bytes:
+    if log_id is None:
+        return _head.pack(ENDS_MAGIC, 1, b"")  # Every release reads version 1.
+    return _head.pack(ENDS_MAGIC, ENDS_VERSION, log_id)
+
+
+def marked_log(files: Files, path: str) -> bytes | None:
+    """The id of the write-ahead log that `durable-ends` asks a start to replay, or None.
+
+    Blocking. Raises FormatTooNew, FramedFileDamaged and OSError.
+    """
+    _, version, log_id = _head.unpack(_checked(path, files.open(path, "read").read(_head.size, 0)))
+    return log_id if version == ENDS_VERSION else None
 
 
 def load_or_begin(
     files: Files, path: str, present: Iterable[PartitionKey], *, logged: bool = False
 ) -> DurableEnds:
-    """Load a directory's durable ends. A missing file is created durably, with `logged` and an unknown end
-    for each partition in `present`. Blocking. Raises FormatTooNew, FramedFileDamaged and OSError."""
+    """Load a directory's durable ends. Blocking. Raises FormatTooNew, FramedFileDamaged and OSError.
+
+    A missing file is created durably, with an unknown end for each partition in `present`. With `logged` it
+    asks for the replay of whichever write-ahead log is there.
+    """
     if not files.exists(path):
-        image = bytearray(_head_of(logged))
+        image = bytearray(_head_of(UNNAMED_LOG if logged else None))
         for topic_id, partition in present:
             entry = _end_entry.pack(topic_id.bytes, partition, UNKNOWN_END, 0)
             image += entry + _crc.pack(crc32c(entry))
@@ -542,6 +561,8 @@ def _checked(path: str, content: bytes) -> bytearray:
     version = _head.unpack_from(content)[1]
     if version > ENDS_VERSION:
         raise FormatTooNew(path, version, ENDS_VERSION)
+    if version == 0:
+        raise FramedFileDamaged(path, "has the version 0, which no release writes")
     whole = (len(content) - _head.size) // END_ENTRY_BYTES * END_ENTRY_BYTES
     return bytearray(content[: _head.size + whole])
 

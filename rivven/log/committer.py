@@ -13,6 +13,7 @@ import asyncio
 import logging
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
@@ -30,6 +31,9 @@ SYNCFS_FROM = 5
 
 LEFT_DIRTY_FACTOR = 3
 """A file's own sync costs about three times what it costs in a syncfs."""
+
+TIMED_ROUNDS = 3
+"""The cheapest of so many rounds tells what a sync costs, because a healthy disk has single slow ones."""
 
 
 class Syncing(Protocol):
@@ -103,6 +107,9 @@ class Committer:
         self._on_round = on_round
         self._notes = notes
         self.times = SyncTimes(monotonic)
+        self._monotonic = monotonic
+        self._file_seconds = deque([0.0], TIMED_ROUNDS)
+        """What one file has cost in each of the last rounds that synced files."""
         self.worker = threads.worker("commit")
         files.watch(root)
         self._dirty: dict[Syncable, None] = {}
@@ -117,6 +124,11 @@ class Committer:
         self.failure: OSError | None = None
         self._lost: OSError | None = None
         """A failed sync that the commit thread must know of before the loop has set `failure`."""
+
+    @property
+    def seconds_per_file(self) -> float:
+        """How much longer a round has lately taken for each file that it synced."""
+        return min(self._file_seconds)
 
     def mark_dirty(self, member: Syncable) -> None:
         """Include the member in the next round. Members marked in one loop iteration share a round."""
@@ -195,7 +207,7 @@ class Committer:
 
         After each system call the thread may wait a switch interval for the GIL, so it makes few.
         """
-        started, files = time.perf_counter(), plan.files
+        started, files = self._monotonic(), plan.files
         error: OSError | None = None
         try:
             for job in plan.jobs:
@@ -216,7 +228,7 @@ class Committer:
                 note()
         except OSError as raised:
             error = raised
-        elapsed = time.perf_counter() - started
+        elapsed = self._monotonic() - started
         self._threads.post(partial(self._round_ended, members, len(files), elapsed, error))
 
     def _round_ended(
@@ -225,6 +237,8 @@ class Committer:
         self.running = False
         self.covers_all = False
         self.times.end("round")
+        if files:
+            self._file_seconds.append(seconds / files)
         if self._on_round is not None:
             self._on_round(files, seconds)
         if error is None and self.failure is not None:

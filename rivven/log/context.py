@@ -177,6 +177,7 @@ class LogContext:
         keys: SegmentKeys | None,
         reserve: DiskReserve | None,
         entropy: Callable[[int], bytes],
+        directory_id: UUID,
     ) -> None:
         self.keys = keys
         """Without keys, no segment can be sealed or decrypted."""
@@ -212,7 +213,7 @@ class LogContext:
         durable_ends.attach(threads, self.janitor)
         root = partitions_path.rpartition("/")[0]
         self.epoch_saver = EpochSaver(PatientFiles(files, cache), root, threads, committer)
-        self.wal = WriteAheadLog(self, limits.wal_file_bytes, limits.reserve_bytes, entropy)
+        self.wal = WriteAheadLog(self, limits.wal_file_bytes, limits.reserve_bytes, entropy, directory_id)
         self._closed = False
         self._unstoppable = Tasks()
         self.slow = False

@@ -19,7 +19,7 @@ from rivven.clock import Clock
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.turns import pausing
 from rivven.errors import StorageFailed
-from rivven.log import closing, framed_file, partition_notes, removal, wal_replay
+from rivven.log import closing, framed_file, partition_notes, removal, wal_replay, wal_survey
 from rivven.log.batch_opener import ThreadBatchOpener
 from rivven.log.checkpoint import (
     CHECKPOINT_MAGIC,
@@ -173,6 +173,7 @@ class LogDirectory:
             keys,
             reserve,
             entropy,
+            state.identity.directory_id,
         )
         directory = cls(path, context, lock, state)
         directory._remove_leftovers()
@@ -428,8 +429,9 @@ class LogDirectory:
         self._check_online()
         if self._keeper.table.get((topic_id, partition)) is not None:
             return False  # The partition existed before, so recovery reports what is missing.
-        if self._context.replicated and self._context.durable_ends.get((topic_id, partition)) is not None:
-            return False
+        noted = self._context.durable_ends.get((topic_id, partition))
+        if noted is not None and (noted.durable_end != 0 or self._context.replicated):
+            return False  # The same, for a partition that is younger than the checkpoint.
         try:
             path = f"{self._context.partitions_path}/{name}"
             self.files.make_directory(path)
@@ -508,15 +510,17 @@ def _lock_and_read(
 
 
 def _read_state(files: Files, path: str, identity: DirectoryIdentity) -> _StartState:
+    wal = _survey_wal(files, path)  # This comes first, so that its refusal leaves every file as it was.
     partitions = f"{path}/{PARTITIONS_NAME}"
     if not files.exists(partitions):
         files.make_directory(partitions)
         files.sync_directory(path)
     names = files.list(partitions)
+    ends = _load_ends(files, path, names, logged=wal is not None)
     table, clean = _load_checkpoint(files, path, names)
-    ends = _load_ends(files, path, names)
-    if ends.logged or wal_replay.is_there(files, path):
-        _replay(files, path, ends)
+    if wal is not None:
+        clean = clean and not wal.frames  # A clean stop leaves no frames, so this checkpoint is an older one.
+        wal_replay.replay_at_start(files, path, ends, wal)
     # After a crash, write the page cache to the disk, with a single call where possible.
     one_disk = files.disk_of(path) == files.disk_of(partitions)
     synced = not clean and one_disk and files.sync_all(path)
@@ -551,7 +555,7 @@ def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[C
     except FramedFileDamaged as error:
         raise DirectoryRefused(
             error.message,
-            "restore the file, or remove it: then every log is read from its start, which takes longer",
+            "remove the file: every log is then read from its start, which takes longer, and nothing is lost",
         ) from None
     clean = bool(flags & CLEAN_FLAG)
     if clean:
@@ -559,32 +563,31 @@ def _load_checkpoint(files: Files, path: str, present: Iterable[str]) -> tuple[C
     return table, clean
 
 
-def _load_ends(files: Files, path: str, present: Iterable[str]) -> DurableEnds:
+def _load_ends(files: Files, path: str, present: Iterable[str], *, logged: bool) -> DurableEnds:
     """Load the durable end of each partition."""
     name = f"{path}/{ENDS_NAME}"
+    removal_hint = (
+        "remove the file: whatever is whole on the disk then counts as durable, and nothing is lost"
+    )
     try:
-        return load_or_begin(files, name, _keys_of(present), logged=wal_replay.is_there(files, path))
+        return load_or_begin(files, name, _keys_of(present), logged=logged)
     except FormatTooNew as error:
-        raise DirectoryTooNew(error.message, "start the version of the broker that wrote it") from None
+        # The version has no checksum, so one flipped bit looks the same.
+        hint = f"start the version of the broker that wrote it. If no later one has run here, {removal_hint}"
+        raise DirectoryTooNew(error.message, hint) from None
     except FramedFileDamaged as error:
-        hint = "restore the file, or remove it: then whatever is whole on the disk counts as durable"
-        raise DirectoryRefused(error.message, hint) from None
+        raise DirectoryRefused(error.message, removal_hint) from None
 
 
-def _replay(files: Files, path: str, ends: DurableEnds) -> None:
-    """Replay and remove the write-ahead log. Files that `durable-ends` does not ask for are only removed."""
+def _survey_wal(files: Files, path: str) -> wal_survey.WalSurvey | None:
+    """The write-ahead log that this start must replay or remove, if any. Raises DirectoryRefused."""
     try:
-        frames, damage = wal_replay.survey(files, path) if ends.logged else ([], [])
+        wal = wal_survey.survey(files, path)
     except FormatTooNew as error:
         raise DirectoryTooNew(error.message, "start the version of the broker that wrote it") from None
-    for place in damage:
-        raise DirectoryRefused(
-            f"{place.path}, position {place.position}: {place.reason}",
-            "restore the file, or let `rivven log repair` replay what is left of the write-ahead log",
-        )
-    wal_replay.replay(files, f"{path}/{PARTITIONS_NAME}", ends, frames)
-    if frames:
-        _log.info("%s: %d frames of the write-ahead log were replayed", path, len(frames))
+    if wal is not None:
+        wal_replay.refuse_if_damaged(wal)
+    return wal
 
 
 def _keys_of(names: Iterable[str]) -> list[PartitionKey]:

@@ -19,6 +19,7 @@ from rivven.log.descriptors import with_retries
 from rivven.log.files import Files
 
 DELETED_SUFFIX = ".deleted"
+"""It also proves to a start that the write-ahead log's frames for this partition are needless."""
 DAMAGED_SUFFIX = ".damaged"
 """The suffix of a damaged replica, which is kept until its replacement is in sync."""
 

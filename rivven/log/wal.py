@@ -1,13 +1,47 @@
 """The write-ahead log: a commit round syncs one file, however many partitions it covers (ADR 0003).
 
-Batches are written to their segments as always, and small ones are also copied into the round's frame. Once
-that is synced, they are durable: a start writes them to the segments again before it recovers any partition
-(`wal_replay`). Frames fill one of two files, which is called a lap. While the other takes the next lap, a
-thread syncs the segments of this one, and then retires its frames.
+Batches are written to their segments as always, and small ones are also copied into the log. Once that copy
+is synced they are durable, because a start writes it to the segments again before it recovers any partition.
+`wal_survey` has the table of what a start can find, and `wal_replay` applies it.
 
-The files exist only while rounds need them. For that time `durable-ends` has version 2, which earlier
-releases refuse, because they would not replay. **Whatever cuts, replaces or removes a segment must call
-`forget` or `when_forgotten`**: a replay would undo the change, and deleted records would live on here.
+Terms
+-----
+- A *frame* has the copies of one commit round. Frames are numbered, and written one at a time.
+- A *lap* is the time in which one of the two files takes the frames. Meanwhile the segments of the lap before
+  are synced. Then its file gets a new salt, which *retires* its frames: no start replays them.
+- A lap is *forgotten* once its retired frames are also overwritten. That is done only if somebody waits.
+- The *witness* is a third file. It says which log is live, and how far the frames must reach.
+
+States
+------
+The files exist only while rounds need them. `_live` is one life of the files, from top to bottom:
+
+    ABSENT -> MAKING -> LIVE -> ENDING -> ABSENT        and from any of them -> STOPPED
+
+| state   | frames | begins when                                                                           |
+|---------|--------|---------------------------------------------------------------------------------------|
+| MAKING  | no     | separate syncs have cost enough time (`missed`)                                       |
+| LIVE    | yes    | the files are durable, `durable-ends` names the log, and the witness calls it live    |
+| ENDING  | no new | the log is idle, the disk is nearly full or refuses a write, or the broker stops      |
+| STOPPED | no     | the directory has failed or is closed. The files stay as they are, for the next start |
+
+Threads
+-------
+The event loop owns all state, and runs `_live` as a generator. Each `yield` waits for one thing: a job on the
+thread "log-wal", a commit round, or a reason to go on. The commit thread writes and syncs the frames, and the
+janitor saves the witness once a second. Other threads set nothing but `_refused`.
+
+Why a crash is safe at every step
+---------------------------------
+- While MAKING, no frame exists, so a start removes the files. Earlier releases would not replay them, and
+  refuse the directory from the moment at which `durable-ends` names the log.
+- A record is acknowledged only after its frame is synced. No frame follows one that may be torn.
+- The witness is saved after what it says is durable, so it may lag, but never claims too much.
+- Frames are retired only after their segments are synced, and their ends in `durable-ends` too.
+- While ENDING, the witness calls the log not live only after all segments are synced, and is removed last.
+
+**Whatever cuts, replaces or removes a segment must call `forget` or `when_forgotten`**: a replay would undo
+the change, and deleted records would live on here.
 """
 
 from __future__ import annotations
@@ -15,9 +49,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Generator
+from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from itertools import islice
 from typing import Final, Protocol
+from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.errors import StorageFailed
@@ -26,9 +63,18 @@ from rivven.log.checkpoint import DurableEnds, Waiter
 from rivven.log.committer import Committer, SyncPlan
 from rivven.log.files import NO_SPACE, Buffer, File, FileCache, Files, PatientFiles
 from rivven.log.segment import Segment
-from rivven.log.threads import Cancellable, Job, Threads, settle
-from rivven.log.wal_files import NO_LAP, LoggedFile, WalFile
-from rivven.log.wal_format import ENTRY_HEAD, FRAME_HEAD, PAGE_BYTES, SALT_BYTES, finish_frame, padded
+from rivven.log.threads import Cancellable, Job, Threads, Worker, settle
+from rivven.log.wal_files import NO_LAP, LoggedFile, WalFile, WalFiles, WitnessFile
+from rivven.log.wal_format import (
+    ENTRY_HEAD,
+    FRAME_HEAD,
+    LOG_ID_BYTES,
+    PAGE_BYTES,
+    SALT_BYTES,
+    WalHeader,
+    finish_frame,
+    padded,
+)
 
 FILE_BYTES: Final = 64 << 20
 """At 5 MB/s a lap lasts ten seconds, so that a thousand partitions cost a hundred syncs a second."""
@@ -45,6 +91,11 @@ FLOW_SECONDS: Final = 1 / 16
 
 WANTED_SYNCS, WANTED_SECONDS = 500, 5.0
 """The files are made once they would have saved so many syncs within this time."""
+FAST_SYNC_SECONDS: Final = 0.002
+"""A slower sync counts as several of this length. Otherwise the slowest disks, which gain the most from the
+log, could never do enough syncs to get it."""
+SYNC_WEIGHT_MAX: Final = 250
+"""However slow a sync is, one alone does not make the files."""
 FREE_FACTOR: Final = 4
 """They are made only if so many times their size is free, above the reserve."""
 LAP_SECONDS: Final = 30
@@ -59,6 +110,26 @@ Steps = Generator[None, None, None]
 
 _pack_entry: Final = ENTRY_HEAD.pack
 _log = logging.getLogger("rivven.log")
+
+
+class _State(Enum):
+    """See the table of states above."""
+
+    ABSENT = auto()
+    MAKING = auto()
+    LIVE = auto()
+    ENDING = auto()
+    STOPPED = auto()
+
+
+class _Wait(Enum):
+    """What the steps wait for."""
+
+    JOB = auto()
+    NEXT_ROUND = auto()
+    RUNNING_ROUND = auto()
+    REASON = auto()
+    """Nothing is due, until `_wake` is called."""
 
 
 class LoggedWriter(Protocol):
@@ -85,6 +156,7 @@ class WalHost(Protocol):
     committer: Committer
     durable_ends: DurableEnds
     files: Files
+    janitor: Worker
     partitions_path: str
     pins_left: int
     slow: bool
@@ -95,42 +167,63 @@ class WriteAheadLog:
     """The write-ahead log of one directory. It belongs to the event loop. `file_bytes` 0 turns it off."""
 
     def __init__(
-        self, host: WalHost, file_bytes: int, reserve_bytes: int, entropy: Callable[[int], bytes]
+        self,
+        host: WalHost,
+        file_bytes: int,
+        reserve_bytes: int,
+        entropy: Callable[[int], bytes],
+        directory_id: UUID,
     ) -> None:
         self._host = host
         self._committer = host.committer
         self._files = PatientFiles(host.files, host.cache)
         self._root = host.partitions_path.rpartition("/")[0]
+        self._directory_id = directory_id
         self._file_bytes = file_bytes
         self._frame_bytes = min(FRAME_BYTES, padded(file_bytes // 8))
         self._free_bytes_min = reserve_bytes + FREE_FACTOR * 2 * file_bytes
         self._entropy = entropy
         self._worker = host.threads.worker("log-wal")
+
+        # What may be copied.
         self.room = 0
-        """How many bytes `add` may copy now. It is 0 or less while there are no files, or both are full."""
+        """How many bytes `add` may copy now. It is 0 or less unless the log is LIVE and has room."""
         self.log_bytes = LOG_BYTES
         """How many bytes of one log a round may copy."""
-        self._flow, self._flow_since = 0, 0.0
+        self._flow = 0
+        self._flow_since = 0.0
+
+        # Frames and laps.
         self._frame = bytearray()
+        """The next round's frame. It is empty until something is copied."""
         self._frames = 0
+        """The number of the newest frame that a round has taken."""
+        self._synced_frames = 0
+        """The number of the newest frame that is durable."""
         self._pair: list[WalFile] = []
         """The file in use, and the other."""
         self._lap = 1
         self._logged: Lap = {}
-        self._lap_ticks = self._idle_ticks = 0
+        self._refused = False
+        """A thread sets this when a write finds no room. No frame may follow a torn one."""
+
+        # The life of the files.
+        self._state = _State.ABSENT if file_bytes else _State.STOPPED
+        self._missed = 0.0
+        self._missed_since = 0.0
         self._timer: Cancellable | None = None
-        self._missed, self._missed_since = 0, 0.0
+        self._lap_ticks = 0
+        self._idle_ticks = 0
         self._steps: Steps | None = None
-        self._resting = False
+        self._wait = _Wait.JOB
         self._for_round: Callable[[SyncPlan], None] | None = None
-        self._in_round = False
+        """What the steps add to the round that they wait for."""
+
+        # Who waits.
         self._waiting: dict[int, list[Waiter]] = {}
+        """By lap: the callbacks of `when_forgotten`."""
         self._closed: asyncio.Future[None] | None = None
         self._hurry = False
-        self._ending = False
-        self._refused = False
-        """The commit thread sets this when a frame finds no room. No frame may follow a torn one."""
-        self._stopped = not file_bytes
 
     @property
     def size_bytes(self) -> int:
@@ -180,17 +273,21 @@ class WriteAheadLog:
             self._flow, self._flow_since = 0, now
 
     def missed(self) -> None:
-        """Count a sync that a frame would have saved, and make the files if there are many."""
-        if self._steps is not None or self._stopped:
+        """Count a sync that a frame would have saved, and make the files if such syncs cost much time."""
+        if self._state is not _State.ABSENT:
             return
         now = self._host.clock.monotonic()
-        if now < self._missed_since:
+        if now < self._missed_since:  # The last attempt to make the files has failed.
             return
         if now - self._missed_since > WANTED_SECONDS:
-            self._missed, self._missed_since = 0, now
-        self._missed += 1
+            self._missed = 0
+            self._missed_since = now
+        weight = self._committer.seconds_per_file / FAST_SYNC_SECONDS
+        self._missed += min(max(1, weight), SYNC_WEIGHT_MAX)
         if self._missed >= WANTED_SYNCS:
-            self._missed, self._ending, self._refused = 0, False, False
+            self._missed = 0
+            self._refused = False
+            self._state = _State.MAKING
             self._steps = self._live()
             self._resume()
 
@@ -225,7 +322,9 @@ class WriteAheadLog:
 
     def stop(self) -> None:
         """Leave the files as they are, for the next start to replay."""
-        self._stopped, self._steps, self.room = True, None, 0
+        self._state = _State.STOPPED
+        self._steps = None
+        self.room = 0
         if self._timer is not None:
             self._timer.cancel()
         self._tell_waiting()
@@ -238,27 +337,34 @@ class WriteAheadLog:
 
     def begin_sync(self, plan: SyncPlan) -> None:
         if self._frame:
-            frame, self._frame, active = self._frame, bytearray(), self._pair[0]
-            self._frames, self._idle_ticks = self._frames + 1, 0
-            self.count(len(frame))
-            finish_frame(frame, active.salt, self._frames)
-            written = self._write_at_once(frame, active)
-            plan.jobs.append(partial(self._write, frame, active.file, active.end, written))
-            active.end += len(frame)
-            active.used = max(active.used, active.end)
-            self._make_room()
-        add, self._for_round = self._for_round, None
-        if add is not None and self._steps is not None:
-            self._in_round = True
-            add(plan)
-        elif self._waiting or self._ending or self._is_due():
-            self._wake()
+            self._hand_over_frame(plan)
+        if self._wait is _Wait.NEXT_ROUND and self._steps is not None:
+            assert self._for_round is not None
+            self._wait = _Wait.RUNNING_ROUND
+            self._for_round(plan)
+            self._for_round = None
+        elif self._waiting or self._state is _State.ENDING or self._is_due():
+            self._wake()  # Files change only between frames, which is now.
+
+    def _hand_over_frame(self, plan: SyncPlan) -> None:
+        frame, active = self._frame, self._pair[0]
+        self._frame = bytearray()
+        self._frames += 1
+        self._idle_ticks = 0
+        self.count(len(frame))
+        finish_frame(frame, active.header.salt, self._frames)
+        written = self._write_at_once(frame, active)
+        plan.jobs.append(partial(self._write, frame, active.file, active.end, written))
+        active.end += len(frame)
+        active.used = max(active.used, active.end)
+        self._make_room()
 
     def synced(self) -> None:
         if self._refused:
-            self._end()
-        if self._in_round:
-            self._in_round = False
+            self._end()  # The round may have synced the segments instead of its frame.
+        else:
+            self._synced_frames = self._frames
+        if self._wait is _Wait.RUNNING_ROUND:
             self._resume()
 
     def sync_failed(self, error: OSError) -> None:
@@ -274,9 +380,10 @@ class WriteAheadLog:
             return False  # The commit thread tries again, and judges the error.
 
     def _write(self, frame: bytearray, file: File, position: int, written: bool) -> None:
-        if written or (
-            not self._refused and self._has_room(partial(wal_files.write_fully, file, frame, position))
-        ):
+        """Make a frame's records durable, on the commit thread."""
+        if not written and not self._refused:
+            written = self._has_room(partial(wal_files.write_fully, file, frame, position))
+        if written:
             file.sync()
         else:
             wal_files.sync_segments_of(self._files, self._host.partitions_path, frame)
@@ -292,74 +399,104 @@ class WriteAheadLog:
         return not self._refused
 
     def _make_room(self) -> None:
-        left = 0 if self._ending or self._stopped else self._file_bytes - self._pair[0].end
+        left = self._file_bytes - self._pair[0].end if self._state is _State.LIVE else 0
         self.room = min(left, self._frame_bytes) - FRAME_HEAD.size - ENTRY_HEAD.size
 
     def _is_due(self) -> bool:
-        return bool(self._logged) and (
-            self._lap_ticks >= LAP_SECONDS or self._file_bytes - self._pair[0].end < self._frame_bytes
-        )
+        """Whether the lap has frames, and is old or has filled its file."""
+        if not self._logged:
+            return False
+        return self._lap_ticks >= LAP_SECONDS or self._file_bytes - self._pair[0].end < self._frame_bytes
 
     # -- the life of the files -------------------------------------------------------------------------------
 
     def _live(self) -> Steps:
-        if (yield from self._create()):
-            yield from self._round(lambda plan: plan.jobs.append(self._host.durable_ends.mark(logged=True)))
-            self._lap_ticks = self._idle_ticks = 0
-            self._make_room()
-            self._timer = self._host.threads.later(1, self._tick)
-            yield from self._take_turns()
-            self._timer.cancel()
-            yield from self._checkpoint(self._end_lap(), None)
-            yield from self._round(lambda plan: plan.jobs.append(self._host.durable_ends.mark(logged=False)))
-            yield from self._job(partial(wal_files.remove, self._files, self._root))
-            self._pair = []
+        made = yield from self._create()
+        if made is None:
+            self._missed_since = self._host.clock.monotonic() + IDLE_SECONDS
+            return
+        self._pair, witness = made
+        yield from self._begin(witness)
+        yield from self._take_turns(witness)
+        yield from self._finish(witness)
 
-    def _create(self) -> Generator[None, None, bool]:
-        files, root, made = self._files, self._root, []
-        salts = self._entropy(SALT_BYTES), self._entropy(SALT_BYTES)
+    def _create(self) -> Generator[None, None, WalFiles | None]:
+        files, root = self._files, self._root
+        log_id = self._entropy(LOG_ID_BYTES)
+        headers = [
+            WalHeader(self._entropy(SALT_BYTES), self._directory_id.bytes, log_id, retired=self._frames)
+            for _ in range(2)
+        ]
+        made: WalFiles | None = None
 
         def create() -> None:
+            nonlocal made
             try:
                 if files.free_bytes(root) >= self._free_bytes_min:
-                    made.extend(wal_files.create(files, root, self._file_bytes, salts))
+                    made = wal_files.create(files, root, self._file_bytes, headers)
             except OSError as error:
                 _log.warning("%s gets no write-ahead log, so each partition is synced: %s", root, error)
                 wal_files.remove(files, root)
 
         yield from self._job(create)
-        self._pair = made
-        if not made:
-            self._missed_since = self._host.clock.monotonic() + IDLE_SECONDS
-        return bool(made)
+        return made
 
-    def _take_turns(self) -> Steps:
+    def _begin(self, witness: WitnessFile) -> Steps:
+        """Make it durable that a start must replay this log, and only then allow frames."""
+        ends = self._host.durable_ends
+        yield from self._round(lambda plan: plan.jobs.append(ends.mark(witness.state.log_id)))
+        witness.state = witness.state._replace(live=True)
+        yield from self._job(partial(self._has_room, witness.save))
+        self._synced_frames = self._frames
+        self._lap_ticks = 0
+        self._idle_ticks = 0
+        if self._refused:
+            self._end()
+        elif self._state is _State.MAKING:  # Otherwise the broker has begun to stop.
+            self._state = _State.LIVE
+        self._make_room()
+        self._timer = self._host.threads.later(1, partial(self._tick, witness))
+
+    def _take_turns(self, witness: WitnessFile) -> Steps:
         """Change files until they are to be removed. A frame stays with the lap in which it began."""
-        while self._frame or not self._ending:
+        while self._frame or self._state is _State.LIVE:
             active, other = self._pair
             wanted = max(self._waiting, default=0)
-            if other.oldest_lap <= wanted and not self._ending:
-                yield from self._job(partial(self._has_room, partial(other.zero, other.used)))
-                if not self._refused:
-                    other.used, other.oldest_lap = PAGE_BYTES, NO_LAP
+            if other.oldest_lap <= wanted and self._state is _State.LIVE:
+                yield from self._overwrite(other)
             elif not self._frame and (active.oldest_lap <= wanted or self._is_due()):
+                last_frame = self._frames
                 self._pair.reverse()
                 logged = self._end_lap()
                 self._make_room()
-                yield from self._checkpoint(logged, active)
+                yield from self._sync_lap(logged)
+                yield from self._retire(active, last_frame, witness)
             else:
-                self._resting = True
+                self._wait = _Wait.REASON
                 yield
             if self._refused:
                 self._end()
 
+    def _finish(self, witness: WitnessFile) -> Steps:
+        """Sync the segments of the last lap, and remove the files."""
+        assert not self._frame and self.room <= 0 and self._timer is not None
+        yield from self._sync_lap(self._end_lap())
+        self._timer.cancel()
+        witness.state = witness.state._replace(live=False)
+        yield from self._job(witness.save)
+        yield from self._round(lambda plan: plan.jobs.append(self._host.durable_ends.mark(None)))
+        yield from self._job(partial(wal_files.remove, self._files, self._root))
+        self._pair = []
+
     def _end_lap(self) -> Lap:
-        logged, self._logged = self._logged, {}
-        self._lap, self._lap_ticks = self._lap + 1, 0
+        logged = self._logged
+        self._logged = {}
+        self._lap += 1
+        self._lap_ticks = 0
         return logged
 
-    def _checkpoint(self, logged: Lap, full: WalFile | None) -> Steps:
-        """Sync the segments of a lap that has ended, and then retire the frames in its file."""
+    def _sync_lap(self, logged: Lap) -> Steps:
+        """Sync the segments of a lap that has ended, so that its frames are needless."""
         writers = {writer: None for writer, _ in logged.values()}
         while logged:
             group = [logged.pop(each) for each in list(islice(logged, None if self._hurry else GROUP_FILES))]
@@ -371,12 +508,27 @@ class WriteAheadLog:
                 writer.note_durable_end(plan)
 
         yield from self._round(note_ends)
-        if full is not None:
-            full.salt, full.end = self._entropy(SALT_BYTES), PAGE_BYTES
-            yield from self._round(lambda plan: plan.jobs.append(partial(self._retire, full)))
+        yield from self._job(self._host.durable_ends.sync)
 
-    def _retire(self, full: WalFile) -> None:
-        self._has_room(full.save_header)
+    def _retire(self, full: WalFile, last_frame: int, witness: WitnessFile) -> Steps:
+        """Give a file a new salt. The witness then knows that a copy with the old salt is outdated."""
+        assert full is self._pair[1]
+        full.header = full.header._replace(salt=self._entropy(SALT_BYTES), retired=last_frame)
+        full.end = PAGE_BYTES
+
+        def save_header() -> None:
+            self._has_room(full.save_header)
+
+        yield from self._round(lambda plan: plan.jobs.append(save_header))
+        if not self._refused:
+            witness.state = witness.state._replace(retired=last_frame)
+            yield from self._job(partial(self._has_room, witness.save))
+
+    def _overwrite(self, retired: WalFile) -> Steps:
+        yield from self._job(partial(self._has_room, partial(retired.zero, retired.used)))
+        if not self._refused:
+            retired.used = PAGE_BYTES
+            retired.oldest_lap = NO_LAP
 
     def _sync(self, group: list[tuple[LoggedWriter, LoggedFile]]) -> Steps:
         files = [file for _, file in group]
@@ -391,8 +543,11 @@ class WriteAheadLog:
             writer.in_checkpoint -= 1
             self._host.pins_left += file.pinned is not None
 
-    def _tick(self) -> None:
-        self._timer = self._host.threads.later(1, self._tick)
+    def _tick(self, witness: WitnessFile) -> None:
+        self._timer = self._host.threads.later(1, partial(self._tick, witness))
+        if witness.state.synced < self._synced_frames:
+            witness.state = witness.state._replace(synced=self._synced_frames)
+            self._host.janitor.submit(partial(_save_if_possible, witness))
         self._lap_ticks += 1
         self._idle_ticks += 1
         if self._idle_ticks >= IDLE_SECONDS or not self._host.accepting:
@@ -400,7 +555,9 @@ class WriteAheadLog:
         self._wake()
 
     def _end(self) -> None:
-        self._ending, self.room = True, 0
+        if self._state in (_State.MAKING, _State.LIVE):
+            self._state = _State.ENDING
+        self.room = 0
         self._wake()
 
     # -- driving the steps -----------------------------------------------------------------------------------
@@ -414,29 +571,45 @@ class WriteAheadLog:
             else:
                 self._host.threads.post(self._resume)
 
+        self._wait = _Wait.JOB
         self._worker.submit(run)
         yield
 
     def _round(self, add: Callable[[SyncPlan], None]) -> Steps:
+        self._wait = _Wait.NEXT_ROUND
         self._for_round = add
         self._committer.mark_dirty(self)
         yield
 
     def _wake(self) -> None:
-        if self._resting:
+        if self._wait is _Wait.REASON:
             self._resume()
 
     def _resume(self) -> None:
-        self._resting = False
-        if self._steps is not None and next(self._steps, True):
-            self._steps = None
+        self._wait = _Wait.JOB  # Steps that run must not be woken. They set it again when they pause.
+        if self._steps is not None:
+            try:
+                next(self._steps)
+            except StopIteration:
+                self._steps = None
+                # After `close`, a late round must not make the files again.
+                self._state = _State.ABSENT if self._closed is None else _State.STOPPED
         self._tell_waiting()
 
     def _tell_waiting(self) -> None:
         for lap in list(self._waiting):
-            if not (held := self.holds(lap)) or self._stopped:
-                for then in self._waiting.pop(lap, ()):
-                    then(StorageFailed("the broker's log directory is offline") if held else None)
-        self._hurry &= self._ending or bool(self._waiting)
+            held = self.holds(lap)
+            if held and self._state is not _State.STOPPED:
+                continue
+            for then in self._waiting.pop(lap, ()):
+                then(StorageFailed("the broker's log directory is offline") if held else None)
+        if not self._waiting and self._state is not _State.ENDING:
+            self._hurry = False
         if self._steps is None and self._closed is not None:
             settle(self._closed, None)
+
+
+def _save_if_possible(witness: WitnessFile) -> None:
+    """An older witness is still true. A failed sync has taken the directory offline by itself."""
+    with suppress(OSError):
+        witness.save()

@@ -4,16 +4,28 @@ from __future__ import annotations
 
 import errno
 import os
+import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from rivven.log import framed_file
 from rivven.log.committer import Committer
 from rivven.log.descriptors import with_retries
 from rivven.log.files import Buffer, File, FileCache, Files, start_write_back
 from rivven.log.segment import Segment
-from rivven.log.wal_format import PAGE_BYTES, WAL_NAMES, encode_header, entries_of, segment_of
+from rivven.log.wal_format import (
+    PAGE_BYTES,
+    WAL_NAMES,
+    WITNESS_NAME,
+    WalHeader,
+    Witness,
+    encode_header,
+    encode_witness,
+    entries_of,
+    segment_of,
+)
 
 NO_LAP: Final = 1 << 62
 
@@ -24,11 +36,11 @@ ZEROS_BYTES: Final = 1 << 20
 class WalFile:
     """One of the two files. The event loop owns the attributes."""
 
-    __slots__ = ("end", "file", "oldest_lap", "salt", "used")
+    __slots__ = ("end", "file", "header", "oldest_lap", "used")
 
-    def __init__(self, file: File, salt: bytes) -> None:
+    def __init__(self, file: File, header: WalHeader) -> None:
         self.file = file
-        self.salt = salt
+        self.header = header
         self.end = PAGE_BYTES
         """The position of the next frame."""
         self.used = PAGE_BYTES
@@ -37,7 +49,7 @@ class WalFile:
         """The first lap whose bytes may still be in the file, retired or not."""
 
     def save_header(self) -> None:
-        write_fully(self.file, encode_header(self.salt), 0)
+        write_fully(self.file, encode_header(self.header), 0)
         self.file.sync()
 
     def zero(self, end: int) -> None:
@@ -48,23 +60,54 @@ class WalFile:
             self.file.sync()
 
 
-def create(files: Files, root: str, size: int, salts: Sequence[bytes]) -> list[WalFile]:
-    made = [
-        WalFile(files.open(f"{root}/{name}", "create"), salt)
-        for name, salt in zip(WAL_NAMES, salts, strict=True)
+class WitnessFile:
+    """The file `log-witness`. The event loop replaces `state`, and any thread may save it."""
+
+    def __init__(self, file: File, state: Witness) -> None:
+        self.state = state
+        self._file = file
+        self._saved = state
+        self._lock = threading.Lock()
+
+    def save(self) -> None:
+        """Sync the newest state. It is read under the lock, so a late call cannot write an older one."""
+        with self._lock:
+            state = self.state
+            if state != self._saved:
+                write_fully(self._file, encode_witness(state), 0)
+                self._file.sync()
+                self._saved = state
+
+
+class WalFiles(NamedTuple):
+    """The files of a new log, which is not live yet."""
+
+    pair: list[WalFile]
+    witness: WitnessFile
+
+
+def create(files: Files, root: str, size: int, headers: Sequence[WalHeader]) -> WalFiles:
+    pair = [
+        WalFile(files.open(f"{root}/{name}", "create"), header)
+        for name, header in zip(WAL_NAMES, headers, strict=True)
     ]
-    for each in made:
+    for each in pair:
         each.zero(size)
         each.save_header()
-    files.sync_directory(root)
-    return made
+    first = headers[0]
+    state = Witness(first.log_id, live=False, synced=first.retired, retired=first.retired)
+    path = f"{root}/{WITNESS_NAME}"
+    framed_file.replace(files, path, encode_witness(state))  # It also syncs the names of the pair.
+    return WalFiles(pair, WitnessFile(files.open(path, "write"), state))
 
 
 def remove(files: Files, root: str) -> None:
-    for name in WAL_NAMES:
-        with suppress(FileNotFoundError):
-            files.remove(f"{root}/{name}")
-    files.sync_directory(root)
+    """Remove the log. Its witness goes last, because only that proves the frames needless."""
+    for names in (WAL_NAMES, (WITNESS_NAME,)):
+        for name in names:
+            with suppress(FileNotFoundError):
+                files.remove(f"{root}/{name}")
+        files.sync_directory(root)
 
 
 def write_fully(file: File, content: Buffer, position: int) -> None:

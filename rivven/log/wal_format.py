@@ -1,7 +1,10 @@
 """The files of the write-ahead log. This module is pure, and all numbers are big endian.
 
-The first page of a file is a framed file ("RVWL") with a random salt. Frames follow, each padded to whole
-pages, so that no write touches a page of an earlier frame::
+The first page of `wal-0` and `wal-1` is a framed file ("RVWL"). In version 1 it has only the salt::
+
+    salt 16 | directory id 16 | log id 16 | number of the last retired frame u64
+
+Frames follow, each padded to whole pages, so that no write touches a page of an earlier frame::
 
     salt 16 | number u64 | bytes of the entries u32 | CRC-32C of these and the entries u32 | entries | zeros
 
@@ -10,6 +13,11 @@ An entry has bytes of a segment as they are stored, and so needs no key::
     topic id 16 | partition i32 | segment i64 | position i64 | offset after the bytes i64 | size u32 | bytes
 
 A new salt retires all frames of a file. No client knows the salt, so no record can pass as a frame.
+
+`log-witness` is a framed file ("RVLW") that is overwritten in place. It fits into one sector, so no crash
+tears it. Flag bit 0 says that the log is live::
+
+    log id 16 | number of the last synced frame u64 | number of the last retired frame u64
 """
 
 from __future__ import annotations
@@ -26,11 +34,21 @@ from rivven.log.segment import segment_path
 
 WAL_NAMES: Final = ("wal-0", "wal-1")
 WAL_MAGIC: Final = b"RVWL"
-WAL_VERSION: Final = 1
+WAL_VERSION: Final = 2
+
+WITNESS_NAME: Final = "log-witness"
+WITNESS_MAGIC: Final = b"RVLW"
+WITNESS_VERSION: Final = 1
+_LIVE_FLAG: Final = 1
 
 PAGE_BYTES: Final = 4096
 SALT_BYTES: Final = 16
-HEADER_BYTES: Final = len(framed_file.encode(WAL_MAGIC, WAL_VERSION, bytes(SALT_BYTES)))
+LOG_ID_BYTES: Final = 16
+
+_header: Final = Struct(">16s16s16sQ")
+_witness: Final = Struct(">16sQQ")
+_PAYLOAD_LENGTH: Final = slice(8, 12)
+_FRAMING_BYTES: Final = len(framed_file.encode(WAL_MAGIC, WAL_VERSION, b""))
 
 FRAME_HEAD: Final = Struct(">16sQII")
 _covered: Final = Struct(">16sQI")
@@ -47,13 +65,50 @@ class WalEntry(NamedTuple):
     stored: memoryview
 
 
-def encode_header(salt: bytes) -> bytes:
-    return framed_file.encode(WAL_MAGIC, WAL_VERSION, salt).ljust(PAGE_BYTES, b"\0")
+class WalHeader(NamedTuple):
+    """The first page of a file. Version 1 names no directory and no log, so both ids are empty."""
+
+    salt: bytes
+    directory_id: bytes = b""
+    log_id: bytes = b""
+    """Random, and new each time the files are made."""
+    retired: int = 0
+    """The frames up to this number are needless, because their segments are synced."""
 
 
-def salt_of(path: str, header: bytes) -> bytes:
+class Witness(NamedTuple):
+    """What the files of the log must have. It is kept apart, because a lost frame leaves no trace in them."""
+
+    log_id: bytes
+    live: bool
+    """False before the first frame, and again once the segments of all frames are synced."""
+    synced: int
+    """At least the frames up to this number were synced, so their records may have been acknowledged."""
+    retired: int
+    """A header has said that at least the frames up to this number are retired."""
+
+
+def encode_header(header: WalHeader) -> bytes:
+    return framed_file.encode(WAL_MAGIC, WAL_VERSION, _header.pack(*header)).ljust(PAGE_BYTES, b"\0")
+
+
+def decode_header(path: str, page: bytes) -> WalHeader:
     """Raises FramedFileDamaged and FormatTooNew."""
-    return framed_file.decode(path, header[:HEADER_BYTES], WAL_MAGIC, WAL_VERSION)[1]
+    size = _FRAMING_BYTES + int.from_bytes(page[_PAYLOAD_LENGTH])
+    _, payload = framed_file.decode(path, page[:size], WAL_MAGIC, WAL_VERSION)
+    if len(payload) == SALT_BYTES:
+        return WalHeader(payload)
+    return WalHeader(*_header.unpack(payload))
+
+
+def encode_witness(witness: Witness) -> bytes:
+    payload = _witness.pack(witness.log_id, witness.synced, witness.retired)
+    return framed_file.encode(WITNESS_MAGIC, WITNESS_VERSION, payload, _LIVE_FLAG if witness.live else 0)
+
+
+def decode_witness(flags: int, payload: bytes) -> Witness:
+    log_id, synced, retired = _witness.unpack(payload)
+    return Witness(log_id, bool(flags & _LIVE_FLAG), synced, retired)
 
 
 def padded(size: int) -> int:

@@ -1,161 +1,187 @@
 """Replays a write-ahead log that a crash has left, before any partition is recovered. The calls block.
 
-Only one frame is written at a time, so a bad last frame is torn and was never acknowledged. A bad frame
-before a good one is damage. A replay creates no file, changes nothing that it needs, and so can be repeated.
+`wal_survey` has the table of what a start can find. This module refuses what that table refuses, and carries
+out the rest. A crash after any step is safe:
+
+1. The entries are written to their segments. No file is created, and the log is not changed, so the next
+   start repeats this.
+2. The segments are synced, and then `durable-ends` is raised to the entries' ends. From here on, recovery
+   notices a loss of these records without the log.
+3. The witness says that the log is no longer live. That is the proof which lets a start remove it unread.
+4. `durable-ends` stops asking for the log, the two files go, and the witness goes last.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import logging
+from collections.abc import Sequence
 from contextlib import suppress
-from itertools import pairwise
-from typing import Final, NamedTuple
+from typing import Final
 
 from rivven.log import wal_files
-from rivven.log.checkpoint import DurableEnds
-from rivven.log.files import File, FileCache, FileRef, Files
-from rivven.log.framed_file import FramedFileDamaged
-from rivven.log.wal_format import (
-    FRAME_HEAD,
-    HEADER_BYTES,
-    PAGE_BYTES,
-    WAL_NAMES,
-    WalEntry,
-    directory_of,
-    entries_of,
-    is_whole,
-    padded,
-    salt_of,
-    segment_of,
-)
+from rivven.log.checkpoint import ENDS_NAME, DurableEnds
+from rivven.log.files import NO_SPACE, FileCache, FileRef, Files
+from rivven.log.identity import DirectoryRefused
+from rivven.log.wal_files import WitnessFile
+from rivven.log.wal_format import WAL_NAMES, WITNESS_NAME, WalEntry, directory_of, segment_of
+from rivven.log.wal_survey import WalProblem, WalSurvey
+from rivven.log.wal_targets import OPEN_FILES, WalFrame, entries_in, is_deleted
 
-SEARCH_BYTES: Final = 1 << 20
-OPEN_FILES: Final = 256
+GATHERED_BYTES: Final = 16 << 20
+"""Entries are gathered up to this size, so that the many small ones of a segment share one write."""
 
+_FILES: Final = f"{', '.join(WAL_NAMES)} and {WITNESS_NAME}"
+_REPAIR: Final = "let `rivven log repair` replay what is left of the log: it lists the losses, and asks first"
+_HINTS: Final = {
+    WalProblem.LOST_FRAMES: _REPAIR,
+    WalProblem.LOST_END: _REPAIR,
+    WalProblem.LOST_FILE: f"put the file back if it was moved, but not from a backup. Otherwise {_REPAIR}",
+    WalProblem.FOREIGN: (
+        f"put back the {_FILES} that this directory had when it was last used, or restore the whole directory"
+        " from one backup. If they are gone, `rivven log repair` lists what may be lost, and asks first"
+    ),
+    WalProblem.OTHER_ENDS: (
+        f"if {ENDS_NAME} comes from a backup, remove it: the log is then replayed, and no record is lost."
+        f" Otherwise put back the {_FILES} that this directory had when it was last used"
+    ),
+    WalProblem.NO_WITNESS: (
+        "put the file back if it was moved. Or let `rivven log repair` replay the write-ahead log without it"
+    ),
+    WalProblem.NO_SEGMENT: (
+        "mount its volume, or move it back, and start again: the write-ahead log is kept. Only if it is gone"
+        " for good, let `rivven log repair` give up its records"
+    ),
+}
 
-class WalFrame(NamedTuple):
-    """A whole frame. `size` is without its padding."""
-
-    number: int
-    path: str
-    position: int
-    size: int
-
-
-class WalDamage(NamedTuple):
-    """`position` is 0 if the file as a whole is affected."""
-
-    path: str
-    position: int
-    reason: str
-
-
-class WalSurvey(NamedTuple):
-    """The frames that are not retired, in order, and where frames are lost."""
-
-    frames: list[WalFrame]
-    damage: list[WalDamage]
-
-    def after_damage(self) -> list[WalFrame]:
-        """The frames that are newer than every lost one. A lost file may have had the newest."""
-        if any(place.position == 0 for place in self.damage):
-            return []
-        last = self.frames[-1].number if self.frames else 0
-        return [
-            frame for at, frame in enumerate(self.frames, 1) if last - frame.number == len(self.frames) - at
-        ]
+_log = logging.getLogger("rivven.log")
 
 
-def survey(files: Files, root: str) -> WalSurvey:
-    """Check the files of a directory whose `DurableEnds.logged` is set. Raises FormatTooNew and OSError."""
-    found = WalSurvey([], [])
-    for name in WAL_NAMES:
-        _survey_file(files, f"{root}/{name}", found)
-    if all(place.position for place in found.damage):
-        # Both files are made with their full size. A lost end would pass as a torn frame.
-        (size, path), (full, _) = sorted(
-            (files.size(f"{root}/{name}"), f"{root}/{name}") for name in WAL_NAMES
+def refuse_if_damaged(found: WalSurvey) -> None:
+    """Raises DirectoryRefused for the first damage, with the way out."""
+    if not found.damage:
+        return
+    # A missing volume comes first: a repair that another hint advises would give up all its records.
+    place = min(found.damage, key=lambda place: place.problem is not WalProblem.NO_SEGMENT)
+    where = f"{place.path}, position {place.position}" if place.position else place.path
+    raise DirectoryRefused(f"{where}: {place.reason}", _HINTS[place.problem])
+
+
+def replay_at_start(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None:
+    """Replay a log without damage, and log what was done. Raises DirectoryRefused and OSError."""
+    assert not found.damage
+    if found.torn is not None:
+        _log.warning(
+            "%s, position %d: the last frame of the write-ahead log is incomplete, and is dropped."
+            " Its records were never acknowledged, unless the disk has damaged a write of the last second",
+            *found.torn,
         )
-        if size < full:
-            found.damage.append(WalDamage(path, 0, f"the file has only {size} of {full} bytes"))
-    found.frames.sort()
-    for before, after in pairwise(found.frames):
-        if after.number != before.number + 1 and not found.damage:
-            reason = f"frame {before.number + 1} is missing or damaged"
-            found.damage.append(WalDamage(before.path, before.position + padded(before.size), reason))
-    return found
-
-
-def _survey_file(files: Files, path: str, found: WalSurvey) -> None:
-    if not files.exists(path):
-        found.damage.append(WalDamage(path, 0, "the file is missing"))
-        return
-    file, expected = files.open(path, "read"), PAGE_BYTES
     try:
-        salt = salt_of(path, file.read(HEADER_BYTES, 0))
-    except FramedFileDamaged as error:
-        found.damage.append(WalDamage(path, 0, error.reason))
-        return
-    for position in _salted_pages(file, salt):
-        _, number, length, _ = FRAME_HEAD.unpack(file.read(FRAME_HEAD.size, position))
-        size = FRAME_HEAD.size + length
-        if position + size <= file.size() and is_whole(file.read(size, position)):
-            if position != expected:
-                found.damage.append(WalDamage(path, expected, "a frame is damaged"))
-            found.frames.append(WalFrame(number, path, position, size))
-            expected = position + padded(size)
+        replay(files, root, ends, found)
+    except OSError as error:
+        if error.errno not in NO_SPACE:
+            raise
+        needed = 1 + (sum(frame.size for frame in found.frames) >> 20)
+        raise DirectoryRefused(
+            f"the write-ahead log of {root} cannot be replayed: {error.strerror}",
+            f"make up to {needed} MiB of room on its disk, but do not remove {_FILES}",
+        ) from error
+    if found.frames:
+        _log.info("%s: %d frames of the write-ahead log were replayed", root, len(found.frames))
 
 
-def _salted_pages(file: File, salt: bytes) -> Iterator[int]:
-    for start in range(PAGE_BYTES, file.size(), SEARCH_BYTES):
-        content = file.read(SEARCH_BYTES, start)
-        for at in range(0, len(content) - FRAME_HEAD.size, PAGE_BYTES):
-            if content.startswith(salt, at):
-                yield start + at
+def replay(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None:
+    """Apply the frames durably, and remove the log. Raises OSError, and the log then stays.
 
-
-def entries_in(files: Files, frames: Sequence[WalFrame]) -> Iterator[WalEntry]:
-    opened = {path: files.open(path, "read") for path in {frame.path: None for frame in frames}}
-    for frame in frames:
-        yield from entries_of(opened[frame.path].read(frame.size, frame.position))
-
-
-def replay(files: Files, partitions_path: str, ends: DurableEnds, frames: Sequence[WalFrame]) -> None:
-    """Write the frames' bytes to the segments, make them and their ends durable, and remove the write-ahead
-    log. Raises OSError, and the write-ahead log then stays."""
-    root = partitions_path.rpartition("/")[0]
-    cache, written_ms = FileCache(files, OPEN_FILES), {}
-    segments: dict[tuple[bytes, int], FileRef | None] = {}
-    logged: dict[bytes, int] = {}
-    # The call also starts to track write errors.
-    together = files.disk_of(root) == files.disk_of(partitions_path) and files.sync_all(root)
-    for entry in entries_in(files, frames):
-        key, logged[entry.name] = entry[:2], entry.end_offset
-        if key not in segments:
-            # Retention may have removed the segment. If it was lost, recovery finds that out.
-            path = segment_of(partitions_path, entry)
-            segments[key] = FileRef(path) if files.exists(path) else None
-            if segments[key] is not None:
-                written_ms[path] = files.modified_ms(path)
-        if (segment := segments[key]) is not None:
-            # Even bytes that read as they should: after a failed sync, only the page cache has them.
-            wal_files.write_fully(cache.get(segment), entry.stored, entry.position)
-    for path, time_ms in written_ms.items():
-        with suppress(OSError):  # Retention may go by this time, and the machine's clock may be behind.
-            files.set_modified_ms(path, max(time_ms, files.modified_ms(path)))
-    _sync(files, root if together else None, cache, list(filter(None, segments.values())))
-    present = [name for name in logged if files.exists(directory_of(partitions_path, name))]
-    ends.raise_to({name: logged[name] for name in present})()
-    ends.mark(logged=False)()
+    Entries without a segment are skipped. The survey has proved those deleted, or an operator gave them up.
+    """
+    partitions = f"{root}/partitions"
+    logged = _apply(files, root, found.frames)
+    # A partition that is missing keeps its end, so that it is taken for lost and not for new.
+    kept = {
+        name: end for name, end in logged.items() if not is_deleted(files, directory_of(partitions, name))
+    }
+    ends.raise_to(kept)()
+    if found.witness is not None:
+        witness = WitnessFile(files.open(f"{root}/{WITNESS_NAME}", "write"), found.witness)
+        witness.state = found.witness._replace(live=False)
+        witness.save()
+    ends.mark(None)()
     wal_files.remove(files, root)
 
 
-def _sync(files: Files, root: str | None, cache: FileCache, segments: Sequence[FileRef]) -> None:
-    if root is None or not files.sync_all(root):
-        for segment in segments:
-            cache.get(segment).sync()
+def _apply(files: Files, root: str, frames: Sequence[WalFrame]) -> dict[bytes, int]:
+    """Write the entries to their segments and sync these. Returns each partition's last end offset."""
+    partitions = f"{root}/partitions"
+    # The call also starts to track write errors.
+    together = files.disk_of(root) == files.disk_of(partitions) and files.sync_all(root)
+    writes = _SegmentWrites(files, partitions)
+    logged: dict[bytes, int] = {}
+    for entry in entries_in(files, frames):
+        logged[entry.name] = entry.end_offset
+        writes.add(entry)
+    writes.finish()
+    if not (together and files.sync_all(root)):
+        writes.sync()
+    return logged
 
 
-def is_there(files: Files, root: str) -> bool:
-    """Whether the directory has a file of a write-ahead log, in use or left over."""
-    return any(files.exists(f"{root}/{name}") for name in WAL_NAMES)
+class _SegmentWrites:
+    """Writes entries to those segments that exist, and joins adjacent ones.
+
+    Even bytes that read as they should are written: after a failed sync, only the page cache has them.
+    """
+
+    def __init__(self, files: Files, partitions_path: str) -> None:
+        self._files = files
+        self._partitions_path = partitions_path
+        self._cache = FileCache(files, OPEN_FILES)
+        self._segments: dict[tuple[bytes, int], FileRef | None] = {}
+        self._modified_ms: dict[FileRef, int] = {}
+        self._unwritten: dict[FileRef, tuple[int, bytearray]] = {}
+        """For each segment, a position and the bytes that belong there."""
+        self._gathered = 0
+
+    def add(self, entry: WalEntry) -> None:
+        segment = self._segment_of(entry)
+        if segment is None:
+            return
+        position, run = self._unwritten.get(segment, (-1, bytearray()))
+        if position + len(run) == entry.position:
+            run += entry.stored
+        else:  # Large batches between the two entries have bypassed the log.
+            self._write(segment)
+            self._unwritten[segment] = entry.position, bytearray(entry.stored)
+        self._gathered += len(entry.stored)
+        if self._gathered >= GATHERED_BYTES:
+            self._write_all()
+
+    def finish(self) -> None:
+        self._write_all()
+        for segment, before_ms in self._modified_ms.items():
+            with suppress(OSError):  # Retention may go by this time, and the machine's clock may be behind.
+                now_ms = self._files.modified_ms(segment.path)
+                self._files.set_modified_ms(segment.path, max(before_ms, now_ms))
+
+    def sync(self) -> None:
+        for segment in self._modified_ms:
+            self._cache.get(segment).sync()
+
+    def _segment_of(self, entry: WalEntry) -> FileRef | None:
+        key = entry.name, entry.base_offset
+        if key not in self._segments:
+            path = segment_of(self._partitions_path, entry)
+            self._segments[key] = None
+            if self._files.exists(path):
+                segment = self._segments[key] = FileRef(path)
+                self._modified_ms[segment] = self._files.modified_ms(path)
+        return self._segments[key]
+
+    def _write(self, segment: FileRef) -> None:
+        if segment in self._unwritten:
+            position, run = self._unwritten.pop(segment)
+            wal_files.write_fully(self._cache.get(segment), run, position)
+
+    def _write_all(self) -> None:
+        for segment in list(self._unwritten):
+            self._write(segment)
+        self._gathered = 0

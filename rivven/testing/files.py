@@ -47,6 +47,8 @@ class CrashFiles:
         self.open_files_max = open_files_max
         self.open_files = 0
         self.faults: list[Fault] = []
+        self.unreadable: dict[str, int] = {}
+        """Folders that cannot be entered, each with the error that this gives, such as EACCES or EIO."""
         self.operations = 0
         self.cut_power_at: int | None = None
         """Raise PowerCut at the operation with this number (operations that change the disk count, from 1).
@@ -295,6 +297,9 @@ class CrashFiles:
         return self._directory(head), name
 
     def _directory(self, path: str) -> Directory:
+        for folder, code in self.unreadable.items():
+            if f"{posixpath.normpath(path)}/".startswith(f"{folder}/"):
+                raise _error(code, path)
         node: Inode | Directory = self._root
         for part in posixpath.normpath(path).split("/"):
             if part in ("", "."):

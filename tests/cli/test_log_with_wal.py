@@ -12,6 +12,7 @@ from tests.conformance.client import Client, batch, produce_request
 from tests.golden.released.logged import PROTOCOL, TOPIC, VALUES, is_logged, lose_unsynced, restored
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
+from tests.shipped.earlier import RELEASED
 
 pytestmark = pytest.mark.slow
 
@@ -71,7 +72,7 @@ def test_the_directory_of_a_killed_broker_is_verified_dumped_and_replayed(tmp_pa
 
 
 def test_the_hint_of_a_refused_start_leads_to_a_broker_that_serves_the_rest(tmp_path):
-    broker = restored("plain", tmp_path)
+    broker = restored(RELEASED, "plain", tmp_path)
     data = broker.data
     damage_frame(data, 3)
     damage_frame(data, 5)
@@ -100,7 +101,7 @@ def test_the_hint_of_a_refused_start_leads_to_a_broker_that_serves_the_rest(tmp_
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="it takes root")
 def test_what_root_writes_in_a_repair_belongs_to_the_owner_of_the_data(tmp_path):
-    data, service = restored("plain", tmp_path).data, 54321
+    data, service = restored(RELEASED, "plain", tmp_path).data, 54321
     damage_frame(data, 3)
     for path in (data, *(before := set(data.rglob("*")))):
         os.chown(path, service, service)
@@ -110,7 +111,7 @@ def test_what_root_writes_in_a_repair_belongs_to_the_owner_of_the_data(tmp_path)
 
 
 def test_relative_paths_find_the_write_ahead_log(tmp_path):
-    data = restored("plain", tmp_path).data
+    data = restored(RELEASED, "plain", tmp_path).data
     segment = min(data.glob("partitions/*/*.log"))
     for cwd in (segment.parent, segment.parent.parent, data):
         for path in (segment.relative_to(cwd), segment.parent.relative_to(cwd)):
@@ -119,7 +120,7 @@ def test_relative_paths_find_the_write_ahead_log(tmp_path):
 
 
 def test_a_member_is_told_that_its_replicas_are_copied_anew(tmp_path):
-    data = restored("plain", tmp_path).data
+    data = restored(RELEASED, "plain", tmp_path).data
     become_member(OsFiles(), str(data), read_identity(OsFiles(), f"{data}/identity.json"))
     (data / "wal-0").unlink()
     replicas = len(list(data.glob("partitions/*")))
@@ -129,7 +130,7 @@ def test_a_member_is_told_that_its_replicas_are_copied_anew(tmp_path):
 
 
 def test_an_offline_change_of_the_metadata_replays_first(tmp_path):
-    broker = restored("plain", tmp_path)
+    broker = restored(RELEASED, "plain", tmp_path)
     command = [
         RIVVEN,
         "server",

@@ -127,7 +127,11 @@ def test_names_magics_and_versions_are_those_of_the_code() -> None:
     assert f"{checkpoint.ENTRY_BYTES} bytes" in PAGE
     assert f"`{checkpoint.ENDS_MAGIC.decode()}`, version u16 (1 or {checkpoint.ENDS_VERSION})" in PAGE
     assert f"`{wal_format.WAL_MAGIC.decode()}`, version {wal_format.WAL_VERSION}," in PAGE
-    assert all(any(pattern.fullmatch(name) for pattern in drawn()) for name in wal_format.WAL_NAMES)
+    assert all(
+        any(pattern.fullmatch(name) for pattern in drawn())
+        for name in (*wal_format.WAL_NAMES, wal_format.WITNESS_NAME)
+    )
+    assert f"`{wal_format.WITNESS_MAGIC.decode()}`, version {wal_format.WITNESS_VERSION}," in PAGE
     assert (
         f"{index.OFFSET_ENTRY_BYTES} bytes an entry" in PAGE
         and f"{index.TIME_ENTRY_BYTES} bytes an entry" in PAGE

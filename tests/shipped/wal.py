@@ -13,7 +13,8 @@ from confluent_kafka import Producer
 
 from rivven.log.files import OsFiles
 from rivven.log.wal_format import WAL_NAMES, segment_of
-from rivven.log.wal_replay import entries_in, survey
+from rivven.log.wal_survey import WalSurvey, survey
+from rivven.log.wal_targets import entries_in
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
 
@@ -65,9 +66,9 @@ def lose_unsynced(broker: ShippedBroker) -> set[UUID]:
     """Take from a killed broker's segments all that frames have, as a power failure may. Returns the topics
     that lost something."""
     files, topics, ranges = OsFiles(), set(), defaultdict(list)
-    frames, damage = survey(files, str(broker.data))
-    assert not damage
-    for entry in entries_in(files, frames):
+    found = survey(files, str(broker.data)) or WalSurvey()
+    assert not found.damage
+    for entry in entries_in(files, found.frames):
         topics.add(UUID(bytes=entry.name[:16]))
         ranges[segment_of(f"{broker.data}/partitions", entry)].append((entry.position, len(entry.stored)))
     for path, found in ranges.items():
@@ -78,3 +79,19 @@ def lose_unsynced(broker: ShippedBroker) -> set[UUID]:
                 else:
                     os.pwrite(file.fileno(), bytes(size), position)
     return topics
+
+
+def wait_for_witness(broker: ShippedBroker) -> None:
+    """Wait until `log-witness` knows the frames that are there now."""
+    last = survey(OsFiles(), str(broker.data)).frames[-1].number
+    broker.until(lambda: survey(OsFiles(), str(broker.data)).witness.synced >= last)
+
+
+def damage_record(broker: ShippedBroker, text: bytes, *, undo: bool = False) -> None:
+    """Flip one bit in the log's copy of a record."""
+    damaged = bytes([text[0] ^ 1]) + text[1:]
+    old, new = (damaged, text) if undo else (text, damaged)
+    for path in wal_files(broker):
+        with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as content:
+            if (position := content.find(old)) >= 0:
+                content[position : position + len(new)] = new

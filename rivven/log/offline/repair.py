@@ -46,7 +46,8 @@ from rivven.log.partition_notes import NO_SEGMENT, GivenUp, PartitionNotes
 from rivven.log.scanning import BatchDamaged, next_whole, scan, scan_headers
 from rivven.log.segment import base_offset_of, segment_path
 from rivven.log.segment_kind import header_in
-from rivven.log.wal_replay import WalSurvey
+from rivven.log.wal_format import WAL_NAMES
+from rivven.log.wal_survey import WalProblem, WalSurvey
 from rivven.records.batch import BatchHeader
 
 
@@ -235,29 +236,43 @@ class Repair:
     def losses(self, position: int | None) -> list[Loss]:
         """Returns the damaged or missing parts. With `position`, returns the batch there, damaged or not."""
         view = ReplayedFiles(self._files, self._root)
-        frames_lost = view.wal is not None and bool(view.wal.damage)
-        if self._whole or not frames_lost:
+        wal = view.wal or WalSurvey()
+        if self._whole or not wal.damage:
             self.wal = view.wal
         elif self._log_start is None:
             raise ValueError(f"the write-ahead log of all partitions is damaged: repair {self._root} first")
-        fencing = frames_lost and self.is_member
+        if not self._partitions and any(place.problem is WalProblem.NO_SEGMENT for place in wal.damage):
+            raise ValueError(
+                f"{self._root}/partitions is empty, but the write-ahead log has records for it: mount its"
+                f" volume. If that is gone for good, remove {' and '.join(WAL_NAMES)}, and repair again"
+            )
         for partition, known in known_of(view, self._root, self._partitions).items():
             directory = f"{self._root}/partitions/{partition}"
             notes = self._notes_in(directory, known)
-            if frames_lost and not self._whole:
+            if wal.damage and not self._whole:
                 losses: list[Loss] = []  # The repair of the whole directory needs this log start first.
             elif self._segment is None:
-                losses, end = find_losses(view, directory, notes, known)
-                if doubted := frames_lost and name_of(_key_of(partition)) not in view.exact:
-                    self.doubts.append(Doubt(directory, end, known.saved.leader_epoch))
-                if fencing and (doubted or losses):
-                    self.fenced[directory] = end
+                losses = self._losses_of(view, wal, directory, notes, known)
             elif position is None:
                 losses = [whole_segment(view, directory, self._segment, known.durable_end)]
             else:
                 losses = [batch_at(view, directory, self._segment, position)]
             self._found.append((directory, notes, losses))
         return [loss for _, _, losses in self._found for loss in losses]
+
+    def _losses_of(
+        self, view: ReplayedFiles, wal: WalSurvey, directory: str, notes: PartitionNotes, known: Known
+    ) -> list[Loss]:
+        """Search one partition, and note whether the write-ahead log's damage puts it in doubt."""
+        losses, end = find_losses(view, directory, notes, known)
+        name = name_of(_key_of(directory.rpartition("/")[2]))
+        doubted = wal.frames_lost and name not in view.exact
+        if doubted:
+            self.doubts.append(Doubt(directory, end, known.saved.leader_epoch))
+        # The start has forced this repair, so it must not cost a record that other replicas have.
+        if wal.damage and (doubted or losses) and self.is_member:
+            self.fenced[directory] = end
+        return losses
 
     @property
     def is_member(self) -> bool:
@@ -315,7 +330,7 @@ class Repair:
         for doubt in self.doubts:
             if doubt.path not in self.fenced:
                 _begin_epoch(files, doubt)
-        wal_replay.replay(files, partitions, ends, wal.frames)
+        wal_replay.replay(files, self._root, ends, wal)
 
     def remove_cut(self) -> None:
         """Remove the files that recovery has put aside, and their recorded size. Raises OSError."""

@@ -13,13 +13,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from posixpath import basename, normpath
 
-from rivven.log import wal_replay
 from rivven.log.checkpoint import ENDS_NAME, load_or_begin
 from rivven.log.files import Buffer, File, Files, OpenMode, WrappedFile, WrappedFiles
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import LOCK_NAME
 from rivven.log.wal_format import PAGE_BYTES, segment_of
-from rivven.log.wal_replay import WalSurvey
+from rivven.log.wal_survey import WalSurvey, is_there_or_asked_for, survey
+from rivven.log.wal_targets import entries_in
 
 
 class ReplayedFiles(WrappedFiles):
@@ -32,10 +32,9 @@ class ReplayedFiles(WrappedFiles):
         self._lacking: Counter[str] = Counter()
         self.exact: set[bytes] = set()
         """The names of the partitions with an entry after all damage, so that their ends are known."""
-        self.wal: WalSurvey | None = None
-        """None unless a start would replay a write-ahead log."""
-        if _is_logged(files, root):
-            self.wal = wal_replay.survey(files, root)
+        self.wal = survey(files, root)
+        """None unless the directory has a write-ahead log, or lacks one that it should have."""
+        if self.wal is not None:
             self._replay(self.wal)
 
     def lacking_bytes(self, path: str) -> int:
@@ -52,15 +51,15 @@ class ReplayedFiles(WrappedFiles):
 
     def _replay(self, wal: WalSurvey) -> None:
         ends: dict[bytes, int] = {}
-        for entry in wal_replay.entries_in(self._files, wal.frames):
+        for entry in entries_in(self._files, wal.frames):
             ends[entry.name] = entry.end_offset
             path = segment_of(f"{self.root}/partitions", entry)
             with suppress(FileNotFoundError):  # A replay creates no file.
                 file = self.open(path, "write")
                 if file.read(len(entry.stored), entry.position) != entry.stored:
                     self._lacking[normpath(path)] += file.write((entry.stored,), entry.position)
-        if wal.damage:
-            self.exact = {entry.name for entry in wal_replay.entries_in(self._files, wal.after_damage())}
+        if wal.frames_lost:
+            self.exact = {entry.name for entry in entries_in(self._files, wal.after_damage())}
         if self.exists(path := f"{self.root}/{ENDS_NAME}"):
             with suppress(FramedFileDamaged, FormatTooNew):  # The tools report these when they read it.
                 load_or_begin(self, path, ()).raise_to(ends)()
@@ -70,7 +69,7 @@ def replayed_around(files: Files, directory: str) -> ReplayedFiles | None:
     """The view for a partition's directory. It is None for a copied partition, and while a broker runs,
     whose segments lack nothing. Raises FormatTooNew and OSError."""
     root = normpath(f"{directory}/../..")
-    if basename(normpath(f"{directory}/..")) != "partitions" or not _is_logged(files, root):
+    if basename(normpath(f"{directory}/..")) != "partitions" or not is_there_or_asked_for(files, root):
         return None
     try:
         lock = files.lock(f"{root}/{LOCK_NAME}")
@@ -82,19 +81,6 @@ def replayed_around(files: Files, directory: str) -> ReplayedFiles | None:
         return ReplayedFiles(files, root)
     finally:
         lock.release()
-
-
-def _is_logged(files: Files, root: str) -> bool:
-    """Without a readable `durable-ends` the files count, as they do at a start after it is removed."""
-    if files.exists(path := f"{root}/{ENDS_NAME}"):
-        with suppress(FramedFileDamaged, FormatTooNew):
-            return load_or_begin(_ReadOnly(files), path, ()).logged
-    return wal_replay.is_there(files, root)
-
-
-class _ReadOnly(WrappedFiles):
-    def open(self, path: str, mode: OpenMode) -> File:
-        return self._files.open(path, "read")
 
 
 @dataclass(slots=True)

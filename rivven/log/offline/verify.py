@@ -147,6 +147,9 @@ def _replayed(
         return files
     reason = f"{len(view.wal.frames)} frames of {' and '.join(WAL_NAMES)} wait for a start to replay them"
     report.add(view.root, None, reason)
+    if view.wal.torn is not None:
+        reason = "the last frame is incomplete; it was not acknowledged, unless in the crash's last second"
+        report.add(*view.wal.torn, reason)
     for place in view.wal.damage:
         report.add(place.path, place.position or None, place.reason, damage=True)
     return view

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
+from rivven.log.wal import _State
 from rivven.log.wal_format import WAL_NAMES
 from tests.simulation.log.wal_rules import with_wal
 
@@ -18,7 +19,8 @@ def with_wal_everywhere(monkeypatch, seed: int = 0) -> list[int]:
     chance = random.Random(f"wal {seed}")
 
     def want(context) -> None:
-        if not context.wal._stopped:  # An idle one ends, and one partition would not bring it back.
+        if context.wal._state is not _State.STOPPED:
+            # An idle one ends, and one partition would not bring it back.
             context.wal.missed()
             context.threads.later(chance.uniform(0.5, 3), lambda: want(context))
 

@@ -15,6 +15,7 @@ import pytest
 
 from rivven.errors import RivvenError
 from rivven.log.checkpoint import DurableEnds
+from rivven.log.identity import DirectoryRefused
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.retention import delete_records_before
@@ -182,7 +183,7 @@ def test_a_replay_brings_back_nothing_that_was_cut(first: int, monkeypatch: pyte
 def test_the_check_fails_if_a_cut_does_not_wait_for_the_wal(monkeypatch: pytest.MonkeyPatch) -> None:
     with_wal(monkeypatch)
     switch_off(monkeypatch, "a change waits until the frames are gone")
-    with pytest.raises(AssertionError):
+    with pytest.raises(DirectoryRefused, match="the write-ahead log has records for it"):
         simulate(range(200))
 
 

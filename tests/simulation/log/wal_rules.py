@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from rivven.log import wal, wal_files, wal_replay
-from rivven.log.checkpoint import DurableEnds
+from rivven.log import wal, wal_files, wal_replay, wal_survey
+from rivven.log.checkpoint import UNNAMED_LOG, DurableEnds
 from rivven.log.wal import WriteAheadLog
-from rivven.log.wal_files import WalFile
+from rivven.log.wal_files import WalFile, WitnessFile
 from rivven.log.writer import LogWriter
 from tests.simulation.log.world import World
 
@@ -15,6 +15,7 @@ REAL = {
     "cover": LogWriter._cover,
     "mark": DurableEnds.mark,
     "replay": wal_replay.replay,
+    "save_header": WalFile.save_header,
     "write": WriteAheadLog._write,
     "write_fully": wal_files.write_fully,
     "zero": WalFile.zero,
@@ -25,10 +26,10 @@ def with_wal(monkeypatch) -> list[int]:
     """Returns a list that gets the number of frames of each replay that had any."""
     replayed = []
 
-    def replay(files, path, ends, frames):
-        if frames:
-            replayed.append(len(frames))
-        REAL["replay"](files, path, ends, frames)
+    def replay(files, root, ends, found):
+        if found.frames:
+            replayed.append(len(found.frames))
+        REAL["replay"](files, root, ends, found)
 
     monkeypatch.setattr(World, "logged", True)
     monkeypatch.setattr(wal_replay, "replay", replay)
@@ -75,6 +76,11 @@ def _zeros_only_at_first(file, end):
         REAL["zero"](file, end)
 
 
+def _header_only_at_first(file):
+    if not file.file.read(4, 0).strip(b"\0"):
+        REAL["save_header"](file)
+
+
 def _unsynced_zeros(file, end):
     wal_files.write_fully(file.file, bytes(end - 4096), 4096)
 
@@ -91,19 +97,16 @@ RULES = {
     "nothing is copied behind unsynced bytes": (LogWriter, "_cover", _copying_behind_a_hole),
     "a checkpoint syncs the segments": (wal_files, "sync_group", lambda *_: None),
     "a hurried checkpoint syncs them too": (wal_files.LoggedFile, "sync", lambda _: None),
-    "a file gets its new salt before new frames": (WriteAheadLog, "_retire", lambda *_: None),
-    "durable-ends asks for the replay": (
-        DurableEnds,
-        "mark",
-        lambda ends, logged: REAL["mark"](ends, logged=False),
-    ),
+    "a file gets its new salt before new frames": (WalFile, "save_header", _header_only_at_first),
+    "durable-ends names the log": (DurableEnds, "mark", lambda ends, _: REAL["mark"](ends, None)),
     "durable-ends stops asking before the files go": (
         DurableEnds,
         "mark",
-        lambda ends, logged: REAL["mark"](ends, logged=True),
+        lambda ends, log_id: REAL["mark"](ends, log_id or UNNAMED_LOG),
     ),
-    "a torn frame is not replayed": (wal_replay, "is_whole", lambda _: True),
-    "a replay is synced": (wal_replay, "_sync", lambda *_: None),
+    "the witness calls the log live": (WitnessFile, "save", lambda _: None),
+    "a torn frame is not replayed": (wal_survey, "is_whole", lambda _: True),
+    "a replay is synced": (wal_replay._SegmentWrites, "sync", lambda _: None),
     "a replay writes what the page cache has": (wal_files, "write_fully", _trusting_the_page_cache),
     "a replay raises the durable ends": (DurableEnds, "raise_to", lambda *_: lambda: None),
     "a change waits until the frames are gone": (WriteAheadLog, "forget", _at_once),

@@ -8,25 +8,28 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from rivven.log.checkpoint import ENDS_NAME
 from rivven.log.identity import become_member
 from rivven.log.wal import WANTED_SYNCS
-from rivven.log.wal_format import FRAME_HEAD, WAL_NAMES
-from rivven.log.wal_replay import survey
+from rivven.log.wal_format import FRAME_HEAD, WAL_NAMES, WITNESS_NAME
+from rivven.log.wal_survey import survey
 from rivven.testing.files import CrashFiles
 from tests.unit.log.harness import LIMITS, ROOT, TOPIC, Broker, batch_of, broker
 
 FILE_BYTES = 32 << 12
 WAL_PATHS = [f"{ROOT}/{name}" for name in WAL_NAMES]
+WITNESS = f"{ROOT}/{WITNESS_NAME}"
+ENDS = f"{ROOT}/{ENDS_NAME}"
 ROUNDS = (0, 1, 0, 1, 0, 0)
 """The partition of each frame, unless a segment rolls. Both have one synced record before, so they end at
 offsets 5 and 3."""
 
 
 @contextmanager
-def logging_broker(*args: Any, reserve_bytes: int = 0, **kwargs: Any) -> Iterator[Broker]:
+def logging_broker(*args: Any, reserve_bytes: int = 0, seed: int = 1, **kwargs: Any) -> Iterator[Broker]:
     limits = dataclasses.replace(LIMITS, wal_file_bytes=FILE_BYTES, reserve_bytes=reserve_bytes)
     with broker(*args, limits=limits, **kwargs) as b:
-        b.log.context.wal._entropy = random.Random(1).randbytes  # Salts must differ.
+        b.log.context.wal._entropy = random.Random(seed).randbytes  # Salts must differ.
         yield b
 
 
@@ -38,7 +41,7 @@ def want_wal(b: Broker) -> None:
 
 
 def has_wal(files: CrashFiles) -> bool:
-    return any(map(files.exists, WAL_PATHS))
+    return any(map(files.exists, [*WAL_PATHS, WITNESS]))
 
 
 def contents(files: CrashFiles, directory: str = ROOT) -> dict[str, bytes]:
@@ -55,7 +58,19 @@ def directory_of(partition: int) -> str:
     return f"{ROOT}/partitions/{TOPIC}-{partition}"
 
 
-def crashed(*, power_lost: bool = True, member: bool = False, **kwargs: Any) -> CrashFiles:
+def ends_version(files: CrashFiles) -> int:
+    return int.from_bytes(files.content(ENDS)[4:6])
+
+
+def counts_after_start(files: CrashFiles) -> list[int]:
+    with broker(files) as b:
+        assert not has_wal(files) and ends_version(files) == 1
+        return [len(b.read_all(b.open(partition))) for partition in (0, 1)]
+
+
+def crashed(
+    *, power_lost: bool = True, member: bool = False, seconds_later: int = 0, **kwargs: Any
+) -> CrashFiles:
     """The disk after `ROUNDS`. With `power_lost`, only the write-ahead log has their records."""
     with logging_broker(**kwargs) as b:
         if member:
@@ -69,6 +84,7 @@ def crashed(*, power_lost: bool = True, member: bool = False, **kwargs: Any) -> 
             b.append(batch_of(b"logged %d" % number * 10), logs[partition])
             b.settle()
         assert [log.durable_end for log in logs] == [5, 3]
+        b.threads.advance(seconds_later)
         files = b.stop(clean=False)
     for path in contents(files) if power_lost else ():
         if path.endswith(".log"):

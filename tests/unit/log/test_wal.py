@@ -1,43 +1,28 @@
-"""The files of the write-ahead log: when they come and go, and what a start makes of each state of them."""
+"""The files of the write-ahead log: when they come and go. `test_wal_start` has what a start finds."""
 
 from __future__ import annotations
 
 import errno
+import itertools
 import random
-from collections.abc import Callable
+from collections.abc import Iterator
 
 import pytest
 
-from rivven.log import framed_file
-from rivven.log.checkpoint import ENDS_NAME
-from rivven.log.identity import DirectoryRefused, DirectoryTooNew
+from rivven.log.identity import DirectoryRefused
 from rivven.log.wal import BULK_BYTES, BULK_LOG_BYTES, FREE_FACTOR, IDLE_SECONDS
-from rivven.log.wal_format import PAGE_BYTES, SALT_BYTES, WAL_MAGIC, WAL_VERSION
 from rivven.testing.files import CrashFiles, Fault
 from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, Broker, batch_of, broker
 from tests.unit.log.logged import (
     FILE_BYTES,
     WAL_PATHS,
-    contents,
+    counts_after_start,
     crashed,
-    damage_frames,
-    flip,
+    ends_version,
     has_wal,
     logging_broker,
     want_wal,
 )
-
-ENDS = f"{ROOT}/{ENDS_NAME}"
-
-
-def ends_version(files: CrashFiles) -> int:
-    return int.from_bytes(files.content(ENDS)[4:6])
-
-
-def counts_after_start(files: CrashFiles) -> list[int]:
-    with broker(files) as b:
-        assert not has_wal(files) and ends_version(files) == 1
-        return [len(b.read_all(b.open(partition))) for partition in (0, 1)]
 
 
 def pass_seconds(b: Broker, seconds: int) -> None:
@@ -53,69 +38,13 @@ def test_a_start_replays_also_with_the_write_ahead_log_turned_off() -> None:
     assert counts_after_start(files) == [5, 3]
 
 
-def test_a_torn_last_frame_is_no_damage() -> None:
-    files = crashed()
-    damage_frames(files, -1)
-    assert counts_after_start(files) == [4, 3]
-
-
-def test_a_removed_durable_ends_does_not_hide_the_frames() -> None:
-    files = crashed()
-    files.remove(ENDS)
-    assert counts_after_start(files) == [5, 3]
-
-
-@pytest.mark.parametrize(
-    ("harm", "said"),
-    [
-        (lambda files: damage_frames(files, 0), f"wal-0, position {PAGE_BYTES}: a frame is damaged"),
-        (lambda files: damage_frames(files, 2, 3), f"wal-0, position {3 * PAGE_BYTES}: a frame is damaged"),
-        (lambda files: flip(files, WAL_PATHS[0], 20), "wal-0, position 0: "),
-        (lambda files: files.remove(WAL_PATHS[1]), "wal-1, position 0: the file is missing"),
-        (lambda files: list(map(files.remove, WAL_PATHS)), "wal-0, position 0: the file is missing"),
-        (
-            lambda files: files.put(WAL_PATHS[0], files.content(WAL_PATHS[0])[: 3 * PAGE_BYTES]),
-            "wal-0, position 0: the file has only",
-        ),
-    ],
-    ids=["first frame", "two frames", "header", "one file", "both files", "cut short"],
-)
-def test_damage_refuses_the_start_and_changes_nothing(harm: Callable[[CrashFiles], None], said: str) -> None:
-    files = crashed()
-    harm(files)
-    before = contents(files)
-    with pytest.raises(DirectoryRefused, match=said) as refused:
-        Broker(files)
-    assert "rivven log repair" in refused.value.hint and contents(files) == before
-
-
-def test_a_newer_version_is_refused_as_such() -> None:
-    files = crashed()
-    header = framed_file.encode(WAL_MAGIC, WAL_VERSION + 1, bytes(SALT_BYTES))
-    files.put(WAL_PATHS[1], header.ljust(FILE_BYTES, b"\0"))
-    before = contents(files)
-    with pytest.raises(DirectoryTooNew, match="wal-1"):
-        Broker(files)
-    assert contents(files) == before
-
-
-def test_files_that_durable_ends_does_not_ask_for_are_removed_unread() -> None:
-    with broker() as b:
-        b.commit(batch_of(b"another record at the position of the logged ones" * 9))
-        before, files = b.read_all(), b.stop()
-    files.put(WAL_PATHS[0], crashed().content(WAL_PATHS[0]))
-    files.put(WAL_PATHS[1], b"half made")
-    with broker(files) as b:
-        assert b.read_all() == before and not has_wal(files)
-
-
 def test_a_replay_without_room_refuses_the_start_and_can_be_repeated() -> None:
     files = crashed()
     logged = [files.content(path) for path in WAL_PATHS]
     files.capacity_bytes -= files.free_bytes(ROOT) - 200
     with pytest.raises(DirectoryRefused, match="No space") as refused:
         Broker(files)
-    assert "room" in refused.value.hint
+    assert "make up to 1 MiB of room" in refused.value.hint
     assert [files.content(path) for path in WAL_PATHS] == logged and ends_version(files) == 2
     files.capacity_bytes *= 2
     assert counts_after_start(files) == [5, 3]
@@ -200,3 +129,47 @@ def test_full_batches_are_not_copied_under_a_bulk_load() -> None:
         b.clock.ms += 1000
         b.commit(batch_of(b"calm"))
         assert copied(b"after", BULK_LOG_BYTES)
+
+
+def slow_down_syncs(b: Broker, monkeypatch: pytest.MonkeyPatch, delays_ms: Iterator[int]) -> None:
+    """Each sync of a file takes the next of these times."""
+    b.files.syncfs = False
+    sync = b.files._sync
+
+    def slow_sync(*arguments) -> None:
+        b.clock.ms += next(delays_ms)
+        sync(*arguments)
+
+    monkeypatch.setattr(b.files, "_sync", slow_sync)
+
+
+def write_rounds(b: Broker, partitions: int, rounds: int) -> None:
+    logs = [b.open(partition) for partition in range(partitions)]
+    for _ in range(rounds):
+        for log in logs:
+            b.append(batch_of(b"small"), log)
+        b.settle()
+
+
+@pytest.mark.parametrize(("sync_ms", "partitions", "rounds"), [(12, 40, 8), (40, 3, 40), (1000, 2, 8)])
+def test_a_disk_too_slow_for_100_syncs_a_second_gets_the_log(
+    monkeypatch, sync_ms, partitions, rounds
+) -> None:
+    with logging_broker() as b:
+        slow_down_syncs(b, monkeypatch, itertools.repeat(sync_ms))
+        write_rounds(b, partitions, rounds)
+        assert has_wal(b.files)
+
+
+def test_a_slow_disk_with_one_busy_partition_gets_no_log_because_it_would_save_no_sync(monkeypatch) -> None:
+    with logging_broker() as b:
+        slow_down_syncs(b, monkeypatch, itertools.repeat(100))
+        write_rounds(b, partitions=1, rounds=100)
+        assert not has_wal(b.files)
+
+
+def test_single_slow_syncs_of_a_fast_disk_make_no_log(monkeypatch) -> None:
+    with logging_broker() as b:
+        slow_down_syncs(b, monkeypatch, itertools.cycle([2000] + [0] * 11))
+        write_rounds(b, partitions=4, rounds=30)
+        assert not has_wal(b.files)

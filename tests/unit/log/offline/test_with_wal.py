@@ -17,7 +17,7 @@ from rivven.log.offline.replayed import ReplayedFiles, replayed_around
 from rivven.log.offline.verify import verify
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.wal_format import PAGE_BYTES
-from rivven.log.wal_replay import survey
+from rivven.log.wal_survey import survey
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker

@@ -1,0 +1,119 @@
+"""Holds the frames of a write-ahead log against the segments that they belong in. It only reads, and blocks.
+
+A segment that is not there may have been deleted, or may lie on a volume that is not mounted. Only a proof
+tells the two apart, and the running broker leaves one: it renames a deleted segment or partition to
+`.deleted`, and removes that only after the log has forgotten its frames.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from rivven.log import partition_notes
+from rivven.log.files import FileCache, FileRef, Files
+from rivven.log.partition_notes import PartitionNotes
+from rivven.log.segment import segment_path
+from rivven.log.wal_format import WalEntry, directory_of, entries_of, segment_of
+
+DELETED_SUFFIX: Final = ".deleted"
+OPEN_FILES: Final = 256
+
+
+class WalFrame(NamedTuple):
+    """A whole frame. `size` is without its padding."""
+
+    number: int
+    path: str
+    position: int
+    size: int
+
+
+class Targets(NamedTuple):
+    """The paths that keep frames from being replayed."""
+
+    missing: list[str]
+    """Segments and partitions that are neither there nor proved deleted."""
+    rewritten: list[str]
+    """Segments that compaction or an erasure has replaced. Both wait until no frame has their bytes."""
+
+
+class Fit(Enum):
+    """What a replay would do to the segments."""
+
+    APPLIED = auto()
+    """Nothing: they have all the bytes."""
+    FILLS = auto()
+    """It would only append, or fill zeros, which is what a power failure leaves of unsynced pages."""
+    CONFLICTS = auto()
+    """It would overwrite other bytes, or leave a hole."""
+
+
+def entries_in(files: Files, frames: Sequence[WalFrame]) -> Iterator[WalEntry]:
+    opened = {path: files.open(path, "read") for path in {frame.path: None for frame in frames}}
+    for frame in frames:
+        yield from entries_of(opened[frame.path].read(frame.size, frame.position))
+
+
+def is_deleted(files: Files, directory: str) -> bool:
+    """Whether a partition's directory was renamed for its removal."""
+    return not files.exists(directory) and files.exists(directory + DELETED_SUFFIX)
+
+
+def check_targets(files: Files, root: str, frames: Sequence[WalFrame]) -> Targets:
+    """Look for the segment of every entry. Raises FormatTooNew, and OSError if a folder cannot be read."""
+    ends: dict[bytes, dict[int, int]] = {}  # By partition and segment: the end offset of the last entry.
+    for entry in entries_in(files, frames):
+        ends.setdefault(entry.name, {})[entry.base_offset] = entry.end_offset
+    targets = Targets([], [])
+    for name, segments in ends.items():
+        directory = directory_of(f"{root}/partitions", name)
+        if files.exists(directory):
+            _check_partition(files, directory, segments, targets)
+        elif not is_deleted(files, directory):
+            targets.missing.append(directory)
+    return targets
+
+
+def _check_partition(files: Files, directory: str, ends: dict[int, int], targets: Targets) -> None:
+    notes = partition_notes.load(files, directory) or PartitionNotes()
+    for base_offset, end_offset in ends.items():
+        path = segment_path(directory, base_offset)
+        if end_offset <= notes.log_start_offset:
+            continue  # These records are deleted, whatever has become of their file.
+        if not files.exists(path):
+            if not files.exists(path + DELETED_SUFFIX):
+                targets.missing.append(path)
+        elif notes.reaches.get(base_offset, base_offset) > base_offset:
+            targets.rewritten.append(path)
+
+
+def fit_of(files: Files, root: str, frames: Sequence[WalFrame]) -> Fit:
+    """Compare the entries with the bytes of those segments that are there. Raises OSError.
+
+    This judges a log that nothing else vouches for. It would be too strict for every log, because some file
+    systems show old data in blocks that were never synced.
+    """
+    cache = FileCache(files, OPEN_FILES)
+    segments: dict[str, FileRef | None] = {}
+    sizes: dict[str, int] = {}
+    fit = Fit.APPLIED
+    for entry in entries_in(files, frames):
+        path = segment_of(f"{root}/partitions", entry)
+        if path not in segments:
+            segments[path] = FileRef(path) if files.exists(path) else None
+        if (segment := segments[path]) is None:
+            continue  # `check_targets` says whether it should be there.
+        file = cache.get(segment, "read")
+        size = max(file.size(), sizes.get(path, 0))
+        if entry.position > size:
+            return Fit.CONFLICTS  # All that precedes an entry was synced, or is in an earlier entry.
+        sizes[path] = max(size, entry.position + len(entry.stored))
+        present = file.read(len(entry.stored), entry.position)
+        if present == entry.stored:
+            continue
+        if any(old not in (0, new) for old, new in zip(present, entry.stored, strict=False)):
+            return Fit.CONFLICTS
+        fit = Fit.FILLS
+    return fit

@@ -1,0 +1,430 @@
+"""Each row of the table in `log/wal_survey`: what a start finds, what it does, and where its hint leads."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import json
+import random
+from uuid import uuid4
+
+import pytest
+
+from rivven.config.topic_settings import TopicConfig
+from rivven.log import framed_file, partition_notes
+from rivven.log.checkpoint import CHECKPOINT_NAME
+from rivven.log.identity import DirectoryRefused, DirectoryTooNew
+from rivven.log.offline.repair import Repair
+from rivven.log.offline.verify import verify
+from rivven.log.partition_notes import PartitionNotes
+from rivven.log.retention import delete_records_before
+from rivven.log.wal import LAP_SECONDS
+from rivven.log.wal_format import PAGE_BYTES, SALT_BYTES, WAL_MAGIC, WAL_VERSION, decode_header
+from rivven.log.wal_survey import survey
+from rivven.testing.files import CrashFiles, PowerCut
+from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, Broker, batch_of, broker
+from tests.unit.log.logged import (
+    ENDS,
+    FILE_BYTES,
+    WAL_PATHS,
+    WITNESS,
+    contents,
+    counts_after_start,
+    crashed,
+    damage_frames,
+    directory_of,
+    flip,
+    has_wal,
+    logging_broker,
+    want_wal,
+)
+from tests.unit.log.offline.repairing import repaired
+
+PARTITIONS = f"{ROOT}/partitions"
+SEGMENT = f"{DIRECTORY}/{0:020d}.log"
+ALL = [5, 3]
+"""The records of both partitions after `crashed`."""
+
+
+def refusal(files: CrashFiles, said: str) -> str:
+    """Returns the hint of a start that must be refused for this reason, and must change nothing."""
+    before = contents(files)
+    with pytest.raises(DirectoryRefused, match=said) as refused:
+        Broker(files)
+    assert contents(files) == before
+    return refused.value.hint
+
+
+def copy_of(files: CrashFiles, *paths: str) -> dict[str, bytes]:
+    return {path: files.content(path) for path in paths}
+
+
+def put_back(files: CrashFiles, copy: dict[str, bytes]) -> None:
+    for path, content in copy.items():
+        files.put(path, content)
+
+
+def zero_last_frames(files: CrashFiles, count: int) -> None:
+    first = survey(files, ROOT).frames[-count]
+    files.put(first.path, files.content(first.path)[: first.position].ljust(FILE_BYTES, b"\0"))
+
+
+def as_written_by_0_5_0(files: CrashFiles) -> CrashFiles:
+    """That release wrote no ids and no witness."""
+    for path in WAL_PATHS:
+        content = files.content(path)
+        header = framed_file.encode(WAL_MAGIC, 1, decode_header(path, content).salt)
+        files.put(path, header.ljust(PAGE_BYTES, b"\0") + content[PAGE_BYTES:])
+    files.put(ENDS, b"RVDE\0\2".ljust(64, b"\0") + files.content(ENDS)[64:])
+    files.remove(WITNESS)
+    return files
+
+
+def ends_without_a_log(files: CrashFiles) -> None:
+    files.put(ENDS, b"RVDE\0\1".ljust(64, b"\0") + files.content(ENDS)[64:])
+
+
+# -- damaged frames and files --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("harm", "said"),
+    [
+        (lambda files: damage_frames(files, 0), f"wal-0, position {PAGE_BYTES}: a frame is damaged"),
+        (lambda files: damage_frames(files, 2, 3), f"wal-0, position {3 * PAGE_BYTES}: a frame is damaged"),
+        (lambda files: flip(files, WAL_PATHS[0], 20), "wal-0: CRC-32C does not match"),
+        (lambda files: files.remove(WAL_PATHS[1]), "wal-1: the file is missing"),
+        (lambda files: list(map(files.remove, WAL_PATHS)), "wal-0: the file is missing"),
+        (lambda files: list(map(files.remove, [*WAL_PATHS, WITNESS])), "wal-0: the file is missing"),
+        (lambda files: list(map(files.remove, [*WAL_PATHS, ENDS])), "wal-0: the file is missing"),
+        (
+            lambda files: files.put(WAL_PATHS[0], files.content(WAL_PATHS[0])[: 3 * PAGE_BYTES]),
+            "wal-0: the file has only",
+        ),
+    ],
+    ids=["first frame", "two frames", "header", "one file", "both", "with witness", "with ends", "cut short"],
+)
+def test_damage_refuses_the_start_until_a_repair(harm, said: str) -> None:
+    files = crashed()
+    harm(files)
+    assert "rivven log repair" in refusal(files, said)
+    repaired(files)
+    assert min(counts_after_start(files)) >= 1
+
+
+def test_a_bad_frame_of_the_last_second_counts_as_torn_and_is_logged(caplog) -> None:
+    files = crashed()
+    damage_frames(files, -1)
+    report = verify(files, ROOT)
+    assert not report.damaged and any("last frame is incomplete" in each.reason for each in report.findings)
+    assert counts_after_start(files) == [4, 3]
+    assert f"wal-0, position {6 * PAGE_BYTES}: the last frame" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("harm", "left"),
+    [
+        (lambda files: damage_frames(files, -1), [4, 3]),
+        (lambda files: damage_frames(files, -1, -2), [3, 3]),
+        (lambda files: zero_last_frames(files, 3), [3, 2]),
+        (lambda files: zero_last_frames(files, 6), [1, 1]),
+    ],
+    ids=["one bit", "two frames", "three zeroed", "all zeroed"],
+)
+def test_a_damaged_end_is_noticed_a_second_after_its_sync(harm, left: list[int]) -> None:
+    files = crashed(seconds_later=1)
+    files.crash(random.Random(1))
+    harm(files)
+    assert "rivven log repair" in refusal(files, "but 6 was synced")
+    assert verify(files, ROOT).damaged
+    with Repair(files, ROOT) as repair:
+        repair.losses(None)
+        assert [doubt.first_offset for doubt in repair.doubts] == left
+        repair.give_up()
+    assert counts_after_start(files) == left
+
+
+def test_the_lost_frames_of_the_older_file_are_noticed_although_the_newer_one_is_whole() -> None:
+    with logging_broker() as b:
+        b.commit(batch_of(b"synced"))
+        want_wal(b)
+        b.threads._workers.remove(b.log.context.wal._worker)  # No lap is retired.
+        while not any(b.files.content(WAL_PATHS[1])[PAGE_BYTES:]):
+            b.commit(batch_of(b"logged"))
+        files = b.stop(clean=False)
+    files.put(WAL_PATHS[0], files.content(WAL_PATHS[0])[:PAGE_BYTES].ljust(FILE_BYTES, b"\0"))
+    refusal(files, f"wal-0, position {PAGE_BYTES}: frame 1 is missing")
+
+
+def test_a_newer_version_is_refused_as_such() -> None:
+    files = crashed()
+    header = framed_file.encode(WAL_MAGIC, WAL_VERSION + 1, bytes(SALT_BYTES + 3))
+    files.put(WAL_PATHS[1], header.ljust(FILE_BYTES, b"\0"))
+    before = contents(files)
+    with pytest.raises(DirectoryTooNew, match="wal-1"):
+        Broker(files)
+    assert contents(files) == before
+
+
+def test_half_made_files_are_removed() -> None:
+    with broker() as b:
+        b.commit(batch_of(b"synced"))
+        before, files = b.read_all(), b.stop()
+    files.put(WAL_PATHS[0], bytes(FILE_BYTES))
+    files.put(WAL_PATHS[1], b"")
+    with broker(files) as b:
+        assert b.read_all() == before and not has_wal(files)
+
+
+def test_a_power_failure_at_any_step_of_a_replay_loses_nothing() -> None:
+    for operation in itertools.count(1):
+        files = crashed(seconds_later=1)
+        files.cut_power_at = files.operations + operation
+        try:
+            Broker(files).stop(clean=False)
+            break
+        except PowerCut:
+            files.crash(random.Random(operation))
+        assert counts_after_start(files) == ALL
+    assert operation > 10
+
+
+# -- segments that cannot be seen ----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
+@pytest.mark.parametrize("path", [PARTITIONS, DIRECTORY, SEGMENT], ids=["volume", "partition", "segment"])
+def test_frames_are_kept_while_their_segment_is_not_there(path: str, written_by) -> None:
+    files = written_by(crashed())
+    files.rename(path, "/elsewhere")
+    assert "mount its volume" in refusal(files, "is missing, although it was not deleted")
+    files.rename("/elsewhere", path)
+    assert counts_after_start(files) == ALL
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.EIO])
+@pytest.mark.parametrize("folder", [PARTITIONS, directory_of(1)], ids=["volume", "partition"])
+def test_frames_are_kept_while_their_folder_cannot_be_read(folder: str, code: int) -> None:
+    files = crashed()
+    before = contents(files)
+    files.unreadable[folder] = code
+    with pytest.raises(DirectoryRefused, match="data directory"):
+        Broker(files)
+    with pytest.raises(OSError, match="partitions"):
+        repaired(files)
+    files.unreadable.clear()
+    assert contents(files) == before and counts_after_start(files) == ALL
+
+
+def test_a_repair_gives_up_nothing_for_a_volume_that_is_not_mounted() -> None:
+    files = crashed()
+    files.rename(PARTITIONS, "/volume")
+    files.make_directory(PARTITIONS)
+    with pytest.raises(ValueError, match="mount its volume"):
+        repaired(files)
+    for path in WAL_PATHS:  # The way out for a volume that is gone for good.
+        files.remove(path)
+    repaired(files)
+    with broker(files) as b:
+        assert not b.log.online
+
+
+def test_a_repair_gives_up_only_the_records_of_a_partition_that_is_gone() -> None:
+    files = crashed()
+    files.rename(DIRECTORY, "/gone")
+    with pytest.raises(ValueError, match=f"repair {ROOT} first"):
+        repaired(files, directory_of(1))
+    repaired(files)
+    with broker(files) as b:
+        assert not b.log.online and len(b.read_all(b.open(1))) == 3
+        b.stop()
+    files.make_directory(DIRECTORY)
+    repaired(files, DIRECTORY)
+    with broker(files) as b:
+        assert b.log.online and b.log.log_end_offset == 5, "no offset is given out twice"
+
+
+def test_a_member_copies_a_replica_anew_whose_segment_is_gone() -> None:
+    files = crashed(member=True)
+    files.remove(SEGMENT)
+    with Repair(files, ROOT) as repair:
+        repair.losses(None)
+        assert list(repair.fenced) == [DIRECTORY]
+
+
+def test_the_frames_of_a_deleted_partition_are_skipped() -> None:
+    files = crashed()
+    files.rename(DIRECTORY, f"{DIRECTORY}.deleted")
+    with broker(files) as b:
+        assert (
+            len(b.read_all(b.open(1))) == 3
+            and b.directory.context.durable_ends.get((TOPIC, 0)).durable_end == 1
+        )
+
+
+@pytest.mark.parametrize("renamed_file_kept", [True, False])
+def test_the_frames_of_a_segment_that_retention_has_deleted_are_skipped(renamed_file_kept: bool) -> None:
+    with logging_broker(config=TopicConfig(segment_bytes=400)) as b:
+        b.commit(batch_of(b"synced"))
+        want_wal(b)
+        b.threads._workers.remove(b.log.context.wal._worker)  # The frames are not forgotten.
+        for _ in range(6):
+            b.commit(batch_of(b"logged" * 10))
+        b.run(delete_records_before(b.log, 5))
+        b.settle()
+        left, files = b.read_all(), b.stop(clean=False)
+    assert not files.exists(SEGMENT) and survey(files, ROOT).frames[0].number == 1
+    if not renamed_file_kept:
+        files.remove(f"{SEGMENT}.deleted")
+    with broker(files) as b:
+        assert b.read_all() == left
+
+
+def test_a_partition_younger_than_the_checkpoint_is_not_made_anew_while_its_folder_is_away() -> None:
+    with broker() as b:
+        b.commit(batch_of(b"acknowledged"))
+        files = b.stop(clean=False)
+    files.rename(DIRECTORY, "/elsewhere")
+    with broker(files) as b:
+        assert not b.log.online and not files.exists(DIRECTORY)
+
+
+# -- the small files beside the log --------------------------------------------------------------------------
+
+
+def test_a_removed_durable_ends_does_not_hide_the_frames() -> None:
+    files = crashed()
+    files.remove(ENDS)
+    assert counts_after_start(files) == ALL
+
+
+@pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
+def test_an_older_durable_ends_refuses_the_start_and_its_removal_loses_nothing(written_by) -> None:
+    files = written_by(crashed())
+    ends_without_a_log(files)
+    assert "remove it" in refusal(files, "durable-ends: the file does not name the write-ahead log")
+    files.remove(ENDS)
+    assert counts_after_start(files) == ALL
+
+
+def test_no_flipped_bit_in_the_head_of_durable_ends_costs_a_record() -> None:
+    for position, bit in itertools.product((0, 4, 5, 6, 21, 40), (1, 2)):
+        files = crashed()
+        content = bytearray(files.content(ENDS))
+        content[position] ^= bit
+        files.put(ENDS, bytes(content))
+        try:
+            Broker(files).stop(clean=False)
+        except DirectoryRefused as refused:
+            assert "remove" in refused.hint
+            files.remove(ENDS)
+        assert counts_after_start(files) == ALL
+
+
+@pytest.mark.parametrize("harm", [CrashFiles.remove, lambda files, path: flip(files, path, 30)])
+def test_a_log_without_its_witness_is_replayed_only_by_a_repair(harm) -> None:
+    files = crashed()
+    harm(files, WITNESS)
+    assert "rivven log repair" in refusal(files, "log-witness: the file is missing or damaged")
+    assert repaired(files) == [] and counts_after_start(files) == ALL
+
+
+def test_an_older_checkpoint_of_a_clean_stop_does_not_spare_the_recovery() -> None:
+    with logging_broker() as b:
+        b.commit(batch_of(b"before the backup"))
+        backup = copy_of(b.stop(), f"{ROOT}/{CHECKPOINT_NAME}")
+    with logging_broker(b.files) as b:
+        want_wal(b)
+        b.commit(batch_of(b"logged"))
+        files = b.stop(clean=False)
+    put_back(files, backup)
+    with broker(files) as b:
+        assert len(b.read_all()) == 2
+
+
+# -- logs from elsewhere -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("paths", [WAL_PATHS[:1], WAL_PATHS, [*WAL_PATHS, WITNESS, ENDS]], ids=len)
+def test_the_log_of_another_directory_is_refused_although_it_would_fit(paths: list[str]) -> None:
+    other = CrashFiles()
+    with broker(other):
+        identity = json.loads(other.content(f"{ROOT}/identity.json")) | {"directory_id": str(uuid4())}
+    other.put(f"{ROOT}/identity.json", json.dumps(identity).encode())
+    files = crashed()
+    own = copy_of(files, *paths)
+    put_back(files, copy_of(crashed(files=other, seed=2), *paths))
+    assert "put back" in refusal(files, "wal-0: the file belongs to another data directory")
+    assert not survey(files, ROOT).frames, "no repair replays it"
+    put_back(files, own)
+    assert counts_after_start(files) == ALL
+
+
+@pytest.mark.parametrize(
+    ("paths", "clean", "said"),
+    [
+        (WAL_PATHS, False, "wal-0: the file is not of the write-ahead log that log-witness names"),
+        (WAL_PATHS, True, "log-witness: the file is missing"),
+        ([*WAL_PATHS, WITNESS], False, "one of them is from another moment"),
+        ([*WAL_PATHS, WITNESS], True, "one of them is from another moment"),
+    ],
+)
+def test_the_log_of_an_earlier_run_is_refused(paths: list[str], clean: bool, said: str) -> None:
+    files = crashed()
+    earlier = copy_of(files, *paths)
+    with logging_broker(files, seed=2) as b:
+        want_wal(b)
+        b.commit(batch_of(b"of the later run"))
+        b.stop(clean=clean)
+    put_back(files, earlier)
+    refusal(files, said)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "said"), [(1, "but 2 was synced"), (LAP_SECONDS, "the frames up to 2 have been retired")]
+)
+def test_an_earlier_copy_of_the_same_log_is_refused(seconds: int, said: str) -> None:
+    with logging_broker() as b:
+        b.commit(batch_of(b"synced"))
+        want_wal(b)
+        b.commit(batch_of(b"in the copy"))
+        earlier = copy_of(b.files, *WAL_PATHS)
+        b.commit(batch_of(b"after the copy"))
+        for _ in range(seconds):
+            b.threads.advance(1)
+        files = b.stop(clean=False)
+    put_back(files, earlier)
+    refusal(files, said)
+
+
+@pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
+def test_frames_from_before_a_compaction_are_never_replayed(written_by) -> None:
+    files = written_by(crashed())
+    partition_notes.save(files, DIRECTORY, PartitionNotes().with_reach(0, 5))
+    refusal(files, "was rewritten")
+    assert not survey(files, ROOT).frames
+
+
+def test_frames_that_would_overwrite_other_records_are_not_replayed_by_a_repair() -> None:
+    with broker() as b:
+        b.commit(batch_of(b"another record at the position of the logged ones" * 9))
+        before, files = b.read_all(), b.stop()
+    put_back(files, copy_of(crashed(), *WAL_PATHS))
+    refusal(files, "do not fit the segments")
+    repaired(files)
+    with broker(files) as b:
+        assert b.read_all() == before and not has_wal(files)
+
+
+# -- logs of 0.5.0 -------------------------------------------------------------------------------------------
+
+
+def test_a_log_of_0_5_0_is_replayed() -> None:
+    assert counts_after_start(as_written_by_0_5_0(crashed())) == ALL
+
+
+def test_a_log_that_0_5_0_had_begun_to_remove_is_removed_because_the_segments_have_it_all() -> None:
+    files = as_written_by_0_5_0(crashed(power_lost=False))
+    ends_without_a_log(files)
+    files.remove(WAL_PATHS[1])
+    assert counts_after_start(files) == ALL
