@@ -20,7 +20,7 @@ from pathlib import Path
 from benches.harness import loads, measures, results
 from benches.harness.checkouts import ROOT, candidate_of, on_python
 from benches.harness.report import Report, machine
-from benches.scenarios import cloud, kafka
+from benches.scenarios import aged, cloud, kafka
 from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
@@ -37,7 +37,8 @@ DEFAULT_RUN = {
 }
 """Its scenarios, the headline first, each with the seconds after which it is ended."""
 RUN_SECONDS_MAX = 1470
-NAMES = list(dict.fromkeys([*DEFAULT_RUN, *(name for name in vars(Scenarios) if not name.startswith("_"))]))
+_CATALOGUE = [name for name in vars(Scenarios) if not name.startswith("_")]
+NAMES = list(dict.fromkeys([*DEFAULT_RUN, "aged", *_CATALOGUE]))
 OTHER_PYTHON = "BENCH_PYTHON"
 """This variable may name the interpreter of another environment, which becomes one more side."""
 
@@ -128,6 +129,9 @@ def _run(
             turns.measure(rows, min(PLANNED_S[name], 0.8 * (seconds or math.inf)))
     elif name == "cloud":
         cloud.measure(report, directory, given.loads, given.seconds or kafka.SECONDS, given.rounds)
+    elif name == "aged":
+        beside = candidate_of(given.beside, directory / "beside") if given.beside else None
+        aged.measure(report, directory / "broker", beside)
     else:
         getattr(Scenarios(report, directory, given.seconds or SECONDS), name)()
 
@@ -143,7 +147,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--update", action="store_true", help="put what is measured into the saved results")
     parser.add_argument("--rewrite", action="store_true", help="only write the pages from the saved results")
     options = parser.add_argument_group(
-        "for kafka (one node) and cluster (three); cloud takes rows and rounds"
+        "for kafka (one node) and cluster (three); cloud takes rows and rounds, and aged --beside"
     )
     options.add_argument("--rows", nargs="+", help="only print these, such as live-100x5000 or parked")
     options.add_argument("--alone", action="store_true", help="only print Rivven's figures")

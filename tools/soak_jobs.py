@@ -167,13 +167,19 @@ NIGHTLY_PARTS = {
     "tests/cluster/test_encryption.py": 2,
     "tests/cluster/test_node_clients.py": 2,
     "tests/cluster/test_processes.py": 2,
-    "tests/cluster/test_unlike_nodes.py": 3,
+    "tests/cluster/test_unlike_nodes.py": 4,
     "tests/deployment/test_chart_pods.py": 2,
     "tests/ecosystem/test_flink.py": 3,
     "tests/ecosystem/test_streams.py": 3,
     "tests/features/tenants/test_isolation.py": 7,
 }
 """The nightly tests of a file are one job, or this many."""
+
+FURTHER_AREAS = {
+    "tests/cluster/test_going_back.py": f"{GROUPS} {TRANSACTIONS} audit",
+    "tests/durability/test_aged_broker.py": f"{GROUPS} {TRANSACTIONS} audit cluster benches/",
+}
+"""The nightly tests of these files are about more of the source than their folder is."""
 
 NIGHTLY_BY_FIXTURE = ("tests/conformance/test_kafkas_answers.py", "tests/conformance/test_streams_groups.py")
 """Files that have nightly tests without naming the mark."""
@@ -248,10 +254,11 @@ def folder_jobs(folder: str, files: list[str]) -> list[Job]:
     for path in files:
         if path in NIGHTLY_BY_FIXTURE or "mark.nightly" in (ROOT / path).read_text():
             parts = NIGHTLY_PARTS.get(path, 1)
+            areas = areas_of(f"{about} {FURTHER_AREAS.get(path, '')}", path)
             for part in range(1, parts + 1):
                 name = f"nightly-{name_of(path)}" + (f"-{part}" if parts > 1 else "")
                 command = pytest("-m", "nightly", path, *([f"--part={part}/{parts}"] if parts > 1 else []))
-                jobs.append(Job(name, command, areas_of(about, path), 2, 120, may_be_empty=True))
+                jobs.append(Job(name, command, areas, 2, 120, may_be_empty=True))
     return jobs
 
 

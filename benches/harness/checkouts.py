@@ -31,14 +31,17 @@ class Candidate:
     python: str = sys.executable
     entry: tuple[str, ...] = ("-m", "rivven")
 
+    def program_in(self, directory: Path) -> Path:
+        """Write a `rivven` command that runs this code."""
+        choices = {"RIVVEN_EVENT_LOOP": self.event_loop, "RIVVEN_SERVER__TLS_ENGINE": self.tls_engine}
+        variables = {name: value for name, value in choices.items() if value}
+        variables["PYTHONDONTWRITEBYTECODE"] = ""
+        return write_program(directory / "program", self.checkout, self.python, self.entry, **variables)
+
     def install(self, nodes: list[ShippedBroker]) -> None:
         """Let the nodes run this code. The first is the founder."""
-        choices = {"RIVVEN_EVENT_LOOP": self.event_loop, "RIVVEN_SERVER__TLS_ENGINE": self.tls_engine}
-        founder, variables = nodes[0], {name: value for name, value in choices.items() if value}
-        program = founder.directory / "program"
-        write_program(
-            program, self.checkout, self.python, self.entry, PYTHONDONTWRITEBYTECODE="", **variables
-        )
+        founder = nodes[0]
+        program = self.program_in(founder.directory)
         # This code makes its own data directory, because it may not read ours.
         for made in (founder.data, Path(f"{founder.data}-keys")):
             shutil.rmtree(made, ignore_errors=True)

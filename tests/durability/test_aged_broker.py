@@ -1,0 +1,33 @@
+"""The benchmark's aged broker at its smaller size, for its checks alone. No figure is judged."""
+
+import json
+
+import pytest
+
+from benches.harness.aging import USUAL_AGE, History
+from benches.harness.checkouts import OURS, Candidate
+from benches.scenarios.aged import aged_broker, start_and_use
+from tests.shipped.command import RIVVEN, execute
+from tests.shipped.earlier import RELEASED, export
+
+pytestmark = [pytest.mark.nightly, pytest.mark.durability, pytest.mark.timeout(600)]
+
+
+@pytest.mark.parametrize("written_by", ["this version", RELEASED])
+def test_a_long_history_is_served_after_the_first_and_the_second_start(tmp_path, written_by):
+    writer = OURS
+    if written_by == RELEASED:
+        writer = Candidate(RELEASED, tmp_path / RELEASED)
+        if not export(RELEASED, writer.checkout):
+            pytest.skip(f"this checkout lacks the history with commit {RELEASED}")
+    history = History(USUAL_AGE)
+    broker = aged_broker(tmp_path / "broker", history, writer)
+    assert len(list(broker.data.glob("partitions/*/*.log"))) >= USUAL_AGE.segments
+
+    broker.program = RIVVEN
+    for _ in range(2):
+        start_and_use(broker, history)
+
+    execute([RIVVEN, "log", "verify", broker.data], check=True)
+    verified = execute([RIVVEN, "audit", "verify", broker.data / "audit", "-o", "json"], check=True)
+    assert json.loads(verified.stdout)["lines"] > USUAL_AGE.audit_lines
