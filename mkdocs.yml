@@ -134,6 +134,7 @@ nav:
       - reference/debug.md
       - reference/cluster.md
       - reference/chart.md
+      - reference/old-releases.md
       - reference/bridges.md
       - reference/bucket.md
       - reference/console.md
