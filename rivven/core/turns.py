@@ -116,7 +116,8 @@ class _PatientCollector:
         self._slices += 1
         if self._slices % SLICES_PER_COLLECTION == 0:
             gc.collect(1)
-        if self._threshold is None:
+        # Another scheduler may have suspended them. Restoring its value would end full collections for good.
+        if self._threshold is None and gc.get_threshold()[2] != NEVER:
             self._threshold = gc.get_threshold()
             gc.set_threshold(*self._threshold[:2], NEVER)
             loop.call_later(QUIET_SECONDS, self._look, loop)

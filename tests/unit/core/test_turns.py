@@ -1,9 +1,11 @@
 """Long work gets one piece in each turn of the loop, whoever asks for how much."""
 
 import asyncio
+import gc
 import itertools
 
 from rivven.core.turns import Scheduler, this_turn
+from tests.unit.waiting import until
 
 PIECES = 5
 
@@ -61,3 +63,16 @@ async def test_a_generator_runs_to_its_value_and_slices_keep_the_order() -> None
     assert await turn.through(steps()) == "value"
     assert turn.pieces == 4
     assert [some async for some in turn.slices(range(5), 2)] == [[0, 1], [2, 3], [4]]
+
+
+async def test_full_collections_resume_after_two_schedulers_have_suspended_them(monkeypatch) -> None:
+    monkeypatch.setattr("rivven.core.turns.QUIET_SECONDS", 0.001)
+    before, usual = gc.get_threshold(), (700, 10, 10)
+    first, second = Scheduler(), Scheduler()
+    gc.set_threshold(*usual)
+    try:
+        await asyncio.gather(first.wait(None), second.wait(None))
+        await until(lambda: not (first._collector._threshold or second._collector._threshold))
+        assert gc.get_threshold() == usual
+    finally:
+        gc.set_threshold(*before)
