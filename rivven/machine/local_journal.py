@@ -92,6 +92,8 @@ class LocalJournal(Journal):
         self._ahead = Ahead()
         self._durable = 0
         self._base = 0
+        """The size after the last rewrite. A start does not know how much of the file is history, so it is 0
+        then. Otherwise a node that restarts often would never rewrite."""
         self._pending: list[tuple[bytes, _Append]] = []
         self._pending_bytes = 0
         self._round: list[_Append] = []
@@ -137,7 +139,7 @@ class LocalJournal(Journal):
                 if self._end < len(data):
                     self._cut(data)
                 self._file.sync()  # the surviving frames must be durable before they are used
-        self._durable = self._base = self._end
+        self._durable = self._end
         self._ahead.keep(self._file, self._end)
 
     def _form_of(self, data: bytes) -> Form:

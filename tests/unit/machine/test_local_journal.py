@@ -203,6 +203,14 @@ async def test_rewriting_replaces_the_file_and_keeps_appends_made_meanwhile(
     assert await disk.reopen(crash=5) == records("s1", "s2", "s3", "meanwhile", "late")
 
 
+async def test_compaction_is_due_although_each_run_adds_little(disk, monkeypatch) -> None:
+    monkeypatch.setattr(local_journal, "COMPACTION_BYTES_MIN", 1000)
+    for number in range(30):
+        await disk.reopen(crash=5)
+        await disk.commit(f"run {number}")
+    assert disk.journal.compaction_due
+
+
 async def test_a_full_disk_leaves_the_old_file_when_rewriting(disk: Disk) -> None:
     await disk.commit("a")
     compaction = asyncio.ensure_future(
