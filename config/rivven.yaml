@@ -553,7 +553,7 @@ broker:
   # group.members.max.bytes: 201326592
   # The shortest session timeout a group member may ask for. Accepts: at least 0.
   # group.min.session.timeout.ms: 6000
-  # Memory for the groups that a broker coordinates and their offsets. An offset takes about 300 bytes.
+  # Memory for the groups that a broker coordinates and their offsets. An offset counts as 300 bytes.
   # Accepts: at least 1.
   # group.offsets.max.bytes: 268435456
   # The least time between assignments of a share group; 1000 in Kafka. Accepts: at least 0.

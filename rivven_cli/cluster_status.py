@@ -230,8 +230,9 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
         yield problem.format(id=number, seconds=node["sync_ms"] / 1000), step
     stalled = [node["id"] for node in nodes if _stalls(node)]
     if not found["clustered"]:
-        if not found["whole"] and nodes[0].get("disk") != "hanging":
+        if not found["whole"] and nodes[0].get("disk") != "hanging" and not nodes[0].get("loading"):
             yield "the data directory or a partition is offline", "see the broker's log"
+        yield from _loading(nodes)
         yield from full
         yield from clock_advice(nodes, found["leader"])
         yield "this is a single node", "to grow it, add the section cluster to its configuration"
@@ -259,12 +260,22 @@ def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[st
             step = f"for internal topics: rivven cluster upgrade; for others, {step}"
         if found.get(key, {}).get("count") and not repeats:
             yield f"{problem}: {listed(**found[key])}", step.format(voters=len(found.get("voters", ())))
+    yield from _loading(nodes)
     if (balance := found.get("balance")) and balance["state"] in _OF_BALANCING:
         yield (
             f"automatic balancing is {balance['state']}: {balance['reason']}",
             _OF_BALANCING[balance["state"]],
         )
     yield from _upkeep(nodes, found["level"])
+
+
+def _loading(nodes: list[Status]) -> Iterator[tuple[str, str]]:
+    for node in nodes:
+        if count := node.get("loading"):
+            yield (
+                f"node {node['id']} is still loading the groups or transactions of {count} of its partitions",
+                "wait before you stop another node: rivven cluster status --wait",
+            )
 
 
 def _without_quorum(found: Status, others: NodeFinder | None, stalled: list[int]) -> tuple[str, str]:

@@ -62,6 +62,7 @@ SERIES = [
     ("simulation/fetch/test_same_answers.py", f"api {CLUSTER} log", 100, 1_000),
     ("simulation/groups/test_consumer_simulation.py", GROUPS, 180, 1_200),
     ("simulation/groups/test_groups_simulation.py", GROUPS, 1_000, 10_000),
+    ("simulation/groups/test_load_simulation.py", GROUPS, 1_000, 10_000),
     ("simulation/groups/test_share_simulation.py", GROUPS, 500, 1_000),
     ("simulation/groups/test_streams_simulation.py", GROUPS, 150, 300),
     ("simulation/keys/test_only_sealed_power_loss.py", KEYS, 850, 3_333),

@@ -173,6 +173,13 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: Some topics are offline because their keys cannot be fetched.
+        - alert: RivvenGroupOffsetsFilling
+          # One user is refused at nine tenths.
+          expr: rivven_group_offsets_bytes > 0.8 * rivven_group_offsets_max_bytes
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The memory for groups and their offsets is nearly used up, so new groups will be refused.
         - alert: RivvenCompactionStopped
           expr: rivven_uncleanable_partitions > 0
           for: 10m

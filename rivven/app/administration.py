@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from rivven import __version__
 from rivven.api.gate import Gate
 from rivven.app.console import ConsoleParts
+from rivven.app.groups import shards_loading
 from rivven.app.network import Network
 from rivven.app.process import settle_late_imports
 from rivven.app.services import Services, Stage
@@ -119,7 +120,8 @@ class Administration:
             live=s.live,
             healthy=lambda: bool(s.health()["healthy"]),
             ready=s.ready,
-            synced=s.cluster.has_synced if s.cluster else lambda: True,
+            synced=partial(_has_synced, s),
+            shards_loading=partial(shards_loading, s),
             listeners=lambda: _listeners(self._config, s.network),
             certificates=s.tls.server_chains,
             endpoints=s.network.endpoints,
@@ -315,6 +317,13 @@ def _networks(config: Config, *, of_admins: bool = True) -> AllowedNetworks:
     if of_admins and config.admin is not None and config.admin.allowed_cidrs:
         groups.append(config.admin.allowed_cidrs)
     return AllowedNetworks(groups)
+
+
+def _has_synced(s: Services) -> bool:
+    """What /syncedz adds to /readyz."""
+    if s.cluster is None:
+        return not shards_loading(s)
+    return s.cluster.has_synced(partial(shards_loading, s))
 
 
 def _listeners(config: Config, network: Network) -> list[ListenerView]:

@@ -393,14 +393,15 @@ class Cluster:
     def serving(self) -> bool:
         return not (self._settings.isolated == "stop" and self.membership and self.membership.isolated)
 
-    def has_synced(self) -> bool:
-        """Whether every local replica with a leader was in sync at some moment since the start. Rolling
-        restarts wait for this. Later lag is ignored, or a busy cluster would have no ready node."""
+    def has_synced(self, shards_loading: Callable[[], int]) -> bool:
+        """Whether every local replica with a leader was in sync, and the coordinators had loaded, at some
+        moment since the start. Rolling restarts wait for this. Later lag and later loads are ignored, or a
+        busy cluster, or one that has just lost a node, would have no ready node."""
         assert self._log is not None
         if not self._synced and self._clock.monotonic() >= self._next_sync_check:
             self._next_sync_check = self._clock.monotonic() + SYNC_CHECK_SECONDS
             node = self._config.node.id
-            self._synced = all(
+            self._synced = not shards_loading() and all(
                 row.is_trusted(node) or node in row.adding or row.leader < 0
                 for topic in self._log.committed.image.topics_by_id.values()
                 for row in topic.rows

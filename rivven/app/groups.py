@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from rivven.app.services import Services, Stage
 from rivven.clock import Clock
 from rivven.cluster.links import Call
+from rivven.cluster.metadata.image import coordinator_leads
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_kept
 from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted, TopicRenamed
@@ -47,6 +48,19 @@ def start_transactions(s: Services) -> None:
     s.transactions = Transactions(s.metadata, s.replicas, markers, s.links, s.clock, s.tasks, s.metrics)
     s.on_stop(Stage.WORK, s.transactions.close)
     s.transactions.start()
+    if s.cluster is not None and s.cluster.membership is not None:
+        s.cluster.membership.shards_settled = lambda: _shards_settled(s)
+
+
+def shards_loading(s: Services) -> int:
+    """The partitions of the coordinators' topics that this node leads, and has not finished loading."""
+    if s.cluster is None:
+        return s.groups.shards_loading() + s.transactions.shards_loading()
+    return max(0, coordinator_leads(s.metadata.image)[s.config.node.id] - _shards_settled(s))
+
+
+def _shards_settled(s: Services) -> int:
+    return s.groups.shards_settled() + s.transactions.shards_settled()
 
 
 async def open_groups(

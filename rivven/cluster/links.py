@@ -167,6 +167,8 @@ class QuorumMember(Struct, frozen=True):
     disk_full: bool = False
     sync_delay: SyncDelay | None = None
     clock: ClockState | None = None
+    shards_settled: int | None = None
+    """See `NodeHeartbeat.shards_settled`."""
 
 
 class Quorum(Struct, frozen=True):

@@ -394,6 +394,11 @@ class Partition:
 
     # -- the coordinator's view (PartitionStore) -------------------------------------------------------------
 
+    @property
+    def has_lost_records(self) -> bool:
+        """Whether `rivven log repair` has given up records here. Raises KAFKA_STORAGE_ERROR."""
+        return bool(self.log.usable().notes.given_up)
+
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
         """Append a batch the broker itself built (group state); returns its last offset."""
         view = memoryview(batch)

@@ -143,7 +143,7 @@ _GROUPS = (
         "group.offsets.max.bytes",
         SettingKind.LONG,
         256 << 20,
-        "Memory for the groups that a broker coordinates and their offsets. An offset takes about 300 bytes.",
+        "Memory for the groups that a broker coordinates and their offsets. An offset counts as 300 bytes.",
         minimum=1,
     ),
     _fixed(

@@ -17,7 +17,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.refusals import group_not_found, wrong_group_type
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, is_kept
 from rivven.core.tasks import Tasks
-from rivven.core.turns import this_turn
+from rivven.core.turns import TimeSlice, this_turn
 from rivven.errors import RivvenError
 from rivven.groups.charges import Pool
 from rivven.groups.commands import (
@@ -39,9 +39,10 @@ from rivven.groups.commands import (
 from rivven.groups.groups import GroupMachine
 from rivven.groups.offsets import renamed_owner
 from rivven.groups.settings import GroupSettings
+from rivven.groups.stored_records import INDEX_KEY
 from rivven.machine.runner import Runner
-from rivven.shards.journal import PartitionStore
 from rivven.shards.service import Coordinator, Shard
+from rivven.shards.store import PartitionStore
 from rivven.shards.term import Term
 from rivven.shards.transactional import TransactionEnded
 from rivven.telemetry import Metrics
@@ -76,6 +77,7 @@ class GroupCoordinator(Coordinator[GroupMachine]):
 
     topic = GROUP_TOPIC
     contents = "groups"
+    index_key = INDEX_KEY
     writers = (CommitOffsets, DeleteOffsets, DeleteGroup, TransactionEnded)
 
     def __init__(
@@ -106,14 +108,20 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         self._tasks.spawn(self._expire_forever(), "expire committed offsets")
 
     def report_to(self, metrics: Metrics) -> None:
+        super().report_to(metrics)
+
         def used(pool: Pool) -> Callable[[], float]:
             return lambda: sum(machine.charges.ledgers[pool].used for machine in self.deciding())
 
-        metrics.watch_coordinators(member_bytes=used(Pool.MEMBERS), offset_bytes=used(Pool.STORED))
+        metrics.watch_coordinators(
+            member_bytes=used(Pool.MEMBERS),
+            offset_bytes=used(Pool.STORED),
+            offset_bytes_max=lambda: self.settings.offsets_bytes_max,
+        )
 
     async def _resume(self, shard: _Shard) -> None:
         machine, deleted = shard.runner.committed, self._deleted.pop(shard, ())
-        topics = {topic for table in machine.offsets.values() for topic in table}
+        topics = set[str]().union(*machine.offsets.values())
         topics.update(staged.offset.topic for staged in machine.pending)
         renamed = {topic for topic in topics if topic in self.image().former_names or is_kept(topic)}
         if renamed:
@@ -129,9 +137,11 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         }
         if missing:
             await _forget(shard.runner, missing)
+        turn = TimeSlice(self._turns, None)
         for group_ids in _slices(machine):
             await shard.runner.submit(MatchTopicIds(group_ids))
-            await asyncio.sleep(0)
+            if turn.over():
+                await turn.next()
 
     def _made_by(self, command: Any, machine: GroupMachine) -> str | None:
         if isinstance(command, MemberRequest):

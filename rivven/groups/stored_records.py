@@ -50,6 +50,9 @@ OFFSET_VALUE = 3
 OFFSET_VALUE_WITH_EXPIRY = 1
 GROUP_VALUE = 3
 
+INDEX_KEY = struct.pack(">hhhi", OFFSET_KEY, 0, 0, -1)
+"""The key of `shards.live_records`' indexes: the offset of partition -1, for an empty group and topic."""
+
 _StoredMemberStruct = m.GroupMetadataValue.MemberMetadata
 
 

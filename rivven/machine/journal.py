@@ -44,7 +44,7 @@ class Journal(ABC):
 
     @abstractmethod
     def load(self) -> AsyncIterator[JournalRecord]:
-        """Yield the records up to `committed_index`. This is called once, before the first append."""
+        """Yield records that recreate the state at `committed_index`. Called once, before any append."""
 
     @abstractmethod
     def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:

@@ -44,7 +44,7 @@ RETRY_WAKE_MS = 1_000
 event does not spin on a dead disk."""
 
 LOAD_SLICE = 2_000
-"""Records replayed per turn of the event loop at start (about 10 ms)."""
+"""Records that are applied in one turn of the event loop at most. A shard's journal also pauses by time."""
 
 
 def steady_ms(clock: Clock) -> int:

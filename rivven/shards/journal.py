@@ -2,7 +2,8 @@
 
 One append is one record batch at most, and a batch is whole or absent, so an append is atomic. Appends of one
 turn of the event loop share a batch. It does not know what the records mean, and never compacts: the log's
-own compactor keeps the latest value per key, which is all that its machines need.
+own compactor keeps the latest value per key, which is all that its machines need. A load does not depend on
+that compactor: an index in the log leads it past the history (see `live_records`).
 
 When the log refuses a batch (disk full) everything appended before it first completes, everything appended
 after it fails with it, and then the journal is usable again. When a written batch cannot be committed it is
@@ -12,24 +13,22 @@ unknown what a restart will find, and the journal refuses everything from then o
 from __future__ import annotations
 
 import asyncio
-import sys
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from typing import Protocol
+from collections.abc import AsyncIterator, Iterable, Sequence
 
 from rivven.clock import Clock
+from rivven.core.turns import Scheduler, TimeSlice
 from rivven.errors import RivvenError
-from rivven.log.batch_search import ReadResult
 from rivven.log.producers import SequenceRefused
-from rivven.machine.journal import EntryRefused, Journal, JournalCorrupt
+from rivven.machine.journal import EntryRefused, Journal
 from rivven.machine.state_machine import JournalRecord
-from rivven.records.batch import build_batch, crc_matches, iterate_batches, read_records
-from rivven.records.control import Marker, read_marker
+from rivven.records.batch import build_batch
 from rivven.records.record import Record
-from rivven.shards.pools import charged, principal_of, topic_id_of
+from rivven.shards.indexing import Indexer
+from rivven.shards.live_records import LiveRecords
+from rivven.shards.loading import Loader
+from rivven.shards.pools import headers_of, principal_of
+from rivven.shards.store import PartitionStore
 from rivven.shards.transactional import ProducerEpoch, TransactionalRecord, TransactionEnded
-
-LOAD_BYTES = 1 << 20
-"""Bytes per read while loading. Parsing them blocks other tasks for a few milliseconds."""
 
 BATCH_BYTES_MAX = 512 << 10
 """Appends share a batch up to here. Kafka tools read the topic with max.message.bytes of about 1 MiB; only
@@ -37,40 +36,6 @@ a single append that is larger by itself (a group of thousands) goes beyond."""
 
 RECORD_OVERHEAD_BYTES = 74
 """The most bytes that a record adds to its key, value and principal: lengths, deltas and a topic id."""
-
-PRINCIPAL_HEADER = "principal"
-TOPIC_ID_HEADER = "topic_id"
-
-
-class PartitionStore(Protocol):
-    """The part of `cluster.partition.Partition` that the journal needs."""
-
-    @property
-    def leader_epoch(self) -> int: ...
-
-    @property
-    def log_start_offset(self) -> int: ...
-
-    @property
-    def log_end_offset(self) -> int: ...
-
-    def append_internal(self, batch: bytearray, now_ms: int) -> int:
-        """Append one batch; returns its last offset. A RivvenError means that nothing was written."""
-        ...
-
-    def append_marker(
-        self, producer_id: int, producer_epoch: int, marker: Marker, now_ms: int, *, transaction_version: int
-    ) -> int:
-        """Like `append_internal`, for the end of a transaction."""
-        ...
-
-    def when_committed(self, last_offset: int, callback: Callable[[RivvenError | None], None]) -> None:
-        """Call back, in offset order, once the offset is below the high watermark or never will be."""
-        ...
-
-    async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
-        """Whole committed batches from the one that contains or follows `offset`, at least one."""
-        ...
 
 
 class _Append:
@@ -92,12 +57,30 @@ class _Append:
 
 
 class PartitionJournal(Journal):
-    """`machine.journal.Journal` over a `PartitionStore`; belongs to the event loop."""
+    """`machine.journal.Journal` over a `PartitionStore`; belongs to the event loop.
 
-    def __init__(self, store: PartitionStore, clock: Clock) -> None:
+    `index_key` is the key of its indexes, which no command can write. Without one it writes none.
+    Journals with the same `turns` share one time slice in each turn of the loop while they load.
+    """
+
+    def __init__(
+        self,
+        store: PartitionStore,
+        clock: Clock,
+        *,
+        index_key: bytes | None = None,
+        turns: Scheduler | None = None,
+    ) -> None:
         super().__init__()
         self._store = store
         self._clock = clock
+        self._index_key = index_key
+        self._turns = turns or Scheduler()
+        self._indexer: Indexer | None = None
+        """None until the load has ended."""
+        self.records_read = 0
+        """The records that the load has read. `records_loaded` of them were live."""
+        self.records_loaded = 0
         self._unwritten: list[_Append] = []
         self._written = 0
         """Batches in the log that are not committed yet."""
@@ -114,20 +97,18 @@ class PartitionJournal(Journal):
         """Do nothing, because the log compacts the topic by key."""
 
     async def load(self) -> AsyncIterator[JournalRecord]:
-        """All committed records in order. Raises JournalCorrupt, or what reading the log raises."""
+        """The live records in order. Raises JournalCorrupt, or what reading the log raises."""
         store = self._store
         end = store.log_end_offset
         if end > store.log_start_offset:
             await self._committed_up_to(end - 1)
-        offset = store.log_start_offset
-        while offset < end:
-            result = await store.read_from(offset, LOAD_BYTES)
-            if not result.size:
-                break  # compaction took everything up to the end
-            for record in _records(b"".join(result.buffers)):  # A sealed batch may come in two buffers.
-                yield record
-            offset = result.next_offset
-            await asyncio.sleep(0)
+        live = LiveRecords()
+        loader = Loader(store, end, live, TimeSlice(self._turns, None))
+        async for record in loader.records():
+            yield record
+        self.records_read, self.records_loaded = loader.records_read, len(live)
+        if self._index_key is not None:
+            self._indexer = Indexer(store, self._index_key, self._clock, live, end, loader.tail)
 
     def append(self, records: Sequence[JournalRecord]) -> asyncio.Future[int]:
         """See `Journal.append`; raises at once when an earlier batch was lost."""
@@ -150,6 +131,8 @@ class PartitionJournal(Journal):
 
     async def close(self) -> None:
         """Write the appends that the caller did not wait for. The log is closed by its owner."""
+        if self._indexer is not None:
+            self._indexer.stop()
         self._write()
 
     async def _committed_up_to(self, last_offset: int) -> None:
@@ -181,8 +164,9 @@ class PartitionJournal(Journal):
         if self._refusal is not None:
             self._refused += appends
             return
+        records = [record for append in appends for record in append.records]
         try:
-            last_offset = self._store_batch(appends, part)
+            last_offset = self._store_batch(records, part)
         except RivvenError as error:
             if part is not None and isinstance(error, SequenceRefused):
                 raise EntryRefused(error.message, error.code) from None
@@ -192,16 +176,28 @@ class PartitionJournal(Journal):
                 self._report_refused()
             return
         self._written += 1
-        self._store.when_committed(last_offset, lambda error: self._settle(appends, error))
+        if self._indexer is not None:
+            self._indexer.written(last_offset + 1 - len(records), last_offset)
 
-    def _store_batch(self, appends: list[_Append], part: ProducerEpoch | TransactionEnded | None) -> int:
+        def settled(error: RivvenError | None) -> None:
+            if self._indexer is not None:
+                if error is None:
+                    self._indexer.committed(records, part, last_offset, sum(each.size for each in appends))
+                else:  # Nobody knows what the log holds from here on.
+                    self._indexer.stop()
+            self._settle(appends, error)
+
+        self._store.when_committed(last_offset, settled)
+
+    def _store_batch(
+        self, journal_records: list[JournalRecord], part: ProducerEpoch | TransactionEnded | None
+    ) -> int:
         now_ms = self._clock.now_ms()
         if isinstance(part, TransactionEnded):
             return self._store.append_marker(
                 *part.producer, part.marker, now_ms, transaction_version=part.version
             )
-        journal_records = [record for append in appends for record in append.records]
-        records = [Record(index, now_ms, *each, _headers(each)) for index, each in enumerate(journal_records)]
+        records = [Record(at, now_ms, *each, headers_of(each)) for at, each in enumerate(journal_records)]
         if part is None:
             batch = build_batch(records)
         else:
@@ -235,38 +231,3 @@ class PartitionJournal(Journal):
             self._report_refused()
         else:
             self._refusal = None
-
-
-def _headers(record: JournalRecord) -> tuple[tuple[str, bytes], ...]:
-    principal, topic_id = principal_of(record), topic_id_of(record)
-    headers = ((PRINCIPAL_HEADER, principal.encode(errors="surrogatepass")),) if principal else ()
-    return (*headers, (TOPIC_ID_HEADER, topic_id)) if topic_id else headers
-
-
-def read_headers(record: Record) -> tuple[str, bytes]:
-    """The principal and the topic id of a stored record. Each is empty if the record has none."""
-    headers = dict(record.headers)
-    name = headers.get(PRINCIPAL_HEADER) or b""
-    return sys.intern(name.decode(errors="surrogatepass")), headers.get(TOPIC_ID_HEADER) or b""
-
-
-def _records(buffer: bytes | bytearray | memoryview) -> list[JournalRecord]:
-    found: list[JournalRecord] = []
-    for position, header in iterate_batches(buffer):
-        if not crc_matches(buffer, position, header):
-            raise JournalCorrupt(f"bad checksum at offset {header.base_offset}")
-        if not header.record_count or (header.is_control and not header.is_transactional):
-            continue
-        producer = ProducerEpoch(header.producer_id, header.producer_epoch)
-        if header.is_control:
-            ended = TransactionEnded(producer, read_marker(buffer, position, header))
-            found.append(TransactionalRecord.of(ended, None, None))
-            continue
-        for record in read_records(buffer, position, header):
-            if header.is_transactional:
-                found.append(
-                    TransactionalRecord.of(producer, record.key, record.value, *read_headers(record))
-                )
-            else:
-                found.append(charged(JournalRecord(record.key, record.value), *read_headers(record)))
-    return found

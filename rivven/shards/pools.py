@@ -6,11 +6,16 @@ written as text. State that was stored without a principal is charged to "".
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 
 from rivven.core.shares import Ledger, room, tenant_of_holder, tenant_room
 from rivven.machine.state_machine import JournalRecord
+from rivven.records.record import Record
+
+PRINCIPAL_HEADER = "principal"
+TOPIC_ID_HEADER = "topic_id"
 
 
 class ChargedRecord(JournalRecord):
@@ -37,6 +42,20 @@ def principal_of(record: JournalRecord) -> str:
 
 def topic_id_of(record: JournalRecord) -> bytes:
     return record.topic_id if isinstance(record, ChargedRecord) else b""
+
+
+def headers_of(record: JournalRecord) -> tuple[tuple[str, bytes], ...]:
+    """The headers with which a record is stored."""
+    principal, topic_id = principal_of(record), topic_id_of(record)
+    headers = ((PRINCIPAL_HEADER, principal.encode(errors="surrogatepass")),) if principal else ()
+    return (*headers, (TOPIC_ID_HEADER, topic_id)) if topic_id else headers
+
+
+def read_headers(record: Record) -> tuple[str, bytes]:
+    """The principal and the topic id of a stored record. Each is empty if the record has none."""
+    headers = dict(record.headers)
+    name = headers.get(PRINCIPAL_HEADER) or b""
+    return sys.intern(name.decode(errors="surrogatepass")), headers.get(TOPIC_ID_HEADER) or b""
 
 
 class ShardLedger(Ledger):

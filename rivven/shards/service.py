@@ -16,12 +16,15 @@ from typing import Any, ClassVar, Generic
 from rivven.clock import Clock
 from rivven.cluster.partition import Partition
 from rivven.core.tasks import Tasks
+from rivven.core.turns import Scheduler
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.machine.journal import EntryRefused
 from rivven.machine.runner import M, Runner, steady_ms
-from rivven.shards.journal import PartitionJournal, PartitionStore
+from rivven.shards.journal import PartitionJournal
 from rivven.shards.sharding import shard_of
+from rivven.shards.store import PartitionStore
 from rivven.shards.term import Term
+from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.coordinator")
 
@@ -56,8 +59,9 @@ class NotCoordinator(RivvenError):
 class Shard(Generic[M]):
     """One partition's machine, until this node stops leading that partition."""
 
-    def __init__(self, store: PartitionStore, runner: Runner[M]) -> None:
+    def __init__(self, store: PartitionStore, journal: PartitionJournal, runner: Runner[M]) -> None:
         self.store = store
+        self.journal = journal
         self.runner = runner
         self.loading: asyncio.Task[None] | None = None
         self.loaded = False
@@ -66,6 +70,13 @@ class Shard(Generic[M]):
         """The error of the last failed attempt to load the shard."""
         self.writes_from = 0.0
         """Commands that write are refused until this moment (monotonic seconds)."""
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether waiting will get the shard served. A restart must not wait for keys or lost followers."""
+        if self.loaded or self.failed:
+            return False
+        return not (isinstance(self.store, Term) and self.store.overdue)
 
     def check(self) -> Runner[M]:
         if self.failed:
@@ -95,6 +106,8 @@ class Coordinator(ABC, Generic[M]):
     topic: ClassVar[str]
     contents: ClassVar[str]
     """What the topic holds, for log lines."""
+    index_key: ClassVar[bytes]
+    """The key of the topic's indexes of live records. Every reader of the topic must be able to parse it."""
     writers: ClassVar[tuple[type, ...]]
     """The commands that are refused early while the partition cannot be written."""
     refusals: ClassVar[tuple[type[RivvenError], ...]] = (EntryRefused,)
@@ -114,17 +127,19 @@ class Coordinator(ABC, Generic[M]):
         self._tasks = tasks
         self._loaded: asyncio.Task[None] | None = None
         self._closed = False
+        self._turns = Scheduler()
+        """All shards that load share one time slice in each turn of the loop."""
+        self._reported_to: Metrics | None = None
         self.admit: Callable[[str], None] | None = None
         """A check before a group or id is created, set once tenants exist. It raises a RivvenError."""
         self._shards: dict[int, Shard[M]] = {}
         if open_store is not None:
             for index, store in enumerate(map(open_store, range(count))):
-                self._shards[index] = Shard(store, self._runner(store))
+                self._shards[index] = self._new_shard(store)
 
-    def _runner(self, store: PartitionStore) -> Runner[M]:
-        return Runner(
-            self._machine, PartitionJournal(store, self._clock), self._clock, self._tasks, timed=True
-        )
+    def _new_shard(self, store: PartitionStore) -> Shard[M]:
+        journal = PartitionJournal(store, self._clock, index_key=self.index_key, turns=self._turns)
+        return Shard(store, journal, Runner(self._machine, journal, self._clock, self._tasks, timed=True))
 
     @abstractmethod
     async def _resume(self, shard: Shard[M]) -> None:
@@ -137,6 +152,19 @@ class Coordinator(ABC, Generic[M]):
     def start(self) -> None:
         """Begin to load all shards in the background."""
         self._loaded = self._tasks.spawn(self._load_all(self._shards.copy()), f"load {self.contents}")
+
+    def report_to(self, metrics: Metrics) -> None:
+        """Report the loads of shards in the metrics."""
+        self._reported_to = metrics
+        metrics.watch_loading(self.topic, self.shards_loading)
+
+    def shards_loading(self) -> int:
+        """The number of shards that this node is to serve, and is still loading."""
+        return sum(shard.is_loading for shard in self._shards.values())
+
+    def shards_settled(self) -> int:
+        """The number of its other shards: those that it serves, or for which waiting would not help."""
+        return len(self._shards) - self.shards_loading()
 
     async def wait_loaded(self) -> None:
         """Wait until every shard has loaded or failed."""
@@ -169,7 +197,7 @@ class Coordinator(ABC, Generic[M]):
             self._tasks.spawn(old.runner.close(), f"stop {self.topic}-{index}")
         if partition.leads:
             term = Term(partition, lambda: self.follow_role(partition))
-            shard = self._shards[index] = Shard(term, self._runner(term))
+            shard = self._shards[index] = self._new_shard(term)
             shard.loading = self._tasks.spawn(self._load(index, shard), f"load {self.topic}-{index}")
 
     async def _load_all(self, shards: dict[int, Shard[M]]) -> None:
@@ -177,9 +205,11 @@ class Coordinator(ABC, Generic[M]):
             await self._load(index, shard)
 
     async def _load(self, index: int, shard: Shard[M]) -> None:
+        began = self._clock.monotonic()
         try:
             await shard.runner.start()
             shard.loaded, shard.failed = True, False
+            self._report_load(index, shard.journal, self._clock.monotonic() - began)
             await self._resume(shard)
         except (RivvenError, OSError, ValueError) as error:
             shard.failed = not shard.loaded
@@ -191,10 +221,26 @@ class Coordinator(ABC, Generic[M]):
                     self._load_again(index, shard), f"load {self.topic}-{index}"
                 )
 
+    def _report_load(self, index: int, journal: PartitionJournal, seconds: float) -> None:
+        if not journal.records_read:  # Most partitions of a small cluster are empty.
+            return
+        _log.info(
+            "loaded %s from %s-%d in %.3f s: %d live records, of %d read",
+            self.contents,
+            self.topic,
+            index,
+            seconds,
+            journal.records_loaded,
+            journal.records_read,
+        )
+        if self._reported_to is not None:
+            self._reported_to.shard_loaded(self.topic, seconds, journal.records_read)
+
     async def _load_again(self, index: int, shard: Shard[M]) -> None:
         """Retry a shard that could not be read, because its keys may become available later."""
         await asyncio.sleep(RELOAD_SECONDS)
-        shard.runner = self._runner(shard.store)
+        fresh = self._new_shard(shard.store)
+        shard.journal, shard.runner = fresh.journal, fresh.runner
         await self._load(index, shard)
         if shard.loaded:
             _log.warning("%s of %s-%d are here again", self.contents, self.topic, index)

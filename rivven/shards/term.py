@@ -52,6 +52,10 @@ class Term:
     def log_end_offset(self) -> int:
         return self.partition.log_end_offset
 
+    @property
+    def has_lost_records(self) -> bool:
+        return self.partition.has_lost_records
+
     async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
         return await self.partition.read_from(offset, max_bytes)
 

@@ -13,7 +13,10 @@ _GAUGES = {
     "id_bytes": ("rivven_transactional_ids_bytes", "What is used of `transactional.ids.max.bytes`."),
     "member_bytes": ("rivven_group_members_bytes", "What is used of `group.members.max.bytes`."),
     "offset_bytes": ("rivven_group_offsets_bytes", "What is used of `group.offsets.max.bytes`."),
+    "offset_bytes_max": ("rivven_group_offsets_max_bytes", "The value of `group.offsets.max.bytes`."),
 }
+
+LOAD_BUCKETS = (0.01, 0.1, 0.5, 1.0, 5.0, 30.0)
 
 
 class TransactionMetrics(Registry):
@@ -24,11 +27,33 @@ class TransactionMetrics(Registry):
         for name, source in sources.items():
             self._transactions[name].source = source
 
+    def watch_loading(self, topic: str, shards_loading: Callable[[], float]) -> None:
+        """Set the source of the number of a coordinator's shards that are loading."""
+        self._shards_loading.labelled(topic).source = shards_loading
+
+    def shard_loaded(self, topic: str, seconds: float, records_read: int) -> None:
+        self._shard_load_seconds.labelled(topic).observe(seconds)
+        self._shard_load_records.labelled(topic).value += records_read
+
     def transaction_ended(self, committed: bool) -> None:
         self._transactions_ended.labelled("commit" if committed else "abort").value += 1
 
     def _define_transactions(self) -> None:
         self._transactions = {name: self._read_gauge(*metric) for name, metric in _GAUGES.items()}
+        self._shards_loading = self._gauge(
+            "rivven_coordinator_partitions_loading",
+            "Partitions of an internal topic whose groups or transactions this node is still loading.",
+            ("topic",),
+        )
+        self._shard_load_seconds = self._histogram(
+            "rivven_coordinator_load_seconds",
+            "The time until a partition's groups or transactions were served. Empty ones do not count.",
+            ("topic",),
+            LOAD_BUCKETS,
+        )
+        self._shard_load_records = self._counter(
+            "rivven_coordinator_load_records_total", "Records that those loads have read.", ("topic",)
+        )
         self._transactions_ended = self._counter(
             "rivven_transactions_total", "Transactions that have ended in a commit or an abort.", ("result",)
         )

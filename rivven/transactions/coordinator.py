@@ -14,8 +14,8 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.core.tasks import Tasks, wait_for_event
 from rivven.errors import RivvenError
-from rivven.shards.journal import PartitionStore
 from rivven.shards.service import RELOAD_SECONDS, Coordinator, CoordinatorLoading, Shard
+from rivven.shards.store import PartitionStore
 from rivven.telemetry import Metrics
 from rivven.transactions.machine import (
     MarkersPending,
@@ -36,6 +36,7 @@ from rivven.transactions.state import (
     State,
     StoredTransaction,
 )
+from rivven.transactions.stored_records import INDEX_KEY
 
 PATIENCE_SECONDS = 2.0
 """How long a request waits for transaction markers, which is faster than a client's backoff and retry."""
@@ -46,6 +47,7 @@ _Shard = Shard[TransactionMachine]
 class TransactionCoordinator(Coordinator[TransactionMachine]):
     topic = TRANSACTION_TOPIC
     contents = "transactions"
+    index_key = INDEX_KEY
     writers = (InitProducer, AddPartitions, EndTransaction, AbortTransaction, DeleteId)
     refusals = (TransactionRefused,)
 
@@ -64,6 +66,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         self._markers = markers
         self._next_producer_id = next_producer_id
         self._metrics = metrics
+        self.report_to(metrics)
         self._ending: dict[str, asyncio.Event] = {}
         """By transactional id: an event that is set once its markers are written."""
 

@@ -104,6 +104,16 @@ class Transactions:
     def in_use(self) -> bool:
         return TRANSACTION_TOPIC in self._metadata.image.topics
 
+    def shards_loading(self) -> int:
+        """See `Coordinator.shards_loading`. A coordinator that is still being opened counts as one."""
+        if self._coordinator is not None:
+            return self._coordinator.shards_loading()
+        return int(self._opening is not None and not self._opening.done())
+
+    def shards_settled(self) -> int:
+        """See `Coordinator.shards_settled`."""
+        return 0 if self._coordinator is None else self._coordinator.shards_settled()
+
     async def coordinator(self) -> TransactionCoordinator:
         """This node's coordinator. The first call creates the topic. Raises RivvenError."""
         if self._coordinator is None:

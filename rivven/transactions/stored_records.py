@@ -10,6 +10,9 @@ from rivven.shards.pools import charged, principal_of
 from rivven.shards.transactional import ProducerEpoch
 from rivven.transactions.state import IdExpired, State, StoredTransaction, by_topic
 
+INDEX_KEY = bytes(4)
+"""The key of `shards.live_records`' indexes: the empty transactional id, which is refused to clients."""
+
 _STATES = tuple(State)
 
 

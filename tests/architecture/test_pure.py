@@ -39,6 +39,7 @@ PURE = (
     "rivven.cluster.replication.leader_state",
     "rivven.groups*",
     "!rivven.groups.service",  # drives the machines
+    "rivven.shards.live_records",
     "rivven.shards.pools",
     "rivven.shards.sharding",
     "rivven.shards.transactional",

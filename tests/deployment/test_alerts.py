@@ -50,6 +50,8 @@ CAUSES = [
     ("FileRefused", "rivven_followed_file_refused", "0+0", "1+0"),
     ("AuditOutputFailing", "rivven_audit_output_healthy", "1+0", "0+0"),
     ("KeysUnavailable", "rivven_topics_without_keys", "0+0", "1+0"),
+    ("GroupOffsetsFilling", "rivven_group_offsets_bytes", "700+0", "900+0"),
+    ("GroupOffsetsFilling", "rivven_group_offsets_max_bytes", "1000+0", "800+0"),
     ("CompactionStopped", "rivven_uncleanable_partitions", "0+0", "1+0"),
     ("ErasureOrdered", "rivven_erasure_orders_waiting", "0+0", "1+0"),
     ("RemoteFault", "rivven_remote_faults", "0+0", "1+0"),

@@ -50,6 +50,9 @@ class NodeHeartbeat(Struct, frozen=True):
     sync_delay: SyncDelay | None = None
     """None from an older node."""
     clock: ClockState = ClockState()
+    shards_settled: int | None = None
+    """The partitions of the coordinators' topics that the sender has finished loading; None from an older
+    node. It does not count those that it is loading, because it may not have heard of them yet."""
 
 
 class HeartbeatAnswer(Struct, frozen=True):
@@ -135,6 +138,7 @@ class Heartbeats:
         disk_full: bool = False,
         sync_delay: SyncDelay | None = None,
         renewing: bool = True,
+        shards_settled: int | None = None,
     ) -> list[asyncio.Task[None]]:
         self._clock.look()
         status = self._log.member.status()
@@ -152,6 +156,7 @@ class Heartbeats:
             disk_full,
             sync_delay,
             self._clock.state(),
+            shards_settled,
         )
         # A sole voter also sends to the learners, so that another node remembers its counter.
         nodes = voters.union(map(node_of, status.learners)) if voters == {self._node_id} else voters

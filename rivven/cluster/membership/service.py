@@ -68,6 +68,8 @@ class NodeMembership:
         self.survey: DiskSurvey | None = None
         """None until the partitions are open."""
         self.balancer: Balancer | None = None
+        self.shards_settled: Callable[[], int | None] = lambda: 0
+        """See `NodeHeartbeat.shards_settled`. It is set once the coordinators have started."""
         self._file = file
         self._roster = roster
         self._handshaker = handshaker
@@ -237,6 +239,7 @@ class NodeMembership:
                 disk_full=self._file.disk_full,
                 sync_delay=self._file.sync_times.delay(),
                 renewing=hung < HUNG_BEATS,
+                shards_settled=self.shards_settled(),
             )
             if hung == HUNG_BEATS:
                 _log.error("the disk does not answer: this node gives up its leaderships until it does")

@@ -137,6 +137,7 @@ class Supervisor:
                     heard is not None and heard.heartbeat.disk_full,
                     self._heartbeats.sync_delay(node_of(member)),
                     heard.heartbeat.clock if heard else None,
+                    heard.heartbeat.shards_settled if heard else None,
                 )
             )
         return Quorum(

@@ -6,6 +6,7 @@ The values that it returns are immutable and carry versions, which caches can us
 from __future__ import annotations
 
 import weakref
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -38,7 +39,7 @@ from rivven.cluster.metadata.tenants.deletions import Endings
 from rivven.cluster.metadata.tenants.realms import Realms
 from rivven.cluster.metadata.tenants.sharing import Sharing
 from rivven.cluster.metadata.tokens import Tokens
-from rivven.cluster.metadata.topic_names import ANY_NAME, TopicNameRule
+from rivven.cluster.metadata.topic_names import ANY_NAME, COORDINATOR_TOPICS, TopicNameRule
 from rivven.cluster.metadata.topics import (
     BrokerConfigs,
     PartitionsAdded,
@@ -195,3 +196,9 @@ class MetadataImage(Image):
     @property
     def has_credentials(self) -> bool:
         return self.of(ScramCredentials).user_count > 0
+
+
+def coordinator_leads(image: MetadataImage) -> Counter[int]:
+    """By node id: how many partitions of the coordinators' topics it leads."""
+    topics = (image.topics[name] for name in COORDINATOR_TOPICS if name in image.topics)
+    return Counter(row.leader for topic in topics for row in topic.rows)

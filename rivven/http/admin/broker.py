@@ -109,7 +109,7 @@ def routes(broker: BrokerView) -> list[Route]:
         probe("/readyz", "Whether clients are served", Readiness),
         probe(
             "/syncedz",
-            "Whether clients are served, and this node's replicas have caught up since its start",
+            "Whether clients are served, and replicas and coordinators have caught up since the start",
             Readiness,
         ),
         Route(

@@ -13,7 +13,7 @@ from pydantic import BaseModel, Field
 from rivven.api.rules import Permission, Reach
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS
 from rivven.cluster.metadata.balance import is_stalled
-from rivven.cluster.metadata.image import MetadataImage
+from rivven.cluster.metadata.image import MetadataImage, coordinator_leads
 from rivven.cluster.metadata.internal_replicas import (
     copies_of,
     fitted_minimum,
@@ -86,6 +86,11 @@ class NodeInfo(BaseModel):
     secret_ids: list[str] | None = Field(default=None, description="Ids of its secrets; it uses the first.")
     clock_offset_ms: int | None = Field(default=None, description="How far it is ahead of the majority.")
     clock: ClockInfo | None = None
+    loading: int | None = Field(
+        default=None,
+        description="Partitions whose groups or transactions it is still loading."
+        " Null if the node is not heard, or too old to tell.",
+    )
 
 
 class Affected(BaseModel):
@@ -123,7 +128,8 @@ class ClusterInfo(BaseModel):
     clustered: bool = Field(description="False on a single node.")
     quorum: bool = Field(description="If false, nothing can be changed and this answer may be outdated.")
     whole: bool = Field(
-        default=False, description="All nodes and voters are up and all replicas are in sync."
+        default=False,
+        description="All nodes and voters are up, all replicas are in sync, and no coordinator is loading.",
     )
     leader: int | None = Field(description="The id of the controller.")
     voters: list[int] = Field(default=[], description="Without a quorum, the last that this node knew.")
@@ -200,6 +206,9 @@ def routes(broker: BrokerView, metadata: MetadataService, membership: Membership
         for node in info.nodes:
             if node.id == info.node_id and node.clock is None:
                 node.clock = _clock(broker.clock_state())
+            if node.id == info.node_id:
+                node.loading = broker.shards_loading()
+        info.whole &= not any(node.loading for node in info.nodes)
         return info
 
     summary = "This node, the others, and the partitions that need attention"
@@ -230,6 +239,7 @@ class _Survey:
         self._internal_copies = internal_copies(image.nodes, voters_max)
         self._minimums: dict[str | None, int] = {}
         self._leads = Counter[int]()
+        self._coordinator_leads = coordinator_leads(image)
         self._stranded = Counter[int]()
         self._visible: dict[str, bool] = {}
 
@@ -339,7 +349,13 @@ class _Survey:
             # A node that was refused for its clock is down, and has an offset all the same.
             clock_offset_ms=member.clock_offset_ms if member and (heard or member.clock_offset_ms) else None,
             clock=_clock(heard.clock) if heard and heard.clock else None,
+            loading=self._loading(heard),
         )
+
+    def _loading(self, heard: QuorumMember | None) -> int | None:
+        if heard is None or heard.shards_settled is None:
+            return None
+        return max(0, self._coordinator_leads[heard.node_id] - heard.shards_settled)
 
 
 def _clock(state: ClockState) -> ClockInfo:

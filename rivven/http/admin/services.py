@@ -61,6 +61,7 @@ class BrokerView(Struct, frozen=True):
     healthy: Callable[[], bool]
     ready: Callable[[], bool]
     synced: Callable[[], bool]
+    shards_loading: Callable[[], int]
     listeners: Callable[[], list[ListenerView]]
     certificates: Callable[[], Mapping[str, Sequence[bytes]]]
     endpoints: Callable[[], Mapping[str, tuple[str, int]]]

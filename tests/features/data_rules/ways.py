@@ -113,7 +113,8 @@ NO_WAYS = {
     ),
     "No rule covers the broker's own topics.": "rivven.app.audit_relay, rivven.app.auditing,"
     " rivven.features.tenants.audit.topics,"
-    " rivven.audit.topic_sink, rivven.shards.journal, rivven.shards.term",
+    " rivven.audit.topic_sink, rivven.shards.indexing, rivven.shards.journal, rivven.shards.loading,"
+    " rivven.shards.term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.trial",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
     "It only removes records, and serves none.": "rivven.features.erasure.objects",

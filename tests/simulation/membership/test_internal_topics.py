@@ -56,6 +56,7 @@ async def status(world):
     broker = SimpleNamespace(
         cluster_id="c", node_id=host.id, version="1", started_at_ms=0, sync_delay=SyncDelay, metrics=Metrics()
     )
+    broker.shards_loading = lambda: 0
     metadata = SimpleNamespace(image=host.image, index=host.log.applied_index)
     call = SimpleNamespace(access=SimpleNamespace(filter=lambda _operation, _type, names: set(names)))
     return await cluster_status.routes(broker, metadata, host.membership)[0].handler(call)

@@ -88,6 +88,7 @@ class Process:
             image = (await self.cluster.open_metadata()).image
             self.world.require(before <= image.topics.keys(), "a start went on with an old image")
             await asyncio.sleep(self.host.opening_seconds)
+            self.cluster.membership.shards_settled = lambda: None  # These nodes run no coordinators.
             await self.cluster.register({}, "", None)
             self.ready = True
         except StartFailed as failure:

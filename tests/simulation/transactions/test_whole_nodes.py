@@ -27,6 +27,7 @@ from tests.durability.history import Attempt, History
 from tests.seeds import seeds
 from tests.simulation.log.logged import with_wal_everywhere
 from tests.simulation.replication.nodes import World
+from tests.simulation.shard_loads import frequent_indexes
 from tests.unit.log.transactional import read_committed
 from tests.unit.moments import RestlessClock
 
@@ -208,7 +209,8 @@ class Nodes(World):
 
 def run(seed):
     world = Nodes(seed)
-    world.run(world.scenario)
+    with frequent_indexes(seed):
+        world.run(world.scenario)
     return world.seen
 
 
@@ -239,7 +241,8 @@ def test_each_sync_is_needed(rule, monkeypatch):
     monkeypatch.setattr(*WITHOUT[rule])
     # A producer may notice the loss before the judge does.
     with pytest.raises(
-        (AssertionError, RivvenError), match=r"missing|split|sent sequence|another producer id"
+        (AssertionError, RivvenError),
+        match=r"missing|split|sent sequence|another producer id|a newer producer",
     ):
         for seed in range(0, 20, 2):
             run(seed)

@@ -25,6 +25,7 @@ from rivven.groups.commands import CommitOffsets, OffsetToCommit
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
 from rivven.log.batch_search import ReadResult
+from rivven.log.partition_notes import PartitionNotes
 from rivven.log.producers import Producers
 from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import Record, build_batch, parse_header, patch_offset_and_epoch, read_records
@@ -36,6 +37,7 @@ from rivven.transactions.service import Transactions
 from rivven.transactions.state import NOBODY, AddPartitions, EndTransaction, InitProducer, State
 from tests.conformance.transactional import PASSING
 from tests.simulation.membership.machines import Loop
+from tests.simulation.shard_loads import frequent_indexes
 from tests.unit.moments import RestlessClock
 
 WRITTEN = ("a", "b", GROUP_TOPIC)
@@ -55,6 +57,7 @@ class Leader(Partition):
     def __init__(self, world, topic, node, epoch, batches):
         log = SimpleNamespace(producers=Producers(999), leader_epoch=epoch, online=True, usable=lambda: log)
         log.offline_reason, log.deleted, log.drop_tail = None, False, lambda: None
+        log.notes = PartitionNotes()
         log.acknowledgeable_end = log.log_start_offset = log.log_end_offset = log.written_end = 0
         super().__init__(topic, uuid5(NAMESPACE_OID, topic), 0, log)
         self.world, self.leader, self.batches = world, node, []
@@ -81,6 +84,8 @@ class Leader(Partition):
         patch_offset_and_epoch(batch, self.log_end_offset, self.leader_epoch)
         self.store(batch)
         for record in read_records(batch, 0, header) if self.topic_name == TRANSACTION_TOPIC else ():
+            if record.key == stored_records.INDEX_KEY:
+                continue
             known = stored_records.decode(JournalRecord(record.key, record.value))
             self.world.time_transaction(known, self.load)
         self.world.loop.call_later(self.world.delay(0.01), self.commit, self.log_end_offset)
@@ -102,7 +107,8 @@ class Leader(Partition):
 
     async def read_from(self, offset, max_bytes):
         self.load = object()
-        return ReadResult(list(self.batches), 1, offset, self.log_end_offset)
+        rest = [batch for batch in self.batches if parse_header(batch).last_offset >= offset]
+        return ReadResult(rest, len(rest), offset, self.log_end_offset)
 
 
 class Node:
@@ -199,7 +205,7 @@ class World:
 
     def run(self):
         """Returns the number of acknowledged commits. Raises Broken."""
-        with asyncio.Runner(loop_factory=Loop) as runner:
+        with frequent_indexes(self.seed), asyncio.Runner(loop_factory=Loop) as runner:
             self.loop = runner.get_loop()
             runner.run(self.history())
         return sum(attempt.committed for attempt in self.attempts.values())

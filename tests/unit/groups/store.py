@@ -7,10 +7,11 @@ from collections.abc import Callable
 from rivven.errors import RivvenError, StorageFailed
 from rivven.log.batch_search import ReadResult
 from rivven.records.batch import parse_header, patch_offset_and_epoch
+from rivven.records.control import Marker, build_marker
 
 
 class MemoryStore:
-    """Satisfies `coordinator.journal.PartitionStore`. Commits at once unless `manual`."""
+    """Satisfies `shards.store.PartitionStore`. Commits at once unless `manual`."""
 
     def __init__(self, *, manual: bool = False) -> None:
         self.batches: list[bytearray] = []
@@ -19,6 +20,7 @@ class MemoryStore:
         self.log_end_offset = 0
         self.high_watermark = 0
         self.full = False
+        self.has_lost_records = False
         self._waiting: list[tuple[int, Callable[[RivvenError | None], None]]] = []
 
     def append_internal(self, batch: bytearray, now_ms: int) -> int:
@@ -30,6 +32,11 @@ class MemoryStore:
         if not self.manual:
             self.high_watermark = self.log_end_offset
         return self.log_end_offset - 1
+
+    def append_marker(
+        self, producer_id: int, producer_epoch: int, marker: Marker, now_ms: int, *, transaction_version: int
+    ) -> int:
+        return self.append_internal(build_marker(producer_id, producer_epoch, marker, now_ms), now_ms)
 
     def when_committed(self, last_offset: int, callback: Callable[[RivvenError | None], None]) -> None:
         if last_offset < self.high_watermark:

@@ -13,6 +13,7 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.records.batch import build_batch, parse_header
 from rivven.records.record import Record
 from rivven.shards import journal as journal_module
+from rivven.shards import loading as loading_module
 from rivven.shards.journal import PartitionJournal
 from tests.unit.groups.store import MemoryStore
 
@@ -29,13 +30,14 @@ async def settled() -> None:
         await asyncio.sleep(0)
 
 
-async def test_what_was_appended_is_loaded_in_order() -> None:
+async def test_live_records_are_loaded_in_order() -> None:
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
     await journal.append([A, B])
     await journal.append([C])
-    await journal.append([GONE])
-    assert await loaded(store) == [A, B, C, GONE]
+    assert await loaded(store) == [A, B, C]
+    await journal.append([GONE, B])
+    assert await loaded(store) == [C, B]
 
 
 async def test_appends_of_one_turn_share_a_batch() -> None:
@@ -138,7 +140,7 @@ async def test_loading_waits_until_the_recovered_tail_is_committed() -> None:
 
 
 async def test_loading_reads_in_portions_and_over_holes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal_module, "LOAD_BYTES", 1)
+    monkeypatch.setattr(loading_module, "LOAD_BYTES", 1)
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
     for record in (A, B, C):

@@ -90,7 +90,9 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.watch_compaction({name: partial(float, value) for value, name in enumerate(COMPACTION_TOTALS)})
     metrics.watch_memory(lambda: 1.0, lambda: 2.0, lambda: 3.0)
     metrics.watch_coordinators(ids=lambda: 1, open=lambda: 2, oldest=lambda: 3, id_bytes=lambda: 4)
-    metrics.watch_coordinators(member_bytes=lambda: 5, offset_bytes=lambda: 6)
+    metrics.watch_coordinators(member_bytes=lambda: 5, offset_bytes=lambda: 6, offset_bytes_max=lambda: 7)
+    metrics.watch_loading("t", lambda: 2)
+    metrics.shard_loaded("t", 0.5, 30)
     metrics.transaction_ended(True)
     metrics.watch_replication(
         leaders=lambda: 1, under_replicated=lambda: 2, below_minimum=lambda: 3, lag=lambda: 4
@@ -215,6 +217,10 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_transactional_ids_bytes": {(): 4},
         "rivven_group_members_bytes": {(): 5},
         "rivven_group_offsets_bytes": {(): 6},
+        "rivven_group_offsets_max_bytes": {(): 7},
+        "rivven_coordinator_partitions_loading": {("t",): 2},
+        "rivven_coordinator_load_seconds": {("t",): 1},
+        "rivven_coordinator_load_records_total": {("t",): 30},
         "rivven_transactions_open": {(): 2},
         "rivven_transaction_oldest_seconds": {(): 3},
         "rivven_transactions_total": {("commit",): 1},

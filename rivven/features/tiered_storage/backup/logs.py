@@ -33,8 +33,7 @@ from rivven.records.record import Record
 from rivven.remote.archive import Archive
 from rivven.remote.manifest import Piece
 from rivven.remote.piece import ENDED
-from rivven.shards.journal import read_headers
-from rivven.shards.pools import charged
+from rivven.shards.pools import charged, read_headers
 
 Ends = Callable[[str | UUID, int], int | None]
 """Returns a partition's restored end offset, by topic name or id, or None if there is no such partition."""

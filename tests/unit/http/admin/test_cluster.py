@@ -58,6 +58,7 @@ class World(Controller):
             cluster_id="c", node_id=1, version="1", started_at_ms=0, sync_delay=SyncDelay, metrics=Metrics()
         )
         broker.clock_state = ClockState
+        broker.shards_loading = lambda: 0
         return (await cluster_status.routes(broker, self, self)[0].handler(CALL)).model_dump()
 
 

@@ -1,0 +1,114 @@
+"""Appends an index of live records to a shard's log when one is due. `live_records` has the design.
+
+Nobody waits for an index, and its failure fails no command: the next load only takes longer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Generator, Sequence
+
+from rivven.clock import Clock
+from rivven.errors import RivvenError
+from rivven.machine.state_machine import JournalRecord
+from rivven.records.batch import build_batch
+from rivven.records.record import Record
+from rivven.shards.live_records import (
+    INDEX_AFTER_MIN,
+    INDEX_HEADER,
+    LiveRecords,
+    encode_index,
+    tail_length,
+)
+from rivven.shards.store import PartitionStore
+from rivven.shards.transactional import ProducerEpoch, TransactionEnded
+
+_log = logging.getLogger("rivven.coordinator")
+
+
+class Indexer:
+    """Follows the batches of one journal, from the end of its load. It belongs to the event loop."""
+
+    def __init__(
+        self, store: PartitionStore, key: bytes, clock: Clock, live: LiveRecords, end: int, tail: int
+    ) -> None:
+        self._store = store
+        self._key = key
+        self._clock = clock
+        self._live = live
+        self._followed_end = end
+        """`_live` describes the log below this offset, which is committed."""
+        self._written_end = end
+        """The log's end after the newest write of this journal."""
+        self._tail = tail
+        """The length of the log after the newest index, as `tail_length` counts it."""
+        self._encoding = False
+        self._stopped = False
+        self._index_if_due()
+
+    def written(self, first_offset: int, last_offset: int) -> None:
+        """Note a batch that the journal has just appended."""
+        if first_offset > self._written_end and not self._stopped:
+            # An index would hide those records from every later load. The next load finds them in the tail.
+            _log.error("offset %d of a coordinator's log is not its own; indexing stops", self._written_end)
+            self.stop()
+        self._written_end = last_offset + 1
+
+    def committed(
+        self,
+        records: Sequence[JournalRecord],
+        part: ProducerEpoch | TransactionEnded | None,
+        last_offset: int,
+        size_bytes: int,
+    ) -> None:
+        """Note a batch that is committed. Batches come in offset order."""
+        live = self._live
+        for offset, (key, value) in enumerate(records, last_offset + 1 - len(records)):
+            if part is None and value is not None:
+                live.put(key or b"", offset)
+            elif part is None:
+                live.remove(key or b"")
+            elif isinstance(part, TransactionEnded):
+                live.end_transaction(part.producer.id, commit=part.marker.commit)
+            else:
+                live.stage(key or b"", offset, part.id)
+        self._followed_end = last_offset + 1
+        self._tail += tail_length(len(records), size_bytes)
+        self._index_if_due()
+
+    def stop(self) -> None:
+        """Write no more indexes."""
+        self._stopped = True
+
+    def _index_if_due(self) -> None:
+        if self._stopped or self._encoding or self._tail < max(INDEX_AFTER_MIN, len(self._live)):
+            return
+        self._encoding = True
+        steps = encode_index(self._live.index(self._followed_end))
+        # The caller may be the partition, which must not be appended to while it reports a commit.
+        asyncio.get_running_loop().call_soon(self._encode, steps, self._tail)
+
+    def _encode(self, steps: Generator[None, None, bytes], tail_covered: int) -> None:
+        """Take one step in each turn of the loop, and append the index after the last."""
+        if self._stopped:
+            return
+        try:
+            next(steps)
+        except StopIteration as done:
+            self._encoding = False
+            self._append(done.value, tail_covered)
+        else:
+            asyncio.get_running_loop().call_soon(self._encode, steps, tail_covered)
+
+    def _append(self, index: bytes, tail_covered: int) -> None:
+        now_ms = self._clock.now_ms()
+        batch = build_batch([Record(0, now_ms, self._key, None, ((INDEX_HEADER, index),))])
+        try:
+            offset = self._store.append_internal(batch, now_ms)
+        except RivvenError as error:
+            _log.debug("an index of live records is tried again after the next commit: %s", error)
+            return
+        self.written(offset, offset)
+        self._tail -= tail_covered
+        self._index_if_due()  # A burst may have ended while this index was encoded.

@@ -1,0 +1,251 @@
+"""Reads the live records of a shard's log, in time slices. `live_records` has the terms and the design.
+
+    find the newest index -> read the records that it lists -> read the tail -> hand out what is still live
+
+Without an index the tail is the whole log. History is only stepped over: the machine never decodes it.
+"""
+
+from __future__ import annotations
+
+import logging
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Iterator
+from typing import NamedTuple
+
+from rivven.core.turns import TimeSlice
+from rivven.machine.journal import JournalCorrupt
+from rivven.machine.state_machine import JournalRecord
+from rivven.records.batch import (
+    BatchHeader,
+    batch_body,
+    batch_spans,
+    crc_matches,
+    iterate_batches,
+    read_records,
+)
+from rivven.records.control import read_marker
+from rivven.records.record import RecordSpan, record_at
+from rivven.shards.live_records import (
+    INDEX_HEADER,
+    LiveIndex,
+    LiveRecords,
+    decode_index,
+    tail_length,
+)
+from rivven.shards.pools import charged, read_headers
+from rivven.shards.store import PartitionStore
+from rivven.shards.transactional import ProducerEpoch, TransactionalRecord
+
+_log = logging.getLogger("rivven.coordinator")
+
+LOAD_BYTES = 256 << 10
+"""The most bytes of one read, unless a single batch is larger."""
+
+NEARBY_OFFSETS = 2_048
+USUAL_RECORD_BYTES = 128
+"""A read for a listed record reaches as far as the listed ones nearby are likely to lie."""
+
+FIRST_WINDOW = 16
+"""The search for an index begins with this many offsets at the log's end, and widens fourfold."""
+
+HEADERS_CACHED = 4_096
+
+
+class _Found(NamedTuple):
+    """A record that is live so far. `producer` is None outside a transaction."""
+
+    key: bytes | None
+    value: bytes | None
+    principal_and_topic_id: tuple[str, bytes]
+    producer: ProducerEpoch | None
+
+
+class _Read(NamedTuple):
+    """Whole batches, and the offset at which the next read continues."""
+
+    data: bytes
+    next_offset: int
+
+
+class Loader:
+    """One load of the committed log below `end`. It leaves in `live` what it has found."""
+
+    def __init__(self, store: PartitionStore, end: int, live: LiveRecords, turn: TimeSlice) -> None:
+        self._store = store
+        self._end = end
+        self._live = live
+        self._turn = turn
+        self._found: dict[int, _Found] = {}
+        """By offset, ascending."""
+        self._headers: dict[bytes, tuple[str, bytes]] = {}
+        """Parsed headers by their bytes. Most records have the same."""
+        self.records_read = 0
+        self.tail = 0
+        """The length of the tail, as `tail_length` counts it."""
+
+    async def records(self) -> AsyncIterator[JournalRecord]:
+        """The live records in offset order. Raises JournalCorrupt, or what reading the log raises."""
+        live, turn = self._live, self._turn
+        live.on_history = self._found.pop
+        index = await self._newest_index()
+        # If a repair has given up a listed record, the value before it is the best that is left.
+        if index is None or self._store.has_lost_records:
+            await self._read_tail(0)
+        else:
+            await self._read_listed(index)
+            await self._read_tail(index.end)
+        live.on_history = None
+        for offset in list(self._found):
+            key, value, headers, producer = self._found.pop(offset)
+            if producer is None or live.is_settled(key or b"", offset):
+                yield charged(JournalRecord(key, value), *headers)
+            else:
+                yield TransactionalRecord.of(producer, key, value, *headers)
+            if turn.over():  # The time that the caller took to apply the record counts too.
+                await turn.next()
+
+    # -- finding the index -----------------------------------------------------------------------------------
+
+    async def _newest_index(self) -> LiveIndex | None:
+        """Search backwards from the end, so that the search costs no more than a few times the tail."""
+        below, width = self._end, FIRST_WINDOW
+        while below > self._store.log_start_offset:
+            first = max(below - width, self._store.log_start_offset)
+            if (stored := await self._last_index_in(first, below)) is not None:
+                try:
+                    return await self._turn.through(decode_index(stored))
+                except ValueError as error:
+                    _log.warning("an index of live records is ignored, so the whole log is read: %s", error)
+                    return None
+            below, width = first, 4 * width
+        return None
+
+    async def _last_index_in(self, offset: int, below: int) -> bytes | None:
+        last = None
+        while offset < below:
+            data, offset = await self._read(offset, LOAD_BYTES)
+            # A client can put these bytes into a value, so only parsing tells. But most reads need none.
+            if INDEX_HEADER.encode() not in data:
+                continue
+            for position, header in iterate_batches(data):
+                last = _index_in(data, position, header) or last
+                if self._turn.over():
+                    await self._turn.next()
+        return last
+
+    # -- reading records -------------------------------------------------------------------------------------
+
+    async def _read_listed(self, index: LiveIndex) -> None:
+        """Read the listed records that compaction and retention have left."""
+        listed = sorted(index.settled + index.open)
+        open_offsets = set(index.open)
+        at = bisect_left(listed, self._store.log_start_offset)
+        while at < len(listed):
+            farthest = listed[bisect_left(listed, listed[at] + NEARBY_OFFSETS, at) - 1]
+            size = min(LOAD_BYTES, (farthest - listed[at] + 1) * USUAL_RECORD_BYTES)
+            data, next_offset = await self._read(listed[at], size)
+            for position, header in iterate_batches(data):
+                following = bisect_left(listed, header.last_offset + 1, at)
+                if following > at and listed[following - 1] >= header.base_offset:
+                    await self._take_listed(data, position, header, set(listed[at:following]), open_offsets)
+                at = following
+                if self._turn.over():
+                    await self._turn.next()
+            at = bisect_left(listed, next_offset, at)
+
+    async def _take_listed(
+        self, data: bytes, position: int, header: BatchHeader, wanted: set[int], open_offsets: set[int]
+    ) -> None:
+        _check(data, position, header)
+        body, producer = batch_body(data, position, header), _producer_of(header)
+        for span in _spans(header, body):
+            offset = header.base_offset + span.offset_delta
+            if offset in wanted:
+                # A settled record of a transaction counts without its marker, which lies before the tail.
+                self._take(body, span, offset, producer if offset in open_offsets else None)
+                wanted.remove(offset)
+                if not wanted:
+                    return
+            if self._turn.over():
+                await self._turn.next()
+
+    async def _read_tail(self, offset: int) -> None:
+        offset = max(offset, self._store.log_start_offset)
+        while offset < self._end:
+            data, offset = await self._read(offset, LOAD_BYTES)
+            for position, header in iterate_batches(data):
+                await self._take_batch(data, position, header)
+                if self._turn.over():
+                    await self._turn.next()
+
+    async def _take_batch(self, data: bytes, position: int, header: BatchHeader) -> None:
+        _check(data, position, header)
+        self.tail += tail_length(max(1, header.record_count), header.size_bytes)
+        if not header.record_count:
+            return
+        if header.is_control:
+            if header.is_transactional:
+                self.records_read += 1
+                commit = read_marker(data, position, header).commit
+                self._live.end_transaction(header.producer_id, commit=commit)
+            return
+        body, producer = batch_body(data, position, header), _producer_of(header)
+        for span in _spans(header, body):
+            self._take(body, span, header.base_offset + span.offset_delta, producer)
+            if self._turn.over():
+                await self._turn.next()
+
+    def _take(self, body: bytes, span: RecordSpan, offset: int, producer: ProducerEpoch | None) -> None:
+        self.records_read += 1
+        key = body[span.key_start : span.key_end] if span.key_start >= 0 else None
+        value = body[span.value_start : span.value_end] if span.value_start >= 0 else None
+        if producer is not None:
+            self._live.stage(key or b"", offset, producer.id)
+        elif value is not None:
+            self._live.put(key or b"", offset)
+        else:
+            self._live.remove(key or b"")
+            return
+        self._found[offset] = _Found(key, value, self._headers_of(body, span), producer)
+
+    def _headers_of(self, body: bytes, span: RecordSpan) -> tuple[str, bytes]:
+        stored = body[span.value_end : span.end]
+        parsed = self._headers.get(stored)
+        if parsed is None:
+            if len(self._headers) >= HEADERS_CACHED:
+                self._headers.clear()
+            parsed = self._headers[stored] = read_headers(record_at(body, span, 0, 0))
+        return parsed
+
+    async def _read(self, offset: int, max_bytes: int) -> _Read:
+        result = await self._store.read_from(offset, max_bytes)
+        # The reads of many shards may end in one turn of the loop. This makes them continue one by one.
+        if self._turn.over():
+            await self._turn.next()
+        if not result.size:  # Compaction took everything up to the end.
+            return _Read(b"", self._end)
+        return _Read(b"".join(result.buffers), result.next_offset)  # A sealed batch may come in two buffers.
+
+
+def _index_in(data: bytes, position: int, header: BatchHeader) -> bytes | None:
+    """The encoded index if this batch is one."""
+    if header.record_count != 1 or header.is_control:
+        return None
+    if data.find(INDEX_HEADER.encode(), position, position + header.size_bytes) < 0:
+        return None
+    _check(data, position, header)
+    (record,) = read_records(data, position, header)
+    return dict(record.headers).get(INDEX_HEADER)
+
+
+def _check(data: bytes, position: int, header: BatchHeader) -> None:
+    if not crc_matches(data, position, header):
+        raise JournalCorrupt(f"bad checksum at offset {header.base_offset}")
+
+
+def _spans(header: BatchHeader, body: bytes) -> Iterator[RecordSpan]:
+    return batch_spans(header, body, headers=False)  # `_headers_of` parses each distinct set once.
+
+
+def _producer_of(header: BatchHeader) -> ProducerEpoch | None:
+    return ProducerEpoch(header.producer_id, header.producer_epoch) if header.is_transactional else None

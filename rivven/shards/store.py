@@ -1,0 +1,46 @@
+"""What a shard needs of the partition that keeps its records. Declarations only."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from rivven.errors import RivvenError
+from rivven.log.batch_search import ReadResult
+from rivven.records.control import Marker
+
+
+class PartitionStore(Protocol):
+    """The part of `cluster.partition.Partition` that the journal needs."""
+
+    @property
+    def leader_epoch(self) -> int: ...
+
+    @property
+    def log_start_offset(self) -> int: ...
+
+    @property
+    def log_end_offset(self) -> int: ...
+
+    @property
+    def has_lost_records(self) -> bool:
+        """Whether `rivven log repair` has given up records of this replica."""
+        ...
+
+    def append_internal(self, batch: bytearray, now_ms: int) -> int:
+        """Append one batch; returns its last offset. A RivvenError means that nothing was written."""
+        ...
+
+    def append_marker(
+        self, producer_id: int, producer_epoch: int, marker: Marker, now_ms: int, *, transaction_version: int
+    ) -> int:
+        """Like `append_internal`, for the end of a transaction."""
+        ...
+
+    def when_committed(self, last_offset: int, callback: Callable[[RivvenError | None], None]) -> None:
+        """Call back, in offset order, once the offset is below the high watermark or never will be."""
+        ...
+
+    async def read_from(self, offset: int, max_bytes: int) -> ReadResult:
+        """Whole committed batches from the one that contains or follows `offset`, at least one."""
+        ...

@@ -1,0 +1,23 @@
+"""Lets a simulation's short histories meet the coordinators' indexes of live records."""
+
+import random
+from contextlib import contextmanager
+
+import pytest
+
+from rivven.core import turns
+from rivven.shards import indexing, loading
+
+
+@contextmanager
+def frequent_indexes(seed):
+    """Index after a few records, read in small parts, and end time slices by the seed, not the clock."""
+    slices = random.Random(f"slices {seed}")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(indexing, "INDEX_AFTER_MIN", 3)
+        patch.setattr(loading, "FIRST_WINDOW", 2)
+        patch.setattr(loading, "LOAD_BYTES", 1_000)
+        patch.setattr(turns.TimeSlice, "over", lambda _: slices.random() < 0.1)
+        # It would outlive the simulation's loop, with the whole process's collections suspended.
+        patch.setattr(turns._PatientCollector, "wait", lambda *_: None)
+        yield
