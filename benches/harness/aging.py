@@ -49,7 +49,9 @@ class Age:
 
 
 USUAL_AGE = Age(
-    committed_offsets=100_000,
+    # Ten times this nearly fills a segment of `__consumer_offsets`, which is the worst case. At a million
+    # the segment would be closed, and compaction would remove the history.
+    committed_offsets=90_000,
     transactions=2_000,
     acknowledgements=2_000,
     producer_entries=50_000,
