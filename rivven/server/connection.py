@@ -29,6 +29,7 @@ from rivven.protocol.connection import Frame, ProtocolCore
 from rivven.protocol.exceptions import ProtocolError
 from rivven.server.first_answer import FirstAnswer
 from rivven.server.frame_memory import LEASED_FRAME_BYTES, FrameMemory
+from rivven.server.login_line import LoginLine
 from rivven.server.low_water import LowWater
 from rivven.server.mute import MuteTimer
 from rivven.server.span_sender import ANSWER_BYTES_MIN, Loading, SpanSender
@@ -95,6 +96,7 @@ class ClientConnection:
         "_flush_due",
         "_in_flight_max",
         "_in_line",
+        "_logins",
         "_loop",
         "_low_water",
         "_memory",
@@ -137,6 +139,7 @@ class ClientConnection:
         observer: Metrics,
         closed: Callable[[ClientConnection], None],
         certificates: CertificateIdentities | None = None,
+        logins: LoginLine | None = None,
     ) -> None:
         self.transport = transport
         self.session = session
@@ -145,6 +148,7 @@ class ClientConnection:
         session.spans_from_bytes = ANSWER_BYTES_MIN
         self.closing_since = 0.0
         self._certificates = certificates
+        self._logins = logins
         self.state = _HANDSHAKE if transport.tls else _OPEN
         self.opened_at = clock.monotonic()
         self.last_activity = self.opened_at
@@ -340,6 +344,8 @@ class ClientConnection:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
+        if (self.state is _HANDSHAKE or self.session.subject is None) and self._waits_in_line():
+            return
         try:
             if self.state is _HANDSHAKE and not self._shake_hands():
                 return
@@ -359,6 +365,22 @@ class ClientConnection:
         if not self._reader_on or self.session.subject is None:
             return 0
         return self._core.missing_bytes - self.transport.held()
+
+    def _waits_in_line(self) -> bool:
+        """Whether the next step of the login must wait for those of other connections."""
+        if self._logins is None or self._logins.take_step(self._resume_login):
+            return False
+        self._set_reader(False)  # The socket stays ready, and would wake the loop in every iteration.
+        if self.state is _HANDSHAKE:
+            self._set_writer(False)
+        return True
+
+    def _resume_login(self) -> None:
+        if self.state is _HANDSHAKE:
+            self._on_readable()
+        elif self.state is not _CLOSED and self._may_read():
+            self._set_reader(True)
+            self._on_readable()
 
     def _shake_hands(self) -> bool:
         try:

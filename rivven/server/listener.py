@@ -26,6 +26,7 @@ from rivven.protocol.connection import SCRATCH_BYTES, ProtocolCore
 from rivven.rights.arrivals import Arrivals
 from rivven.server.connection import ClientConnection, ConnectionState
 from rivven.server.first_answer import FirstAnswer
+from rivven.server.login_line import LoginLine
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import Metrics
 from rivven.tls.contexts import note_server_name
@@ -123,6 +124,7 @@ class Listener:
         self._ciphertext = bytearray(CIPHERTEXT_BYTES)
         self._pool = BufferPool()
         self._first_answer = FirstAnswer()
+        self._logins = LoginLine()
         self._loop = asyncio.get_running_loop()
 
     def start(self) -> None:
@@ -237,6 +239,7 @@ class Listener:
             observer=self._metrics,
             closed=self._forget,
             certificates=self._certificates,
+            logins=self._logins,
         )
         self.connections.add(connection)
         self._admission.entered(connection, host)

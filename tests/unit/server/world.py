@@ -31,6 +31,7 @@ from rivven.protocol.connection import ProtocolCore
 from rivven.rights.chain import AuthorizerChain
 from rivven.server.connection import ClientConnection, ConnectionState
 from rivven.server.first_answer import FirstAnswer
+from rivven.server.login_line import LoginLine
 from rivven.server.transport import PlainTransport, Transport
 from rivven.testing.authorizers import AllowAll
 
@@ -66,6 +67,7 @@ class Wired:
         in_flight: int = 64,
         dispatch: Dispatch | None = None,
         ends: tuple[Transport, socket.socket] | None = None,
+        logins: LoginLine | None = None,
     ) -> None:
         if ends is None:
             ours, theirs = socket.socketpair()
@@ -114,6 +116,7 @@ class Wired:
             first_answer=self.first_answer,
             observer=Silent(),
             closed=self.closed.append,
+            logins=logins,
         )
         self.connection.begin()
 

@@ -1,0 +1,38 @@
+"""Lets only a few logins advance in each iteration of the event loop.
+
+A *step* is a read on a connection that has not logged in yet. One that advances a TLS handshake takes about a
+millisecond. When a thousand clients connect at once, as after a restart, their steps would otherwise keep all
+established connections waiting for a second.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+
+STEPS_PER_TURN = 8
+
+
+class LoginLine:
+    """The logins of one listener that wait for their next step, oldest first."""
+
+    def __init__(self) -> None:
+        self._steps = 0
+        """The steps taken in this iteration. While there are any, `_next_turn` is scheduled."""
+        self._waiting: deque[Callable[[], None]] = deque()
+
+    def take_step(self, ask_again: Callable[[], None]) -> bool:
+        """Whether a login may advance now. If not, `ask_again` is called once it may."""
+        if self._steps >= STEPS_PER_TURN:
+            self._waiting.append(ask_again)
+            return False
+        if not self._steps:
+            asyncio.get_running_loop().call_soon(self._next_turn)
+        self._steps += 1
+        return True
+
+    def _next_turn(self) -> None:
+        self._steps = 0
+        while self._waiting and self._steps < STEPS_PER_TURN:
+            self._waiting.popleft()()
