@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Collection
 from functools import partial
@@ -11,21 +12,37 @@ import msgspec
 
 from rivven.api.denials import RecentDenials
 from rivven.app.services import Services
+from rivven.cluster.metadata.acls import AclsAdded, AclsRemoved
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.users import UserForgotten, UserSettingsChanged, UserSettingsFamily
 from rivven.config.models import Config
 from rivven.core.extensions import UnknownExtension
 from rivven.core.failures import ExitCode, StartFailed
+from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Decision
 from rivven.rights.candidate import LiveParts, start_shadow
 from rivven.rights.chain import STORED_SUPER_USER, SUPER_USER, AuthorizerChain
 from rivven.rights.live_policies import open_policies
 from rivven.rights.rbac import ScopeCeiling
+from rivven.rights.rule_index import RuleIndex
 from rivven.rights.sources import AuthorizerSettings, load_authorizers
 from rivven.types import ANONYMOUS, AclBinding, Principal
 
 _log = logging.getLogger("rivven.authorization")
+
+
+def _keep_indexed(book: RuleIndex, metadata: MetadataService) -> None:
+    """Index the ACLs before clients are served, and then after each change. Super users need no ACLs, so the
+    changes of a large import would otherwise pile up for the next request of somebody else."""
+
+    def follow(events: tuple[Any, ...]) -> None:
+        if any(isinstance(event, AclsAdded | AclsRemoved | ImageReplaced) for event in events):
+            # Later, so that the first call covers all the commits of this round.
+            asyncio.get_running_loop().call_soon(book.prepare)
+
+    book.prepare()
+    metadata.on_commit(follow)
 
 
 def _super_users(config: Config, metadata: MetadataService) -> dict[str, Decision]:
@@ -89,6 +106,9 @@ def build_chain(s: Services) -> AuthorizerChain:
         raise StartFailed(
             f"authorization.authorizers: {error}", "name an installed authorizer", ExitCode.CONFIG
         ) from None
+    for engine in engines.values():
+        if isinstance(engine, AclAuthorizer):
+            _keep_indexed(engine.book, metadata)
     chain = AuthorizerChain(
         engines,
         super_users,

@@ -2,20 +2,45 @@
 
 ACLs are grouped by (principal, host, resource type). A group keeps literal names and prefixes in dicts, so a
 name takes one lookup for itself, one for ``*`` and one per distinct prefix length. A group is indexed at its
-first use, so loading 10,000 ACLs only groups them.
+first use, so loading 10,000 ACLs only groups them. A change touches only the groups of its own ACLs.
 
 Pure: values in, values out. It must not cache decisions (see `acl`) or know super users.
 """
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
+from typing import TypeVar
 
 from rivven.rights.authorizer import canonical_host
 from rivven.types import WILDCARD, AclBinding, PatternType, ResourceType
 
+K = TypeVar("K")
+
 EVERYONE = "User:*"
 """The principal that matches every principal, whatever its type, as in Kafka."""
+
+_GroupKey = tuple[str, str, int]
+"""A principal, a canonical host and a resource type."""
+
+
+def _remove(table: dict[K, list[AclBinding]], key: K, gone: Iterable[AclBinding]) -> None:
+    """Take rules out of one list of a table, and the list too once it is empty.
+
+    Rules are compared by identity, which is several times faster. One that is listed twice loses one place.
+    """
+    places = Counter(map(id, gone))
+    kept = []
+    for rule in table[key]:
+        if places.get(id(rule)):
+            places[id(rule)] -= 1
+        else:
+            kept.append(rule)
+    if kept:
+        table[key] = kept
+    else:
+        del table[key]
 
 
 class _Patterns:
@@ -39,6 +64,17 @@ class _Patterns:
                 lengths.add(len(rule.resource_name))
         self.lengths = sorted(lengths)
 
+    def remove(self, rules: Iterable[AclBinding]) -> None:
+        by_pattern = defaultdict(list)
+        for rule in rules:
+            by_pattern[rule.pattern_type, rule.resource_name].append(rule)
+        for (pattern_type, name), gone in by_pattern.items():
+            if pattern_type is PatternType.LITERAL:
+                _remove(self.literal, name, gone)
+            elif pattern_type is PatternType.PREFIXED:
+                _remove(self.prefixed, name, gone)
+        self.lengths = sorted(set(map(len, self.prefixed)))
+
     def matching(self, name: str) -> Iterator[AclBinding]:
         """Rules whose pattern covers `name`: itself, the literal ``*``, and every prefix of it."""
         yield from self.literal.get(name, ())
@@ -61,28 +97,38 @@ class AclIndex:
     """A set of rules, arranged for look-up."""
 
     def __init__(self, bindings: Iterable[AclBinding]) -> None:
-        groups: dict[tuple[str, str, int], list[AclBinding]] = {}
-        hosts: dict[str, str] = {}
-        for rule in bindings:
-            host = hosts.get(rule.host)
-            if host is None:
-                host = hosts[rule.host] = canonical_host(rule.host)
-            group = groups.get((rule.principal, host, rule.resource_type))
-            if group is None:
-                groups[rule.principal, host, rule.resource_type] = [rule]
-            else:
-                group.append(rule)
-        self._filed = groups
-        self._arranged: dict[tuple[str, str, int], _Patterns] = {}
+        self._filed: dict[_GroupKey, list[AclBinding]] = {}
+        self._arranged: dict[_GroupKey, _Patterns] = {}
         self._by_type: dict[int, _Patterns] = {}
+        self.add(bindings)
 
-    def add(self, rule: AclBinding) -> None:
-        """Append an ACL without rebuilding the index."""
-        key = (rule.principal, canonical_host(rule.host), int(rule.resource_type))
-        self._filed.setdefault(key, []).append(rule)
-        for patterns in (self._arranged.get(key), self._by_type.get(rule.resource_type)):
-            if patterns is not None:
-                patterns.extend((rule,))
+    def add(self, rules: Iterable[AclBinding]) -> None:
+        """Append ACLs without rebuilding the index."""
+        for key, group in _grouped(rules).items():
+            self._filed.setdefault(key, []).extend(group)
+            if key in self._arranged:
+                self._arranged[key].extend(group)
+            if key[2] in self._by_type:
+                self._by_type[key[2]].extend(group)
+
+    def remove(self, rules: Iterable[AclBinding]) -> None:
+        """Take out ACLs without rebuilding the index. They must be the very objects that were added."""
+        by_type: defaultdict[int, list[AclBinding]] = defaultdict(list)
+        for key, group in _grouped(rules).items():
+            _remove(self._filed, key, group)
+            if key not in self._filed:
+                self._arranged.pop(key, None)
+            elif key in self._arranged:
+                self._arranged[key].remove(group)
+            by_type[key[2]] += group
+        for resource_type, gone in by_type.items():
+            if resource_type in self._by_type:
+                self._by_type[resource_type].remove(gone)
+
+    def index_names(self) -> None:
+        """Build now what `covers` would build at its first use. From then on it follows every change."""
+        for resource_type in ResourceType:
+            self._of_type(resource_type)
 
     def matching(
         self, principals: Iterable[str], host: str, resource_type: ResourceType, name: str
@@ -129,3 +175,14 @@ class AclIndex:
                         continue
                     patterns = self._arranged[key] = _Patterns(rules)
                 yield patterns
+
+
+def _grouped(rules: Iterable[AclBinding]) -> dict[_GroupKey, list[AclBinding]]:
+    groups: defaultdict[_GroupKey, list[AclBinding]] = defaultdict(list)
+    hosts: dict[str, str] = {}  # Parsing an address takes longer than all the rest.
+    for rule in rules:
+        host = hosts.get(rule.host)
+        if host is None:
+            host = hosts[rule.host] = canonical_host(rule.host)
+        groups[rule.principal, host, rule.resource_type].append(rule)
+    return groups

@@ -88,16 +88,21 @@ class RuleIndex:
             self._bindings = bindings
             self.forget()
 
+    def prepare(self) -> None:
+        """Index the current rules now, so that no decision has to wait for that."""
+        self.refresh()
+        if self._no_rules is not None:
+            self.index.index_names()
+
     def _arrange(self, rules: tuple[AclBinding, ...]) -> None:
-        """Update the index: incrementally if a few bindings were appended, and by a rebuild after any other
-        change.
-        """
-        known = len(self._indexed)
-        if len(rules) - known <= known // 10 and rules[:known] == self._indexed:
-            for rule in rules[known:]:
-                self.index.add(rule)
-        else:
+        """Update the index by the difference to the indexed rules, unless a rebuild is less work."""
+        removed = _removed(self._indexed, rules)
+        kept = len(self._indexed) - len(removed)
+        if len(removed) > kept:
             self.index = AclIndex(rules)
+        else:
+            self.index.remove(removed)
+            self.index.add(rules[kept:])
         self._indexed = rules
 
     def forget(self) -> None:
@@ -171,6 +176,22 @@ class RuleIndex:
     def _allowed_by(self, rule: AclBinding) -> Decision:
         reason, name = self._words(rule)
         return Decision.allow(reason, engine=self.engine, rule=name)
+
+
+def _removed(old: tuple[AclBinding, ...], new: tuple[AclBinding, ...]) -> list[AclBinding]:
+    """The rules to take out of `old`, so that the rest is the beginning of `new`.
+
+    Stored ACLs keep their order and their identity, and new ones come last, so these are the deleted ones.
+    """
+    removed = []
+    left = iter(new)
+    expected = next(left, None)
+    for rule in old:
+        if rule is expected:
+            expected = next(left, None)
+        else:
+            removed.append(rule)
+    return removed
 
 
 def _first(

@@ -31,7 +31,7 @@ from rivven.types import (
 from rivven_keys.rule_names import doubt_about_acl
 
 ACLS_MAX = 100_000
-"""The limit on ACLs in the cluster. Each takes about 300 bytes of memory, and a change reindexes all.
+"""The limit on ACLs in the cluster. Each takes about 300 bytes of memory.
 
 Pool (Metadata): ACLs, in the root or in one tenant. Refusal: `POLICY_VIOLATION` (44). Share: none: only
 administrators add to it.

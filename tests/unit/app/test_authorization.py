@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 from rivven.app import authorization as module
 from rivven.app.authorization import build_chain
 from rivven.audit.events import AuditEvent
+from rivven.cluster.metadata.acls import AclsAdded, AclsRemoved
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.config.load import validate
 from rivven.core.actions import Permit
@@ -21,12 +23,14 @@ from rivven.rights.access import Access
 from rivven.rights.authorizer import Action
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
+from rivven.rights.rule_index import RuleIndex
 from rivven.rights.shadow import Shadow
 from rivven.telemetry import Metrics
-from rivven.types import Operation, ResourceType
+from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 from tests.unit.rights.cedar.policy_world import Standing, user, write
 from tests.unit.rights.engines import Recorder
 from tests.unit.rights.role_sources import Store, UserFile
+from tests.unit.turns import counting
 
 LISTENER = {"name": "main", "bind": "127.0.0.1:9092", "protocol": "sasl_plaintext"}
 OFFICE = '@id("office") permit(principal, action, resource is Topic) when { context.hour >= 9 };'
@@ -57,7 +61,8 @@ class Broker:
         self.trail = Trail()
         self.tasks = Tasks()
         self.config = validate({"listeners": [LISTENER], "authorization": authorization}, "test")
-        self.metadata = SimpleNamespace(image=self.image, on_commit=lambda _listener: None)
+        self.listeners: list[Any] = []
+        self.metadata = SimpleNamespace(image=self.image, on_commit=self.listeners.append)
         self.metrics = Metrics()
         self.realms = SimpleNamespace(root_changes=0)
         self.chain: AuthorizerChain = build_chain(cast(Any, self))
@@ -151,3 +156,29 @@ async def test_a_candidate_about_time_is_asked_anew_each_hour(tmp_path: Path, br
         shadow.compare_some()
         outcomes.append([event.result for event in broker.trail.events])
     assert outcomes == [[], [], ["would_deny"]], "no difference from nine o'clock to midnight"
+
+
+async def test_acls_are_indexed_after_each_commit_and_not_by_the_next_decision(
+    brokers: list[Broker], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    brokers.append(broker := Broker(authorizers=["acl"], allow_everyone_if_no_acl_found=True))
+    rules = tuple(
+        AclBinding(
+            ResourceType.TOPIC,
+            "orders",
+            PatternType.LITERAL,
+            f"User:{name}",
+            "*",
+            Operation.WRITE,
+            Permission.ALLOW,
+        )
+        for name in "uvw"
+    )
+    for event, allowed in (AclsAdded(rules), True), (AclsRemoved(rules[:1]), False):
+        broker.image.apply(event)
+        for listener in broker.listeners:
+            listener((event,))
+        await asyncio.sleep(0)
+        indexed = counting(monkeypatch, RuleIndex, "_arrange")
+        assert broker.allows() == allowed
+        assert indexed() == 0

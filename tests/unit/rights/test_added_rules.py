@@ -1,4 +1,4 @@
-"""A rule that is added extends the index, and decides as if the index had been built anew."""
+"""A rule that is added or removed changes the index, which decides as if it had been built anew."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def decisions(book: RuleIndex) -> list[Decision]:
     return [book.decide_any(view, READ, TOPIC), *(view.decide(Action(READ, TOPIC, name)) for name in NAMES)]
 
 
-def test_additions_keep_the_index_and_every_change_is_obeyed() -> None:
+def test_changes_keep_the_index_and_every_change_is_obeyed() -> None:
     chance = random.Random(1)
     rules = [
         AclBinding(TOPIC, str(n), PatternType.LITERAL, "User:bob", "*", READ, Permission.ALLOW)
@@ -37,14 +37,15 @@ def test_additions_keep_the_index_and_every_change_is_obeyed() -> None:
     decisions(book)
     for _ in range(300):
         index = book.index
-        if removed := len(rules) > 16:
-            del rules[chance.randrange(10, 16) :]
+        if len(rules) > 16:
+            for _ in range(chance.randrange(1, 7)):
+                del rules[chance.randrange(10, len(rules))]
         pattern = chance.choice([PatternType.LITERAL, PatternType.PREFIXED])
         who, host = chance.choice(["User:ann", "User:bob", "User:*"]), chance.choice(["*", "0::1", "::2"])
         permission = chance.choice([Permission.ALLOW, Permission.DENY])
         rules.append(AclBinding(TOPIC, chance.choice(NAMES), pattern, who, host, READ, permission))
         assert decisions(book) == decisions(new_book())
-        assert (book.index is not index) == removed
+        assert book.index is index
     # As many rules as before, but not the same ones.
     rules[0] = AclBinding(TOPIC, "*", PatternType.LITERAL, "User:ann", "*", READ, Permission.DENY)
     assert decisions(book) == decisions(new_book())
