@@ -4,6 +4,9 @@ Pure. `.index` holds (relative offset u32, position u32): the LAST offset of a b
 begins; `.timeindex` holds (timestamp i64, relative offset u32): the largest timestamp so far and the last
 offset of the batch that has it. Both big endian and ascending, at most one entry per index.interval.bytes. An
 index is a hint about a log, never evidence: whatever does not fit is rebuilt from the batches.
+
+A full segment has a quarter of a million entries, and the event loop encodes and decodes the index of the
+active one. So both work on whole columns, for which a time entry counts as three 32-bit words.
 """
 
 from __future__ import annotations
@@ -11,12 +14,11 @@ from __future__ import annotations
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
-from struct import Struct
+from operator import lt
 
 OFFSET_ENTRY_BYTES = 8
 TIME_ENTRY_BYTES = 12
 
-_time_entry = Struct(">qI")
 _SWAP = sys.byteorder == "little"
 
 
@@ -108,7 +110,16 @@ class SegmentIndex:
 
     def encode_times(self) -> bytes:
         """The content of the `.timeindex` file."""
-        return b"".join(map(_time_entry.pack, self._times, self._time_offsets))
+        times, offsets = array("q", self._times), array("I", self._time_offsets)
+        if _SWAP:
+            times.byteswap()
+            offsets.byteswap()
+        halves = array("I", times.tobytes())
+        words = array("I", bytes(TIME_ENTRY_BYTES * len(times)))
+        words[0::3] = halves[0::2]
+        words[1::3] = halves[1::2]
+        words[2::3] = offsets
+        return words.tobytes()
 
     @classmethod
     def decode(cls, offsets: bytes, times: bytes, segment_bytes: int) -> SegmentIndex | None:
@@ -121,9 +132,13 @@ class SegmentIndex:
         index = cls()
         index._offsets = pairs[0::2]
         index._positions = pairs[1::2]
-        for timestamp, relative_offset in _time_entry.iter_unpack(times):
-            index._times.append(timestamp)
-            index._time_offsets.append(relative_offset)
+        words = array("I", times)
+        index._time_offsets = words[2::3]
+        del words[2::3]
+        index._times = array("q", words.tobytes())
+        if _SWAP:
+            index._times.byteswap()
+            index._time_offsets.byteswap()
         if index._positions and index._positions[-1] >= segment_bytes:
             return None
         columns = (index._offsets, index._positions, index._times, index._time_offsets)
@@ -131,4 +146,4 @@ class SegmentIndex:
 
 
 def _ascends(column: array[int]) -> bool:
-    return all(map(int.__lt__, column, column[1:]))
+    return all(map(lt, column, column[1:]))

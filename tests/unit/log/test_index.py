@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import sys
+
 from rivven.log.index import SegmentIndex
 
 
@@ -63,3 +65,24 @@ def test_what_cannot_be_an_index_is_refused() -> None:
     assert SegmentIndex.decode(good[8:] + good[:8], times, 2000) is None, "not ascending"
     assert SegmentIndex.decode(good, times[12:] + times[:12], 2000) is None
     assert SegmentIndex.decode(bytes(16), b"", 2000) is None
+
+
+def test_encoding_and_decoding_run_no_python_line_for_each_entry() -> None:
+    """The event loop does both for the active segment, which may have a quarter of a million entries."""
+    index, lines = SegmentIndex(), []
+    for number in range(1_000):
+        index.add(number, 100 * number)
+        index.add_time((number - 500) << 31, number)
+
+    def trace(frame, event, _argument):
+        lines.append(frame.f_lineno)
+        return trace
+
+    former = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        decoded = SegmentIndex.decode(index.encode_offsets(), index.encode_times(), 100_000)
+    finally:
+        sys.settrace(former)
+    assert decoded is not None and decoded.time_entries == index.time_entries
+    assert len(lines) < 100
