@@ -49,20 +49,19 @@ class Timers(Generic[K]):
     def due(self, now_ms: int, limit: int) -> tuple[list[K], int | None]:
         """At most `limit` keys that are due, and when to ask again for the others (None: nothing else waits).
 
-        The walk descends only below due entries of the heap, so its cost depends only on their number.
+        The earliest keys come first. Once they are handled, their entries are at the top of the heap, where
+        `set` removes them. Outdated entries further down would be walked again by every call.
         """
         heap, found = self._heap, dict[K, None]()
-        again: int | None = None
-        open_nodes = [0] if heap else []
+        open_nodes = [(heap[0], 0)] if heap else []
         while open_nodes:
-            index = open_nodes.pop()
-            at, key = heap[index]
+            (at, key), index = heappop(open_nodes)
             if at > now_ms:
-                again = at if again is None else min(again, at)
-                continue
+                return list(found), at
             if self._at.get(key) == at and key not in found:
                 if len(found) == limit:
                     return list(found), now_ms
                 found[key] = None
-            open_nodes += [child for child in (2 * index + 1, 2 * index + 2) if child < len(heap)]
-        return list(found), again
+            for child in range(2 * index + 1, min(2 * index + 3, len(heap))):
+                heappush(open_nodes, (heap[child], child))
+        return list(found), None

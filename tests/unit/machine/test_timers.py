@@ -55,3 +55,15 @@ def test_agrees_with_a_dictionary_and_stays_small() -> None:
             del plain[key]
         assert len(timers) == len(plain)
         assert len(timers._heap) <= 2 * len(plain) + STALE_MIN + 1
+
+
+def test_handling_many_due_keys_in_portions_leaves_no_outdated_entries_to_walk() -> None:
+    timers = Timers()
+    for number in random.Random(1).sample(range(1_000), 1_000):
+        timers.set(f"k{number}", number)
+    for first in range(0, 1_000, 10):
+        keys, _ = timers.due(1_000, 10)
+        assert keys == [f"k{number}" for number in range(first, first + 10)]
+        for key in keys:
+            timers.set(key, None)
+        assert len(timers._heap) == len(timers)
