@@ -142,8 +142,10 @@ class AclHandlers:
             try:
                 check_filter(asked)
                 matched = await _matching(turn, self._metadata.image, asked)
-                removed.update(dict.fromkeys(matched))
-                result = _FilterResult(error_message=None, matching_acls=list(map(_matched, matched)))
+                result = _FilterResult(error_message=None)
+                async for some in turn.slices(matched):
+                    removed.update(dict.fromkeys(some))
+                    result.matching_acls += map(_matched, some)
             except RivvenError as error:
                 result = _FilterResult(error_code=error.code, error_message=error.message)
             response.filter_results.append(result)

@@ -259,6 +259,8 @@ class FetchHandler:
         if denied:
             self._metrics.denied(context.api_key)
         for want in session.due_in_order():
+            if want.role is None and isinstance(want.topic.name, str):  # The session has not used it yet.
+                await self._handles.replicas.wait_to_open(want.topic.name, want.asked.partition)
             final = self._resolve(context.api_version, want, committed_only, near)
             want.settled = final is not None
             if final is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from rivven.api.names import filtered
 from rivven.core.turns import this_turn
@@ -29,6 +29,8 @@ MATCH_STEPS_MAX: Final = 256 * PATTERN_STEPS_MAX
 _UNICODE_CLASS_STEPS: Final = 500
 _PATTERN_MEMORY: Final = 256 << 10
 
+T = TypeVar("T")
+
 
 async def visible_names(
     access: Access, operation: Operation, resource_type: ResourceType, names: Iterable[str]
@@ -37,7 +39,7 @@ async def visible_names(
     return set(await this_turn().through(filtered(access, operation, resource_type, names, str)))
 
 
-async def matching_names(pattern: str, names: Iterable[str], shown: Callable[[str], str] = str) -> list[str]:
+async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], str] = str) -> list[T]:
     """The names that a pattern in RE2's syntax matches as a whole, in the form in which they are `shown` to
     its author. Raises INVALID_REGULAR_EXPRESSION."""
     turn, left, found = this_turn(), list(names), []

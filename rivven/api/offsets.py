@@ -100,6 +100,7 @@ class OffsetHandlers:
                     if asked.partition_index in seen:
                         raise RivvenError("a partition is named twice", ErrorCode.INVALID_REQUEST)
                     seen.add(asked.partition_index)
+                    await self._handles.replicas.wait_to_open(topic.name, asked.partition_index)
                     partition = self._handles.get(context, topic.name).leader(asked.partition_index)
                     check_leader_epoch(partition, asked.current_leader_epoch)
                     await partition.confirm()
@@ -138,6 +139,7 @@ class OffsetHandlers:
                 entry = _EpochEnd(partition=asked.partition)
                 entries.append(entry)
                 try:
+                    await self._handles.replicas.wait_to_open(topic.topic, asked.partition)
                     partition = self._handles.get(context, topic.topic).leader(asked.partition)
                     check_leader_epoch(partition, asked.current_leader_epoch)
                     await partition.confirm()

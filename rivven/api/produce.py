@@ -221,7 +221,11 @@ class ProduceHandler:
         producer = ProducerEpoch(header.producer_id, header.producer_epoch)
         key = partition, producer
         earlier = self._admitting.get(key)
-        if earlier is None and opening is None and partition.has_open_transaction(*producer):
+        if (
+            earlier is None
+            and opening is None
+            and partition.has_open_transaction(producer.id, producer.epoch)
+        ):
             return False
 
         async def admit_then_append() -> RivvenError | None:

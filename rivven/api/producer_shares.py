@@ -15,7 +15,7 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.shares import Ledger
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log.retention import forget_producers
+from rivven.log.retention import forget_oldest_producers
 
 ENTRIES_MAX = 2_000_000
 """The most producer state entries on a node. Each covers one producer and partition, in 0.4 to 1 KB.
@@ -27,6 +27,9 @@ Kept in: api.producer_shares.
 
 IDLE_MS = 15 * 60_000
 """At the limit, a producer idle for this long is evicted. Clients retry a batch for 2 to 5 minutes."""
+
+EVICTED_AT_ONCE = 5_000
+"""An eviction ends with the partition in which it reaches this many producers."""
 
 RECOUNT_MS, RECOUNT_AT_BOUND_MS = 3_600_000, 60_000
 
@@ -41,7 +44,7 @@ class ProducerShares:
         """The entries added, by topic and partition, then by principal."""
         self._recounted_ms = -math.inf
         self._cleared_ms: dict[Hashable, float] = {}
-        """When the idle producers of each principal with a full share were last evicted."""
+        """When the idle producers of each principal with a full share were last all evicted."""
 
     def admit(self, who: Hashable, partition: Partition) -> None:
         """Count a producer that the partition does not know. Raises POLICY_VIOLATION beyond the share."""
@@ -59,36 +62,51 @@ class ProducerShares:
     def _make_room(self, who: Hashable, clock: Clock) -> None:
         """Forget the idle producers of a full share. Raises POLICY_VIOLATION if it stays full."""
         steady_ms = 1000 * clock.monotonic()
-        if steady_ms - self._cleared_ms.get(who, -math.inf) >= RECOUNT_AT_BOUND_MS:
-            self._recount(clock, full=who)
+        self._cleared_ms = {
+            each: at_ms for each, at_ms in self._cleared_ms.items() if steady_ms - at_ms < RECOUNT_AT_BOUND_MS
+        }
+        if who not in self._cleared_ms and self._evict(who, clock.expiry_ms()):
             self._cleared_ms[who] = steady_ms
         if not self._shares.fits(who, 1, ENTRIES_MAX):
             raise RivvenError(
                 "this user has too many producers (docs/reference/limits.md)", ErrorCode.POLICY_VIOLATION
             )
 
-    def _recount(self, clock: Clock, full: Hashable = None) -> None:
-        """Credit back the entries that expired or were deleted. First evict the idle producers of `full`.
+    def _evict(self, who: Hashable, expiry_ms: int) -> bool:
+        """Forget idle producers in the partitions of a principal. Returns whether all were looked at.
+
+        A request waits for this, so it stops once there is room and `EVICTED_AT_ONCE` are gone.
+        """
+        evicted = 0
+        for key, added in list(self._added.items()):
+            partition = self._replicas.partition(*key)
+            if partition is not None and who in added:
+                evicted += forget_oldest_producers(partition.log, expiry_ms, IDLE_MS)
+            self._credit(key, partition)
+            if evicted >= EVICTED_AT_ONCE and self._shares.fits(who, 1, ENTRIES_MAX):
+                return False
+        return True
+
+    def _recount(self, clock: Clock) -> None:
+        self._recounted_ms = 1000 * clock.monotonic()
+        for key in list(self._added):
+            self._credit(key, self._replicas.partition(*key))
+
+    def _credit(self, key: tuple[str, int], partition: Partition | None) -> None:
+        """Credit back the entries of a partition that expired or were deleted.
 
         A partition does not record whose entries it has lost, so its principals are credited in proportion.
         """
-        self._recounted_ms = steady_ms = 1000 * clock.monotonic()
-        self._cleared_ms = {
-            who: at_ms for who, at_ms in self._cleared_ms.items() if steady_ms - at_ms < RECOUNT_AT_BOUND_MS
-        }
-        for key, added in list(self._added.items()):
-            partition = self._replicas.partition(*key)
-            loaded = None if partition is None else partition.log.loaded
-            if partition is not None and full in added:
-                forget_producers(partition.log, clock.expiry_ms(), IDLE_MS)
-            counted, alive = added.total(), 0 if loaded is None else len(loaded.producers)
-            if alive >= counted:
-                continue
-            for who, count in list(added.items()):
-                added[who] = left = count * alive // counted
-                counted, alive = counted - count, alive - left
-                self._shares.add(who, left - count)
-                if not left:
-                    del added[who]
-            if not added:
-                del self._added[key]
+        added = self._added[key]
+        loaded = None if partition is None else partition.log.loaded
+        counted, alive = added.total(), 0 if loaded is None else len(loaded.producers)
+        if alive >= counted:
+            return
+        for who, count in list(added.items()):
+            added[who] = left = count * alive // counted
+            counted, alive = counted - count, alive - left
+            self._shares.add(who, left - count)
+            if not left:
+                del added[who]
+        if not added:
+            del self._added[key]

@@ -128,6 +128,7 @@ class ProducerHandlers:
         return response
 
     async def _producers(self, topic: str, index: int) -> list[_Producer]:
+        await self._replicas.wait_to_open(topic, index)
         partition = self._replicas.readable(topic, index)
         if partition.leads:  # A client that asks a follower expects lag.
             await partition.confirm()
@@ -141,5 +142,6 @@ class ProducerHandlers:
                 coordinator_epoch=entry.transaction.coordinator_epoch,
                 current_txn_start_offset=entry.transaction.first_offset,
             )
-            for producer_id, entry in partition.log.active_producers()
+            async for some in this_turn().slices(partition.log.active_producers())
+            for producer_id, entry in some
         ]

@@ -198,7 +198,7 @@ class TopicHandle:
         """Validate a request's batches for the partitions `indexes`. A refused one gets its producer's error.
 
         The fast path for repeated Produce may decline a batch after this check, and the normal path then
-        checks it again. So this must have no side effect, except to correct a batch's largest timestamp.
+        checks it again. So it may only open a log and correct a batch's largest timestamp.
         """
         shared, config = self._shared, self.config
         if acks not in (-1, 0, 1):
@@ -219,14 +219,19 @@ class TopicHandle:
             try:
                 if partition is None or partition.kept or partition.deleted or not partition.leads:
                     partition = self.leader(indexes[position])
-                elif transactional:  # Otherwise `append` is the first to use the log, and checks it.
-                    partition.check_online()
                 if header is None or records is None:
-                    checked.append(self._examine(partition, records, api_version, replicated, transactional))
-                    continue
-                if replicated:
-                    partition.check_replicas()
-                checked.append((partition, records, header, None))
+                    batch = self._examine(partition, records, api_version, replicated, transactional)
+                else:
+                    if replicated:
+                        partition.check_replicas()
+                    batch = partition, records, header, None
+                if partition.log.loaded is None:
+                    batch = _first_use(batch)
+                elif (
+                    transactional or batch[3]
+                ):  # Otherwise `append` is the next to use the log, and checks it.
+                    partition.check_online()
+                checked.append(batch)
             except RivvenError as error:
                 checked.append(detached(error))
         return checked
@@ -275,8 +280,6 @@ class TopicHandle:
             header = header._replace(max_timestamp=largest)
         if self._ruled:
             opening = partial(self._apply_rules, partition, header, records, opening)
-        if opening is not None:
-            partition.check_online()
         return partition, records, header, opening
 
     async def _apply_rules(
@@ -580,6 +583,21 @@ async def _read_local(
             aborted, buffers = [], []  # The list may not match the batches. The consumer asks again.
         size = sum(map(len, buffers))
     return buffers, size, aborted
+
+
+def _first_use(batch: Checked) -> Checked:
+    """Open a batch's log now, or make the batch wait for that (`log/first_use`). Raises RivvenError."""
+    partition, records, header, opening = batch
+    if not partition.log.must_wait_to_open:
+        partition.check_online()
+        return batch
+
+    async def open_log_first() -> memoryview:
+        await partition.log.wait_to_open()
+        partition.check_online()
+        return records if opening is None else await opening()
+
+    return partition, records, header, open_log_first
 
 
 def _first_attempt(partition: Partition, header: BatchHeader) -> SentBatch | None:

@@ -158,10 +158,12 @@ class TransactionAdminHandlers:
                 for known in visible
             ]
         if request.transactional_id_pattern:
-            listed = {entry.transactional_id: entry for entry in response.transaction_states}
             shown = str if context.translation is None else context.translation.local
-            matching = await matching_names(request.transactional_id_pattern, listed, shown)
-            response.transaction_states = [listed[name] for name in matching]
+            response.transaction_states = await matching_names(
+                request.transactional_id_pattern,
+                response.transaction_states,
+                lambda entry: shown(entry.transactional_id),
+            )
         return response
 
 

@@ -77,6 +77,7 @@ class Broker:
             await s.cluster.register(s.network.endpoints(), self._administration.address, s.sessions)
         await start_groups(s)
         start_transactions(s)
+        s.tasks.spawn(settle_after_growth(self._lasting_objects), "settle after growth")
         await s.auditing.connect_topics(s.metadata, s.replicas, s.cluster.audit_relay if s.cluster else None)
         s.authentication.start(s.sessions, s.tasks)
         s.admission = build_admission(s.config)
@@ -113,6 +114,10 @@ class Broker:
         self.start_lines += self._administration.start_lines()
         s.accepting = True
         s.auditing.ready(s.network.addresses())
+
+    def _lasting_objects(self) -> int:
+        s = self.services
+        return sum(part.lasting_objects for part in (s.replicas.directory, s.metadata.image, s.transactions))
 
     def _await_kept_topics(self) -> None:
         """Start purging kept topics once needed. Even a node without a grace period may find some."""
@@ -197,8 +202,6 @@ class Broker:
             await node_keys.plans.before_deletion()
         await s.storage.forget_unknown(metadata.image.topics_by_id, cluster.former_ids if cluster else ())
         follow_metadata(metadata, s.replicas, s.tasks)
-        settling = settle_after_growth(lambda: directory.lasting_objects + metadata.image.lasting_objects)
-        s.tasks.spawn(settling, "settle after growth")
         return node_keys
 
     def _fail(self, failure: StartFailed) -> None:

@@ -159,6 +159,11 @@ class Replicas:
         hosted = self._topics.get(topic)
         return None if hosted is None else hosted.by_index.get(index)
 
+    async def wait_to_open(self, topic: str, index: int) -> None:
+        """Wait for the turn of a partition's log to be opened (`log/first_use`). It seldom yields."""
+        if (partition := self.partition(topic, index)) is not None:
+            await partition.log.wait_to_open()
+
     def by_index(self, topic: str) -> Mapping[int, Partition]:
         """The hosted partitions of a topic, for a caller that looks up many of them without a wait."""
         hosted = self._topics.get(topic)

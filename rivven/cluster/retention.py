@@ -7,7 +7,6 @@ import logging
 
 from rivven.clock import Clock
 from rivven.cluster.replicas import Replicas
-from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.log.directory import LogDirectory
 
@@ -15,6 +14,11 @@ _log = logging.getLogger("rivven.log")
 
 SCARCE_SECONDS = 2.0
 """The interval of retention passes while the disk is full, in case an operator has shortened retention."""
+
+WORK_PER_PAUSE = 4_000
+"""A pass leaves the loop to others after it has looked at this many producers and segments."""
+
+WORK_OF_A_PARTITION = 60
 
 
 async def run_retention(replicas: Replicas, directory: LogDirectory, clock: Clock, seconds: float) -> None:
@@ -25,9 +29,21 @@ async def run_retention(replicas: Replicas, directory: LogDirectory, clock: Cloc
             await asyncio.sleep(min(left, SCARCE_SECONDS))
             if not directory.accepting:
                 break
-        async for partition in pausing(replicas):
-            try:
-                if partition.online:
-                    await partition.delete_expired(clock.expiry_ms())
-            except RivvenError as error:
-                _log.error("retention of %s failed: %s", partition, error)
+        await _retention_pass(replicas, clock)
+
+
+async def _retention_pass(replicas: Replicas, clock: Clock) -> None:
+    """Apply retention to every partition once, with pauses for clients."""
+    work = 0
+    for partition in replicas:
+        work += WORK_OF_A_PARTITION
+        if (loaded := partition.log.loaded) is not None:
+            work += len(loaded.producers) + len(loaded.segments)
+        try:
+            if partition.online:
+                await partition.delete_expired(clock.expiry_ms())
+        except RivvenError as error:
+            _log.error("retention of %s failed: %s", partition, error)
+        if work >= WORK_PER_PAUSE:
+            work = 0
+            await asyncio.sleep(0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from rivven.clock import Clock
 
@@ -28,16 +28,27 @@ class Ages:
 
     def of(self, dates: Iterable[int], expiry_ms: int) -> dict[int, int]:
         """Returns the least age of each date, in milliseconds."""
+        asked_at, reached_ms = self._clock.monotonic(), min(self._clock.now_ms(), expiry_ms)
+        age_of = self.reader(expiry_ms)
+        ages = {date: age_of(date) for date in dates}
+        self._doubted = {date: doubt for date, doubt in self._doubted.items() if date in ages}
+        self._asked_at = asked_at
+        self._reached_ms = max(self._reached_ms, reached_ms)
+        return ages
+
+    def reader(self, expiry_ms: int) -> Callable[[int], int]:
+        """Returns a function that tells the least age of a date now. It is for a look at a few dates between
+        the regular calls of `of`, and must not be kept."""
         now_ms, now = self._clock.now_ms(), self._clock.monotonic()
         unsure = now_ms < self._reached_ms - BACK_MS or expiry_ms < now_ms - BACK_MS
         new_ms = now_ms - 1000 * (now - self._asked_at) - BACK_MS
-        ages, doubted = {}, {}
-        for date in dates:
-            ages[date] = expiry_ms - date
-            if date in self._doubted or date > now_ms or (unsure and date >= new_ms):
-                seen_at, early = doubted[date] = self._doubted.get(date, (now, date <= now_ms))
+        doubted = self._doubted
+
+        def age_of(date: int) -> int:
+            if date in doubted or date > now_ms or (unsure and date >= new_ms):
+                seen_at, early = doubted.setdefault(date, (now, date <= now_ms))
                 watched_ms = round(1000 * (now - seen_at))
-                ages[date] = watched_ms if early else max(watched_ms, ages[date])
-        self._doubted, self._asked_at = doubted, now
-        self._reached_ms = max(self._reached_ms, min(now_ms, expiry_ms))
-        return ages
+                return watched_ms if early else max(watched_ms, expiry_ms - date)
+            return expiry_ms - date
+
+        return age_of

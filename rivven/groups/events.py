@@ -7,7 +7,7 @@ event per key is all that compaction must keep. Volatile events never reach a jo
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any
 from uuid import UUID
 
 from msgspec import Struct
@@ -17,8 +17,11 @@ from rivven.machine.state_machine import JournalRecord
 from rivven.shards.transactional import ProducerEpoch, TransactionEnded
 
 
-class CommittedOffset(NamedTuple):
-    """A group's position in one partition. `expire_ms` is set only by old clients that chose it."""
+class CommittedOffset(Struct, frozen=True, gc=False):
+    """A group's position in one partition. `expire_ms` is set only by old clients that chose it.
+
+    A node may hold a million. None can be part of a cycle, so the garbage collector does not track them.
+    """
 
     offset: int
     leader_epoch: int

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import is_kept
 from rivven.errors import ErrorCode
@@ -95,7 +97,7 @@ def matched(
             if committed.topic_id not in image.topics_by_id:
                 yield OffsetRemoved(group_id, name, index)
         elif (topic := image.topics.get(name)) is not None and (name, index) not in pending:
-            yield OffsetStored(group_id, name, index, committed._replace(topic_id=topic.topic_id))
+            yield OffsetStored(group_id, name, index, replace(committed, topic_id=topic.topic_id))
     yield from moved  # These come last, because a removal may be for the same partition.
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import is_kept
 from rivven.cluster.metadata.topics import Topic
@@ -62,7 +64,7 @@ def moves(
     for _, index, committed, owner in found:
         if owner is not None:
             events.append(
-                OffsetStored(group_id, owner.name, index, committed._replace(topic_id=owner.topic_id))
+                OffsetStored(group_id, owner.name, index, replace(committed, topic_id=owner.topic_id))
             )
     return events
 

@@ -22,6 +22,7 @@ from rivven.log.encryption.frame_buffers import FrameBuffers
 from rivven.log.encryption.sealing import KeyUnavailable, Seal, SegmentHeader, SegmentKeys
 from rivven.log.epoch_saver import EpochSaver
 from rivven.log.files import NO_SPACE, FileCache, Files, PatientFiles
+from rivven.log.first_use import FirstUses
 from rivven.log.hot_tail import HotMemory
 from rivven.log.reserve import DiskReserve
 from rivven.log.segment_index import IndexMemory
@@ -141,6 +142,7 @@ class LogContext:
         "epoch_saver",
         "events",
         "files",
+        "first_uses",
         "frames",
         "hot_memory",
         "index_memory",
@@ -183,6 +185,7 @@ class LogContext:
         """Without keys, no segment can be sealed or decrypted."""
         self.hot_memory = HotMemory(limits.hot_tail_bytes, threads)
         self.frames = FrameBuffers()
+        self.first_uses = FirstUses()
         self.loads = 0
         """How many logs were opened since the start."""
         self.sealed_ahead_bytes = 0

@@ -3,14 +3,20 @@
 Pure. Per producer id: its epoch and the last five batches (KIP-98, and five requests in flight of KIP-185).
 Entries are replaced, never changed, so that an append that fails can be undone by putting the old entry back.
 A producer with an open transaction is never forgotten.
+
+A node may hold millions of entries. They contain only numbers, so they are hidden from the garbage collector,
+which would otherwise stop the event loop for seconds to search them.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator
+from itertools import starmap
 from struct import Struct
-from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import astuple, replace
 
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.transactions import PartitionTransactions
@@ -31,11 +37,9 @@ _SEQUENCE_MASK = 0x7FFFFFFF
 _entry = Struct(">qhqB")
 _batch = Struct(">iiqqq")
 _transaction = Struct(">qqi")
-_new = tuple.__new__
-"""Skips a named tuple's constructor, which is Python code."""
 
 
-class SentBatch(NamedTuple):
+class SentBatch(msgspec.Struct, frozen=True, gc=False):
     """One batch in the window. `timestamp` is what the produce answer said (-1 for CreateTime)."""
 
     first_sequence: int
@@ -45,7 +49,7 @@ class SentBatch(NamedTuple):
     timestamp: int
 
 
-class TransactionState(NamedTuple):
+class TransactionState(msgspec.Struct, frozen=True, gc=False):
     """Where a producer's open transaction begins, and its last marker. Each is -1 if there is none."""
 
     first_offset: int = -1
@@ -56,7 +60,7 @@ class TransactionState(NamedTuple):
 NO_TRANSACTION = TransactionState()
 
 
-class ProducerEntry(NamedTuple):
+class ProducerEntry(msgspec.Struct, frozen=True, gc=False):
     """State of one producer id. `active_ms`: wall clock of its last append, for expiry."""
 
     epoch: int
@@ -75,10 +79,6 @@ class ProducerEntry(NamedTuple):
         """The last offset of the producer's last batch with a sequence, or of its last marker if that is
         later."""
         return max(self.batches[-1].last_offset if self.batches else -1, self.transaction.marker_offset)
-
-
-def _active_ms(entry: ProducerEntry) -> int:
-    return entry.active_ms
 
 
 class SequenceRefused(RivvenError):
@@ -167,19 +167,19 @@ class Producers:
         if old is None:
             batches, state = (), NO_TRANSACTION
         else:
-            old_epoch, _, batches, state, _ = old
-            if old_epoch != epoch:
-                batches = ()
+            batches = old.batches if old.epoch == epoch else ()
+            state = old.transaction
         if first >= 0:
-            sent = first, (first + delta) & _SEQUENCE_MASK, base_offset, base_offset + delta, timestamp
-            batches = (*batches[1 - WINDOW_BATCHES :], _new(SentBatch, sent))
+            last = (first + delta) & _SEQUENCE_MASK
+            sent = SentBatch(first, last, base_offset, base_offset + delta, timestamp)
+            batches = (*batches[1 - WINDOW_BATCHES :], sent)
         if attributes & TRANSACTIONAL and state.first_offset < 0:
             state = TransactionState(base_offset, state.marker_offset, state.coordinator_epoch)
             self.with_transactions().open[producer_id] = base_offset
         if old is None:
             self._make_room()
         latest = created if timestamp < 0 else timestamp
-        entries[producer_id] = _new(ProducerEntry, (epoch, now_ms, batches, state, latest))
+        entries[producer_id] = ProducerEntry(epoch, now_ms, batches, state, latest)
         return old
 
     def record_marker(
@@ -205,7 +205,7 @@ class Producers:
         for producer_id in list(transactions.open):
             transactions.end(producer_id, offset, segment, commit=False)
             old = self._entries[producer_id]
-            self._entries[producer_id] = old._replace(transaction=old.transaction._replace(first_offset=-1))
+            self._entries[producer_id] = replace(old, transaction=replace(old.transaction, first_offset=-1))
 
     def _make_room(self) -> None:
         kept = len(self.transactions.open) if self.transactions else 0
@@ -225,12 +225,24 @@ class Producers:
         if entry.in_transaction:
             self.with_transactions().open[producer_id] = entry.transaction.first_offset
 
-    def expire(self, before_ms: int, latest: Callable[[ProducerEntry], int] = _active_ms) -> int:
-        """Forget producers not active since `before_ms`; returns how many. `latest` corrects their dates."""
-        gone = [key for key, entry in self if latest(entry) < before_ms and not entry.in_transaction]
+    def dates(self) -> list[int]:
+        """The `active_ms` of all entries."""
+        return [entry.active_ms for entry in self._entries.values()]
+
+    def forget(self, producer_ids: Iterable[int]) -> int:
+        """Forget these producers, except those with an open transaction. Returns how many were forgotten."""
+        gone = [key for key in producer_ids if not self._entries[key].in_transaction]
         for producer_id in gone:
             del self._entries[producer_id]
         return len(gone)
+
+    def for_snapshot(self) -> Producers:
+        """A copy with all that `encode` needs. It is quick to make, and another thread may encode it."""
+        copy = Producers(self.maximum)
+        copy._entries = self._entries.copy()
+        if self.transactions:
+            copy.with_transactions().restore(self.transactions.encode())
+        return copy
 
     def encode(self) -> bytes:
         """The payload of a snapshot file, as docs/internals/formats.md describes it."""
@@ -241,41 +253,53 @@ class Producers:
                 # It replaces this extra entry with the next one.
                 out += _entry.pack(producer_id, entry.epoch, entry.timestamp, 0)
                 if self.transactions:
-                    out += _transaction.pack(*NO_TRANSACTION)
+                    out += _transaction.pack(*astuple(NO_TRANSACTION))
             out += _entry.pack(producer_id, entry.epoch, entry.active_ms, len(entry.batches))
             for sent in entry.batches:
-                out += _batch.pack(*sent)
+                out += _batch.pack(*astuple(sent))
             if self.transactions:
-                out += _transaction.pack(*entry.transaction)
+                out += _transaction.pack(*astuple(entry.transaction))
         return bytes(out)
 
     def restore(self, payload: bytes, flags: int = 0) -> None:
         """Fill an empty state from a snapshot; raises ValueError when the payload is cut."""
         try:
             position = self.with_transactions().restore(payload) if flags & WITH_TRANSACTIONS else 0
-            while position < len(payload):
-                position = self._restore_entry(payload, position)
+            self._restore_entries(payload, position)
         except struct.error:
             raise ValueError("a producer entry is cut") from None
         if self.transactions:
+            for producer_id, entry in self:
+                if entry.in_transaction:
+                    self.transactions.open[producer_id] = entry.transaction.first_offset
             self.transactions.sort_open()
+        # The limit may have been lowered since the snapshot was written.
+        if (excess := len(self._entries) - self.maximum) > 0:
+            closed = [producer_id for producer_id, entry in self if not entry.in_transaction]
+            self.forget(closed[:excess])
 
-    def _restore_entry(self, payload: bytes, position: int) -> int:
-        producer_id, epoch, active_ms, count = _entry.unpack_from(payload, position)
-        position += _entry.size
-        end = position + count * _batch.size
-        if count > WINDOW_BATCHES or end > len(payload):
-            raise ValueError("a producer's batches are cut")
-        batches = tuple(SentBatch(*fields) for fields in _batch.iter_unpack(payload[position:end]))
-        state = NO_TRANSACTION
-        if self.transactions:
-            state = TransactionState(*_transaction.unpack_from(payload, end))
-            end += _transaction.size
-        extra = self._entries.pop(producer_id, None)
-        timestamp = active_ms if extra is None else extra.timestamp
-        self._make_room()
-        self._put(producer_id, ProducerEntry(epoch, active_ms, batches, state, timestamp))
-        return int(end)
+    def _restore_entries(self, payload: bytes, position: int) -> None:
+        """This loop is most of the time that a log's first use takes, so it calls no Python function."""
+        entries, size = self._entries, len(payload)
+        state_bytes = _transaction.size if self.transactions else 0
+        while position < size:
+            producer_id, epoch, active_ms, count = _entry.unpack_from(payload, position)
+            position += _entry.size
+            timestamp = active_ms
+            if not count and position + state_bytes < size:
+                following = _entry.unpack_from(payload, position + state_bytes)
+                if following[0] == producer_id:  # This was the extra entry, which only carries the timestamp.
+                    _, epoch, active_ms, count = following
+                    position += state_bytes + _entry.size
+            end = position + count * _batch.size
+            if count > WINDOW_BATCHES or end > size:
+                raise ValueError("a producer's batches are cut")
+            batches = tuple(starmap(SentBatch, _batch.iter_unpack(payload[position:end])))
+            state = NO_TRANSACTION
+            if state_bytes:
+                state = TransactionState(*_transaction.unpack_from(payload, end))
+            entries[producer_id] = ProducerEntry(epoch, active_ms, batches, state, timestamp)
+            position = end + state_bytes
 
 
 def _fenced(producer_id: int, epoch: int, entry: ProducerEntry) -> SequenceRefused:

@@ -53,7 +53,7 @@ _log = logging.getLogger("rivven.log")
 
 
 def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartition:
-    """Open a cleanly closed log. It only compares sizes, so it may run on the loop. Raises like `recover`."""
+    """Open a cleanly closed log without scanning it, on the loop (see `first_use`). Raises like `recover`."""
     saved, directory = plan.saved, plan.directory
     names = finish_pending(files, directory)
     notes, noted = notes_of(files, plan, names)

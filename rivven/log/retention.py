@@ -55,7 +55,10 @@ async def delete_expired(log: PartitionLog, expiry_ms: int, remote_end: int | No
 
     Nothing at or above a `remote_end` is deleted, and nothing of a tiered log without one.
     """
-    if log.deleted or not log.online or log.truncating or _nothing_is_due(log, expiry_ms):
+    if _nothing_is_due(log, expiry_ms):
+        return 0
+    await log.wait_to_open()
+    if log.deleted or not log.online or log.truncating:
         return 0
     loaded = log.usable()
     forget_producers(log, expiry_ms, log.context.limits.producer_expiration_ms)
@@ -74,18 +77,46 @@ def forget_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> None:
     """Forget the producers of an open log that have certainly been idle for longer than `idle_ms`."""
     if (loaded := log.loaded) is None or not loaded.producers:
         return
-    loaded.producer_ages = loaded.producer_ages or Ages(log.context.clock)
-    ages = loaded.producer_ages.of((entry.active_ms for _, entry in loaded.producers), expiry_ms)
-
-    def latest(entry: ProducerEntry) -> int:
-        # A clock that was behind has dated the entry before its records.
-        behind = entry.active_ms + SKEW_MS < entry.timestamp and not _is_future(
-            log, entry.timestamp - SKEW_MS
-        )
-        return max(expiry_ms - ages[entry.active_ms], entry.timestamp if behind else -LONG_MAX)
-
-    if loaded.producers.expire(expiry_ms - idle_ms, latest):
+    ages = _ages_of(log, loaded).of(loaded.producers.dates(), expiry_ms)
+    if max(ages.values()) <= idle_ms:
+        return
+    idle = [
+        producer_id
+        for producer_id, entry in loaded.producers
+        if ages[entry.active_ms] > idle_ms and not _has_later_records(log, entry, expiry_ms - idle_ms)
+    ]
+    if loaded.producers.forget(idle):
         loaded.touched = True
+
+
+def forget_oldest_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> int:
+    """Like `forget_producers`, but stops at the first producer that is not idle, and returns the number that
+    it has forgotten. Producers are in the order of their last writes, so it costs little beyond those."""
+    if (loaded := log.loaded) is None or not loaded.producers:
+        return 0
+    age_of = _ages_of(log, loaded).reader(expiry_ms)
+    idle = []
+    for producer_id, entry in loaded.producers:
+        if age_of(entry.active_ms) <= idle_ms:
+            break
+        if not _has_later_records(log, entry, expiry_ms - idle_ms):
+            idle.append(producer_id)
+    forgotten = loaded.producers.forget(idle)
+    if forgotten:
+        loaded.touched = True
+    return forgotten
+
+
+def _ages_of(log: PartitionLog, loaded: LoadedLog) -> Ages:
+    if loaded.producer_ages is None:
+        loaded.producer_ages = Ages(log.context.clock)
+    return loaded.producer_ages
+
+
+def _has_later_records(log: PartitionLog, entry: ProducerEntry, since_ms: int) -> bool:
+    """Whether a clock that was behind has dated the entry before its records, which reach `since_ms`."""
+    behind = entry.active_ms + SKEW_MS < entry.timestamp and not _is_future(log, entry.timestamp - SKEW_MS)
+    return behind and entry.timestamp >= since_ms
 
 
 async def retained_start(log: PartitionLog, expiry_ms: int, remote_end: int | None) -> int:

@@ -56,7 +56,7 @@ class FullSegment:
 
     __slots__ = ("end_offset", "failed", "segment", "snapshot", "submitted")
 
-    def __init__(self, segment: Segment, end_offset: int, snapshot: bytes) -> None:
+    def __init__(self, segment: Segment, end_offset: int, snapshot: Producers) -> None:
         self.segment = segment
         self.end_offset = end_offset
         self.snapshot = snapshot
@@ -465,7 +465,10 @@ class LogStore:
             self.context.in_background(partial(save_if_possible, self.context.files, self.path, opened.notes))
 
     def usable(self) -> LoadedLog:
-        """The open log; raises KAFKA_STORAGE_ERROR when it is offline or cannot be opened."""
+        """The open log; raises KAFKA_STORAGE_ERROR when it is offline or cannot be opened.
+
+        Code that may be the first to use many logs awaits `wait_to_open` before each.
+        """
         if self.offline_reason is not None or self.deleted or self.truncating:
             self.check_usable()
             raise StorageFailed("the log of this partition is being truncated")
@@ -476,16 +479,32 @@ class LogStore:
             assert loaded is not None
         return loaded
 
+    @property
+    def must_wait_to_open(self) -> bool:
+        """Whether the log is not open yet, and the loop needs a pause from opening others (`first_use`)."""
+        return self.loaded is None and self.context.first_uses.pause_is_due
+
+    async def wait_to_open(self) -> None:
+        """Wait for this log's turn to be opened. It does not yield unless `must_wait_to_open`."""
+        if self.must_wait_to_open:
+            await self.context.first_uses.wait()
+
     def _open_clean(self) -> None:
         """Open a log that was shut down cleanly. Any failure but a descriptor shortage takes it offline."""
         context = self.context
         try:
-            self.adopt(open_clean(context.files, context.cache, self.open_plan(self.checkpoint_entry)))
+            opened = open_clean(context.files, context.cache, self.open_plan(self.checkpoint_entry))
+            self.adopt(opened)
         except (OSError, StorageFailed) as error:
             if is_shortage(error):  # The log is sound, and the next use may find a free descriptor.
                 raise StorageFailed("the broker is out of file descriptors") from error
             self.take_offline(str(error))
             raise StorageFailed("the log of this partition is offline") from error
+        context.first_uses.opened(
+            producers=len(opened.producers),
+            segments=len(opened.segments),
+            index_entries=len(opened.segments[-1].index or ()),
+        )
 
     def take_offline(self, reason: str) -> None:
         """Take the log offline: it refuses all requests until the broker restarts."""

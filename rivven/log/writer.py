@@ -372,6 +372,8 @@ class LogWriter:
         this log, CORRUPT_MESSAGE and KAFKA_STORAGE_ERROR; batches before the refused batch may stay.
         """
         store, queue, end = self._store, self._queue, fetch_offset
+        if store.loaded is None:
+            await store.wait_to_open()
         if not self._context.accepting:
             self._context.check_room(store.path, internal=internal)
         count, position, total, new_epochs = 0, 0, len(batches), False
@@ -686,7 +688,7 @@ class LogWriter:
         loaded.segments.append(new)
         if old.end_position:
             # The snapshot is taken here: later batches of the same producers must not be in it.
-            loaded.finishing.append(FullSegment(old, new.base_offset, encode_snapshot(loaded.producers)))
+            loaded.finishing.append(FullSegment(old, new.base_offset, loaded.producers.for_snapshot()))
             for full in loaded.finishing:
                 full.failed = False
             self._finish_written(loaded)
@@ -719,7 +721,8 @@ class LogWriter:
                 for path, content in aborted_contents:
                     write_whole(self._context.files, path, content).sync()
                 save_index(self._context.files, index_paths(full.segment), contents)
-                save_snapshot(self._context.files, directory, full.end_offset, full.snapshot, keep_from)
+                snapshot = encode_snapshot(full.snapshot)
+                save_snapshot(self._context.files, directory, full.end_offset, snapshot, keep_from)
             except OSError as raised:
                 error = raised
             self._context.threads.post(partial(self._finished, loaded, full, aborted, error))

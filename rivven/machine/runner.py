@@ -22,7 +22,7 @@ from typing import Any, Generic, TypeVar
 from rivven.clock import Clock
 from rivven.core.shares import Ledger
 from rivven.core.tasks import Tasks
-from rivven.core.turns import whose_turn
+from rivven.core.turns import Scheduler, whose_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.machine.journal import Entry, EntryRefused, Journal, JournalCorrupt
 from rivven.machine.state_machine import JournalRecord, MachineStopped, Moment, Outcome, StateMachine, Wake
@@ -77,11 +77,14 @@ class Runner(Generic[M]):
         tasks: Tasks,
         *,
         timed: bool = False,
+        turns: Scheduler | None = None,
     ) -> None:
         self._factory = machine_factory
         self._journal = journal
         self._clock = clock
         self._timed = timed
+        self._turns = turns
+        """Shared by the runners of a coordinator. Their timers may fire together, but they wake in turn."""
         self._tasks = tasks
         self.committed: M = machine_factory()
         """The state machine with all durable events applied. Read it freely, but never change it."""
@@ -361,7 +364,13 @@ class Runner(Generic[M]):
         self._cancel_timer()
         delay_ms = max(1, wake_at - steady_ms(self._clock))
         self._timer_at = wake_at
-        self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self.wake)
+        self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._timer_fired)
+
+    def _timer_fired(self) -> None:
+        if self._turns is None:
+            self.wake()
+        else:
+            self._turns.line_up(self).add_done_callback(lambda _turn: self.wake())
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:

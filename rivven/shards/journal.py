@@ -195,7 +195,7 @@ class PartitionJournal(Journal):
         now_ms = self._clock.now_ms()
         if isinstance(part, TransactionEnded):
             return self._store.append_marker(
-                *part.producer, part.marker, now_ms, transaction_version=part.version
+                part.producer.id, part.producer.epoch, part.marker, now_ms, transaction_version=part.version
             )
         records = [Record(at, now_ms, *each, headers_of(each)) for at, each in enumerate(journal_records)]
         if part is None:

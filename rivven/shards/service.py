@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Generic
 from rivven.clock import Clock
 from rivven.cluster.partition import Partition
 from rivven.core.tasks import Tasks
-from rivven.core.turns import Scheduler
+from rivven.core.turns import Scheduler, this_turn
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.machine.journal import EntryRefused
 from rivven.machine.runner import M, Runner, steady_ms
@@ -128,7 +128,7 @@ class Coordinator(ABC, Generic[M]):
         self._loaded: asyncio.Task[None] | None = None
         self._closed = False
         self._turns = Scheduler()
-        """All shards that load share one time slice in each turn of the loop."""
+        """All shards that load or wake share one time slice in each turn of the loop."""
         self._reported_to: Metrics | None = None
         self.admit: Callable[[str], None] | None = None
         """A check before a group or id is created, set once tenants exist. It raises a RivvenError."""
@@ -139,7 +139,8 @@ class Coordinator(ABC, Generic[M]):
 
     def _new_shard(self, store: PartitionStore) -> Shard[M]:
         journal = PartitionJournal(store, self._clock, index_key=self.index_key, turns=self._turns)
-        return Shard(store, journal, Runner(self._machine, journal, self._clock, self._tasks, timed=True))
+        runner = Runner(self._machine, journal, self._clock, self._tasks, timed=True, turns=self._turns)
+        return Shard(store, journal, runner)
 
     @abstractmethod
     async def _resume(self, shard: Shard[M]) -> None:
@@ -308,6 +309,8 @@ class Coordinator(ABC, Generic[M]):
             shard.check()
         for shard in shards:
             listed += await self._ask(shard, command)
+            if this_turn().over():  # A shard answers without yielding.
+                await this_turn().next()
         return listed
 
     def _shard(self, index: int) -> Shard[M]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, Self
+from typing import Self
 
 from msgspec import Struct
 
@@ -10,7 +10,9 @@ from rivven.records.control import Marker
 from rivven.shards.pools import ChargedRecord
 
 
-class ProducerEpoch(NamedTuple):
+class ProducerEpoch(Struct, frozen=True, gc=False, array_like=True):
+    """Every transactional id keeps one, so it is hidden from the garbage collector. It travels as a pair."""
+
     id: int
     epoch: int
 

@@ -27,6 +27,7 @@ from rivven.transactions import stored_records
 from rivven.transactions.state import (
     FINAL_EPOCH,
     NO_ID,
+    NO_PARTITIONS,
     NOBODY,
     AbortTransaction,
     AddPartitions,
@@ -422,7 +423,7 @@ def _fenced(known: StoredTransaction, former: ProducerEpoch) -> StoredTransactio
 
 def _completed(known: StoredTransaction) -> StoredTransaction:
     state = State.COMPLETE_COMMIT if known.commits else State.COMPLETE_ABORT
-    return replace(known, state=state, partitions=frozenset(), producer=known.owner, next_id=NO_ID)
+    return replace(known, state=state, partitions=NO_PARTITIONS, producer=known.owner, next_id=NO_ID)
 
 
 def _raised(producer: ProducerEpoch) -> ProducerEpoch:

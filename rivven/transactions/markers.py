@@ -179,6 +179,7 @@ class Markers:
         topic_id: UUID | None = None,
     ) -> ErrorCode:
         """Write one marker on this node, and wait until it is committed."""
+        await self._replicas.wait_to_open(topic, index)
         try:
             partition = self._replicas.leader(topic, index, kept=True)
             if leader_epoch not in (-1, partition.leader_epoch) or topic_id not in (None, partition.topic_id):
@@ -188,7 +189,11 @@ class Markers:
                     await self._end_offsets(index, ended)
                 elif not self._replicas.is_mirror(topic):  # A mirror may have a deleted topic's name.
                     await partition.write_marker(
-                        *ended.producer, ended.marker, self._clock.now_ms(), transaction_version=ended.version
+                        ended.producer.id,
+                        ended.producer.epoch,
+                        ended.marker,
+                        self._clock.now_ms(),
+                        transaction_version=ended.version,
                     )
         except RivvenError as error:
             return error.code

@@ -134,6 +134,11 @@ class Transactions:
         coordinator.admit = self.admit_id
         return await coordinator.submit(command)
 
+    @property
+    def lasting_objects(self) -> int:
+        """What the ids cost a full garbage collection, in objects. It meets only their timers' entries."""
+        return 0 if self._coordinator is None else self._coordinator.id_count() // 4
+
     def ids(self) -> list[Iterable[str]]:
         """The transactional ids of each shard, with those that are not durable yet."""
         return [] if self._coordinator is None else [each.by_id for each in self._coordinator.deciding()]
@@ -210,7 +215,7 @@ class Transactions:
         shared = partition.topic_name == GROUP_TOPIC and self._metadata.image.realms.last_number > 0
         for _ in range(2):  # The marker of the previous transaction may arrive during the first try.
             partition.check_online()
-            if not shared and partition.has_open_transaction(*producer):
+            if not shared and partition.has_open_transaction(producer.id, producer.epoch):
                 return
             guard = partition.transaction_guard()
             verdict = await self._ask_soon((transactional_id, producer, not add), key)

@@ -17,6 +17,9 @@ FINAL_EPOCH = 32_767
 
 Partitions = frozenset[tuple[str, int]]
 
+NO_PARTITIONS: Partitions = frozenset()
+"""All idle ids share this. An empty set for each would cost memory, and time in garbage collections."""
+
 
 class State(StrEnum):
     """The states of a transaction, with Kafka's names, in the order of their stored numbers."""
@@ -37,7 +40,7 @@ class StoredTransaction(Struct, frozen=True, gc=False):
     timeout_ms: int
     updated_ms: int
     state: State = State.EMPTY
-    partitions: Partitions = frozenset()
+    partitions: Partitions = NO_PARTITIONS
     started_ms: int = -1
     former: ProducerEpoch = NOBODY
     """The producer id and epoch before the last bump, with which an unaware client may retry."""

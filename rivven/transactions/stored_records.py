@@ -8,7 +8,7 @@ from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.exceptions import ProtocolError
 from rivven.shards.pools import charged, principal_of
 from rivven.shards.transactional import ProducerEpoch
-from rivven.transactions.state import IdExpired, State, StoredTransaction, by_topic
+from rivven.transactions.state import NO_PARTITIONS, IdExpired, State, StoredTransaction, by_topic
 
 INDEX_KEY = bytes(4)
 """The key of `shards.live_records`' indexes: the empty transactional id, which is refused to clients."""
@@ -62,7 +62,8 @@ def decode(record: JournalRecord) -> StoredTransaction | IdExpired:
             (topic.topic, index)
             for topic in value.transaction_partitions or ()
             for index in topic.partition_ids
-        ),
+        )
+        or NO_PARTITIONS,
         value.transaction_start_timestamp_ms,
         ProducerEpoch(value.previous_producer_id, value.previous_producer_epoch),
         value.next_producer_id,

@@ -28,6 +28,10 @@ TASK_OFFSET_INTERVAL_MS = 60_000
 NOT_STORED = 1
 """The status of a topology's description (KIP-1331), which this broker does not ask for."""
 
+HOSTS_TO_LINE_UP = 16
+"""After a rebalance, all members ask for the partitions of all hosts at once, which is quadratic work. From
+this many hosts on, each such answer waits for a time slice of its own."""
+
 _Beat = m.StreamsGroupHeartbeatResponse
 _Described = m.StreamsGroupDescribeResponse
 _Tasks = TypeVar("_Tasks", _Beat.TaskIds, _Described.TaskIds)
@@ -55,6 +59,8 @@ class StreamsGroupHandlers:
             return _Beat(error_code=error.code, error_message=error.message)
         hosts = None
         if command.topology or reply.hosts_epoch != request.endpoint_information_epoch:
+            if len(reply.hosts) >= HOSTS_TO_LINE_UP:
+                await this_turn().next()
             hosts = await this_turn().through(_hosts(reply.hosts))
         if reply.missing:
             attempt = await self._internal_topics.create(

@@ -184,9 +184,11 @@ class MetadataImage(Image):
 
     @property
     def lasting_objects(self) -> int:
-        """An estimate of the long-lived Python objects that the users, the ACLs and the realms hold."""
+        """An estimate of the long-lived Python objects of users, ACLs, tokens, schemas and realms."""
         of_realms = 20 * len(self.realms.images) + 2 * self.realms.entries
-        return 4 * self.of(ScramCredentials).user_count + self._acls.count + of_realms
+        of_schemas = (self.of(Subjects).size + self.realms.schema_bytes) // 128
+        of_logins = 4 * self.of(ScramCredentials).user_count + 8 * len(self.of(Tokens))
+        return of_logins + self._acls.count + of_schemas + of_realms
 
     @property
     def acls(self) -> tuple[int, tuple[AclBinding, ...]]:

@@ -17,6 +17,7 @@ from rivven.cluster.metadata.registry.records import (
     in_context,
     split_subject,
 )
+from rivven.core.turns import this_turn
 from rivven.features.registry.imported import IMPORTED
 from rivven.features.registry.request import RegistryRequest, number_in
 from rivven.http.admin.routes import Raw, denied
@@ -111,7 +112,12 @@ async def _subjects(request: RegistryRequest) -> list[str]:
 
 async def list_subjects(request: RegistryRequest) -> Any:
     subjects, own = await _subjects(request), request.own
-    live = {name for name in subjects if any(not v.deleted for v in own.subjects.get(name, {}).values())}
+    live = {
+        name
+        async for some in this_turn().slices(subjects)
+        for name in some
+        if any(not version.deleted for version in own.subjects.get(name, {}).values())
+    }
     if request.flag("deletedOnly", "deleted_only"):
         return request.page([name for name in subjects if name not in live])
     return request.page([name for name in subjects if name in live or request.flag("deleted")])
@@ -129,15 +135,18 @@ async def list_contexts(request: RegistryRequest) -> Any:
 async def list_schemas(request: RegistryRequest) -> Any:
     if request.flag("aliases") or request.text("ruleType"):
         raise RegistryRefusal(400, "This list has neither aliases nor a filter by ruleType")
-    subjects, own, first = await _subjects(request), request.own, -1 if request.flag("latestOnly") else 0
-    versions = request.page([version for name in subjects for version in _chosen(request, own, name)[first:]])
-    schemas = [own.schema_of(version) for version in versions]
-    if (
-        sum(1024 + len(each.text) + len(each.metadata) + len(each.rule_set) for each in schemas)
-        > LISTING_BYTES_MAX
-    ):
+    turn, first = this_turn(), -1 if request.flag("latestOnly") else 0
+    found: list[tuple[SubjectVersion, StoredSchema]] = []
+    for name in await _subjects(request):
+        own = request.own  # A version is paired with its schema before a pause, in which both may be deleted.
+        found += [(version, own.schema_of(version)) for version in _chosen(request, own, name)[first:]]
+        if turn.over():
+            await turn.next()
+    wanted = request.page(found)
+    size = sum(1024 + len(each.text) + len(each.metadata) + len(each.rule_set) for _, each in wanted)
+    if size > LISTING_BYTES_MAX:
         raise RegistryRefusal(42209, "The list is too large; read it in pages, with offset and limit")
-    return list(map(version_members, versions, schemas))
+    return [version_members(*pair) async for some in turn.slices(wanted, 100) for pair in some]
 
 
 # -- by subject ----------------------------------------------------------------------------------------------

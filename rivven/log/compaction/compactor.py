@@ -41,6 +41,9 @@ from rivven.log.rewriting_keys import (
 )
 from rivven.log.worker_jobs import JobTooLong
 
+PRODUCERS_TO_PAUSE = 1_000
+"""The view of a log lists its producers. After one with this many, the search for work yields the loop."""
+
 FAILURE_PAUSE_MS = 300_000
 """Pause for a partition after a failed pass. Most causes, such as a full disk, last more than seconds."""
 
@@ -85,6 +88,10 @@ class CleanableLog(Protocol):
 
     @property
     def deleted(self) -> bool: ...
+
+    async def wait_to_open(self) -> None:
+        """Wait until `cleanable` may open the log without holding up the event loop."""
+        ...
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
         """Returns the closed segments of a compacted, online log, or None if none can be compacted now."""
@@ -272,6 +279,7 @@ class Compactor:
         async for log in pausing(self._logs()):
             key = (log.topic_id, log.partition)
             present.add(log)
+            await log.wait_to_open()
             if log in self._uncleanable or key in self._claims or self._paused_until.get(log, now) > now:
                 continue
             view = self._view(log) if self._lane_of(log.topic_id) is lane else None
@@ -282,6 +290,8 @@ class Compactor:
                 rank = -self._gives_way_until.get(log.topic_id, now), plan.urgent, plan.dirty_ratio
                 if best is None or rank > best[0]:
                     best = rank, log
+            if len(view.producer_last_offsets) >= PRODUCERS_TO_PAUSE:
+                await asyncio.sleep(0)
         self._forget_all_but(present)
         return None if best is None else self._claimed(best[1], expiry_ms)
 

@@ -152,6 +152,9 @@ class Node:
     def is_mirror(self, _name):
         return False
 
+    async def wait_to_open(self, topic, index):
+        """All logs of this world are open."""
+
     def leader(self, name, _index=0, kept=False):
         if not self.partitions_of(name):
             raise NotLeaderOrFollower

@@ -108,6 +108,9 @@ class CountingReplicas:
 
     readable = leader
 
+    async def wait_to_open(self, topic: str, index: int) -> None:
+        """These logs have no files to open."""
+
     def partitions_of(self, topic: str) -> list[CountingPartition]:
         return self.hosted.get(topic, (None, False, []))[2]
 

@@ -25,6 +25,7 @@ class Served:
         replicas = SimpleNamespace(
             leader=lambda *_: copy.leading(),
             readable=lambda *_: copy,
+            wait_to_open=lambda *_: copy.log.wait_to_open(),
             is_internal=lambda _: False,
             is_mirror=lambda _: False,
             partitions_of=lambda _: [copy],

@@ -3,6 +3,7 @@
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import TopicCreated
@@ -77,7 +78,7 @@ def test_an_offset_of_an_older_version_gets_the_id_once_and_keeps_its_time():
     shard = Shard()
     [stored] = shard.commit(None, principal="User:ann")
     assert len(shard.load(OLD)) == 1 and shard.load(OLD) == ()
-    assert shard.finish() == stored.committed._replace(topic_id=OLD)
+    assert shard.finish() == replace(stored.committed, topic_id=OLD)
 
 
 @pytest.mark.parametrize("earlier, pending", [(None, None), (None, NEW), (OLD, NEW)])

@@ -114,11 +114,11 @@ def test_undo_puts_the_old_entry_back() -> None:
     assert producers.get(1) == before and producers.get(2) is None
 
 
-def test_expiry_goes_by_activity() -> None:
+def test_forgetting_a_producer_keeps_the_others() -> None:
     producers = Producers(10)
     producers.record(_header(0, producer_id=1), 0, -1, 1000)
     producers.record(_header(0, producer_id=2), 1, -1, 2000)
-    assert producers.expire(2000) == 1
+    assert producers.forget([1]) == 1
     assert [producer_id for producer_id, _ in producers] == [2]
 
 

@@ -93,7 +93,7 @@ def test_an_old_snapshot_does_not_reopen_a_transaction_whose_marker_is_gone(remo
         b.commit(data(7, b"no"))
         b.log.writer.roll(NOW)
         b.commit(ending(7, ABORT), data(-1, b"other"))
-        b.log.usable().producers.expire(NOW + 1)
+        b.log.usable().producers.forget([7])
         if removal == "compaction":
             assert [compact(b, now_ms) for now_ms in (0, 1000, 2000)][-1] == [2]
         else:
@@ -142,7 +142,7 @@ def test_an_open_transaction_outlasts_eviction_expiry_and_a_lost_snapshot() -> N
     with broker(limits=LogLimits(producers_per_partition=2)) as b:
         b.commit(data(7, b"open"), *(batch_of(b"v", producer_id=other) for other in range(5)))
         assert [producer for producer, _ in b.log.active_producers()] == [7, 4]
-        assert b.log.usable().producers.expire(NOW + 1) == 1
+        assert b.log.usable().producers.forget([7, 4]) == 1
         files = b.stop()
     files.remove(*paths(files, ".snapshot"))
     with broker(files) as b:

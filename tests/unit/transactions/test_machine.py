@@ -49,10 +49,13 @@ def ask(machine, command, now_ms=0):
 
 
 def test_the_bound_of_ids_has_room_again_when_an_idle_one_expires(machine):
-    assert ask(machine, InitProducer("y", 1, fresh_id=2)) == (2, 0)
+    assert ask(machine, InitProducer("y", 1, fresh_id=2)) == ProducerEpoch(2, 0)
     assert ask(machine, InitProducer("z", 1, fresh_id=3)) == E.POLICY_VIOLATION
     ask(machine, Wake(), 5)
-    assert (ask(machine, InitProducer("z", 1, fresh_id=3)), set(machine.by_id)) == ((3, 0), {"x", "z"})
+    assert (ask(machine, InitProducer("z", 1, fresh_id=3)), set(machine.by_id)) == (
+        ProducerEpoch(3, 0),
+        {"x", "z"},
+    )
 
 
 def test_the_bound_of_partitions(machine):
@@ -90,7 +93,7 @@ def test_a_users_open_partitions_in_all_shards_leave_room_for_another_user():
 
     assert [begin(number, "a") for number in range(60)].index(E.POLICY_VIOLATION) == 56
     assert begin(0, "b") == frozenset()
-    assert ask(machines[0], EndTransaction("a0", ProducerEpoch(1, 0), True)) == (1, 0)
+    assert ask(machines[0], EndTransaction("a0", ProducerEpoch(1, 0), True)) == ProducerEpoch(1, 0)
 
 
 def test_at_a_full_share_a_new_id_replaces_the_users_own_oldest_after_an_hour():
@@ -98,22 +101,24 @@ def test_at_a_full_share_a_new_id_replaces_the_users_own_oldest_after_an_hour():
     init(machine, "other's", "other"), init(machine, "nobody's", "")
     answers = [init(machine, f"f{number:04}", "flink") for number in range(100)]
     assert answers.index(E.POLICY_VIOLATION) == 88
-    assert init(machine, "new", "other") == (1, 0)
-    assert init(machine, "f0000", "flink", 1) == (1, 1)
+    assert init(machine, "new", "other") == ProducerEpoch(1, 0)
+    assert init(machine, "f0000", "flink", 1) == ProducerEpoch(1, 1)
     ask(machine, AddPartitions("f0001", ProducerEpoch(1, 0), ONGOING.partitions))
     assert init(machine, "late", "flink", REPLACEABLE_MS - 1) == E.POLICY_VIOLATION
     before = set(machine.by_id)
-    assert {init(machine, f"g{number:04}", "flink", REPLACEABLE_MS) for number in range(86)} == {(1, 0)}
+    assert {init(machine, f"g{number:04}", "flink", REPLACEABLE_MS) for number in range(86)} == {
+        ProducerEpoch(1, 0)
+    }
     assert before & set(machine.by_id) == {"other's", "nobody's", "new", "f0000", "f0001"}
 
 
 def test_the_last_epoch_ends_under_its_own_id_and_hands_over_to_a_new_one(machine):
-    assert ask(machine, EndTransaction("x", LAST, True, 2, fresh_id=9)) == (9, 0)
-    assert machine.open["x"].marker(0).producer == (1, FINAL_EPOCH)
+    assert ask(machine, EndTransaction("x", LAST, True, 2, fresh_id=9)) == ProducerEpoch(9, 0)
+    assert machine.open["x"].marker(0).producer == ProducerEpoch(1, FINAL_EPOCH)
     begin = AddPartitions("x", ProducerEpoch(9, 0), ONGOING.partitions)
     assert ask(machine, begin) == E.CONCURRENT_TRANSACTIONS
     ask(machine, MarkersWritten(machine.open["x"]))
-    assert ask(machine, EndTransaction("x", LAST, True, 2)) == (9, 0)
+    assert ask(machine, EndTransaction("x", LAST, True, 2)) == ProducerEpoch(9, 0)
     assert ask(machine, begin) == frozenset()
 
 
@@ -125,7 +130,7 @@ def test_a_timeout_in_the_last_epoch(machine, going_on):
         ask(machine, AddPartitions("x", ProducerEpoch(1, FINAL_EPOCH), ONGOING.partitions))
         == E.PRODUCER_FENCED
     )
-    assert ask(machine, going_on) == ask(machine, going_on) == (9, 0)
+    assert ask(machine, going_on) == ask(machine, going_on) == ProducerEpoch(9, 0)
 
 
 def test_a_zombie_cannot_abort_the_transaction_of_its_successor(machine):

@@ -397,7 +397,7 @@ class Realms:
         """Returns the root image that holds this family. That image sets this attribute."""
         self.entries = 0
         """The sum of all resource counts of all realms, without the bytes of schemas and Wasm modules."""
-        self._schema_bytes = 0
+        self.schema_bytes = 0
         self._code_bytes = 0
         self._names_in: dict[str, dict[str, None]] = {}
         self._held: Counter[tuple[str, str]] = Counter()
@@ -455,7 +455,7 @@ class Realms:
 
     def check_schema_room(self, tenant: str, added: int) -> None:
         """Raises POLICY_VIOLATION unless a tenant, or the root, has room for more bytes in its registry."""
-        used = self._schema_bytes + self.root().of(Subjects).size
+        used = self.schema_bytes + self.root().of(Subjects).size
         if added > max(0, REGISTRY_BYTES_MAX - used) and not tenant:
             reason = f"all schemas together take at most {REGISTRY_BYTES_MAX >> 20} MiB"
             raise RivvenError(reason, ErrorCode.POLICY_VIOLATION)
@@ -722,7 +722,7 @@ class Realms:
 
     def _add(self, realm: str, quota: str, step: int) -> None:
         if quota == SCHEMA_BYTES:
-            self._schema_bytes += step
+            self.schema_bytes += step
         elif quota == CODE_BYTES:
             self._code_bytes += step
         else:

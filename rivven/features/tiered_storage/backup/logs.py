@@ -60,7 +60,7 @@ class GroupOffsets:
                     self.capped[record.key] = record._replace(value=None)
                 elif committed.offset > end:
                     self._cap(
-                        record, replace(event, committed=committed._replace(offset=end, leader_epoch=-1))
+                        record, replace(event, committed=replace(committed, offset=end, leader_epoch=-1))
                     )
             case ShareStored(_, (topic_id, int(partition)), Window() as window):
                 if window.end > (end := self._ends(topic_id, partition) or 0):

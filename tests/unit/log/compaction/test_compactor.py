@@ -82,6 +82,9 @@ class SegmentsOnDisk:
         """For each segment file."""
         return [path.read_bytes()[:4] == SEGMENT_MAGIC for path in sorted(self.directory.glob("*.log"))]
 
+    async def wait_to_open(self) -> None:
+        """This log is always open."""
+
     def cleanable(self, now_ms: int) -> CleanableView | None:
         paths = sorted(self.directory.glob("*.log"))
         bases = [int(path.stem) for path in paths]

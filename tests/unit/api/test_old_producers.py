@@ -1,0 +1,197 @@
+"""Partitions that remember many producers are opened, searched and saved without holding the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import time
+from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from rivven.api.fetch import FetchHandler
+from rivven.api.fetch_sessions import FetchSessions
+from rivven.api.memory import MemoryBudget
+from rivven.api.offsets import LATEST, OffsetHandlers
+from rivven.api.producer_shares import IDLE_MS, ProducerShares
+from rivven.cluster.replicas import Replicas
+from rivven.cluster.retention import run_retention
+from rivven.config.broker_settings import topic_defaults
+from rivven.log.compaction.compactor import Compactor
+from rivven.log.directory import LogDirectory
+from rivven.log.producers import Producers
+from rivven.log.workers import WorkerPool
+from rivven.protocol import messages as m
+from rivven.records.batch import Record, build_batch, parse_header
+from rivven.telemetry import Metrics
+from rivven.testing.threads import StepThreads
+from tests.unit.api.producing import Produced
+from tests.unit.api.requests import context, fetch, handles_of, produce
+from tests.unit.cluster.data_plane import NOW_MS, DataPlane, append, batch_of
+from tests.unit.turns import counting, most_in_one_turn
+from tests.unit.waiting import until
+
+PARTITIONS, PRODUCERS = 4, 5_000
+DAY_MS = 86_400_000
+
+
+def remember(producers: Producers, count: int) -> None:
+    header = parse_header(batch_of(b"v", producer_id=0, producer_epoch=0, base_sequence=0))
+    for producer_id in range(count):
+        producers.record(header._replace(producer_id=producer_id), 0, -1, NOW_MS)
+
+
+def remembered(plane: DataPlane) -> int:
+    """The producer entries of all open logs."""
+    return sum(len(each.log.loaded.producers) for each in plane.replicas if each.log.loaded)
+
+
+async def aged(**configs: str) -> DataPlane:
+    plane = DataPlane()
+    await plane.topic("t", PARTITIONS, **configs)
+    for partition in plane.replicas:
+        append(partition, b"old")
+        remember(partition.log.usable().producers, PRODUCERS)
+    await plane.settle()
+    return plane
+
+
+async def restarted(plane: DataPlane) -> DataPlane:
+    await plane.run(plane.directory.close())
+    plane.threads = StepThreads()
+    plane.directory = LogDirectory.open("/data", plane.files, plane.threads, plane.clock, node_id=1)
+    plane.replicas = Replicas(plane.directory, topic_defaults({}), None)
+    await plane.run(plane.replicas.ensure(plane.image.topics["t"]))
+    assert remembered(plane) == 0
+    return plane
+
+
+async def produce_to_all(plane: DataPlane) -> None:
+    """The second request is sent before the first is answered, and must stay behind it."""
+    made = Produced(plane)
+    for sequence in (1, 2):
+        batches = [
+            batch_of(b"v", producer_id=7, producer_epoch=0, base_sequence=sequence) for _ in plane.replicas
+        ]
+        made.start(produce("t", *batches))
+    await made.wait(2)
+    entries = [entry for answer in made.answers for entry in answer.responses[0].partition_responses]
+    assert [(each.error_code, each.base_offset) for each in entries] == [(0, 1)] * PARTITIONS + [
+        (0, 2)
+    ] * PARTITIONS
+
+
+async def fetch_by_separate_clients(plane: DataPlane) -> None:
+    handler = FetchHandler(
+        handles_of(plane.replicas), FetchSessions(lambda: 1), MemoryBudget(1 << 26), 1 << 20, Metrics()
+    )
+    requests = [fetch("t", 1) for _ in plane.replicas]
+    for index, request in enumerate(requests):
+        request.topics[0].partitions[0].partition = index
+    for answer in await asyncio.gather(*(handler.fetch(context(12), each) for each in requests)):
+        assert answer.responses[0].partitions[0].high_watermark == 1
+
+
+async def list_offsets_by_separate_clients(plane: DataPlane) -> None:
+    async def latest(index: int) -> int:
+        kind = m.ListOffsetsRequest
+        part = kind.ListOffsetsPartition(partition_index=index, timestamp=LATEST)
+        request = kind(topics=[kind.ListOffsetsTopic(name="t", partitions=[part])])
+        answer = await OffsetHandlers(handles_of(plane.replicas)).list_offsets(context(9), request)
+        return answer.topics[0].partitions[0].offset
+
+    assert await asyncio.gather(*map(latest, range(PARTITIONS))) == [1] * PARTITIONS
+
+
+async def copy_as_a_follower(plane: DataPlane) -> None:
+    for partition in plane.replicas:
+        batch = memoryview(build_batch([Record(1, NOW_MS, None, b"v", [])], leader_epoch=0))
+        assert await partition.log.writer.append_replica(batch, 1, NOW_MS) == 2
+
+
+async def retain_until(plane: DataPlane, condition: Callable[[], bool]) -> None:
+    clock = SimpleNamespace(monotonic=time.monotonic, expiry_ms=plane.clock.expiry_ms)
+    running = asyncio.ensure_future(run_retention(plane.replicas, plane.directory, clock, 0.001))
+    try:
+        await until(condition)
+    finally:
+        running.cancel()
+
+
+@pytest.mark.parametrize(
+    "first_use",
+    [produce_to_all, fetch_by_separate_clients, list_offsets_by_separate_clients, copy_as_a_follower],
+)
+async def test_first_use_after_a_restart_opens_one_large_log_per_turn(
+    first_use: Callable[[DataPlane], Awaitable[None]],
+) -> None:
+    plane = await restarted(await aged())
+    assert await most_in_one_turn(lambda: remembered(plane), first_use(plane)) == PRODUCERS
+    assert remembered(plane) == PARTITIONS * PRODUCERS
+
+
+async def test_search_for_compaction_opens_one_large_log_per_turn() -> None:
+    plane = await restarted(await aged(cleanup_policy="compact"))
+    logs = [partition.log for partition in plane.replicas]
+    compactor = Compactor(
+        logs=lambda: logs,
+        workers=WorkerPool(),
+        files=plane.files,
+        keys=None,
+        claims=set(),
+        clock=plane.clock,
+        dedupe_buffer_bytes=1 << 20,
+        backoff_ms=60_000,
+    )
+    running = asyncio.ensure_future(compactor.run())
+    all_open = until(lambda: remembered(plane) == PARTITIONS * PRODUCERS)
+    assert await most_in_one_turn(lambda: remembered(plane), all_open) == PRODUCERS
+    running.cancel()
+
+
+async def test_retention_expires_the_producers_of_one_large_log_per_turn() -> None:
+    plane = await aged()
+    plane.clock.ms += DAY_MS + 1
+    expiring = retain_until(plane, lambda: not remembered(plane))
+    assert await most_in_one_turn(lambda: -remembered(plane), expiring) == PRODUCERS
+
+
+async def test_new_producer_at_a_full_share_evicts_from_one_large_log_only(monkeypatch: Any) -> None:
+    monkeypatch.setattr("rivven.api.producer_shares.ENTRIES_MAX", PARTITIONS * PRODUCERS * 10 // 9 + 1)
+    plane = await aged()
+    shares, partitions = ProducerShares(plane.replicas), list(plane.replicas)
+    for partition in partitions * PRODUCERS:
+        shares.admit("ann", partition)
+    plane.clock.ms += IDLE_MS + 1
+    for _ in range(10):
+        shares.admit("ann", partitions[0])
+    assert remembered(plane) == (PARTITIONS - 1) * PRODUCERS
+    # Once that room is used up, the next log follows at once.
+    for _ in range(PRODUCERS):
+        shares.admit("ann", partitions[0])
+    assert remembered(plane) == (PARTITIONS - 2) * PRODUCERS
+
+
+async def test_roll_leaves_the_snapshot_to_a_thread_and_later_batches_out_of_it(monkeypatch: Any) -> None:
+    plane = DataPlane()
+    partition = await plane.partition()
+    append(partition, b"old")
+    producers = partition.log.usable().producers
+    remember(producers, 3)
+    expected, encoded = producers.encode(), counting(monkeypatch, Producers, "encode")
+    partition.log.writer.roll(NOW_MS)
+    assert encoded() == 0
+    remember(producers, 5)
+    await plane.settle()
+    assert plane.files.content(f"{partition.log.path}/{1:020d}.snapshot")[12:-4] == expected
+
+
+def test_producer_entries_are_hidden_from_the_garbage_collector() -> None:
+    recorded, restored = Producers(10), Producers(10)
+    remember(recorded, 3)
+    restored.restore(recorded.encode())
+    gc.collect(0)  # A plain tuple is untracked when a collection first meets it.
+    for _, entry in (*recorded, *restored):
+        assert not any(map(gc.is_tracked, (entry, entry.batches, *entry.batches)))
