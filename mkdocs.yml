@@ -143,6 +143,7 @@ nav:
       - reference/tool-rights.md
       - reference/authentication.md
       - reference/audit-report.md
+      - reference/audit-size.md
       - reference/tls.md
       - reference/encryption.md
       - reference/data-rules.md

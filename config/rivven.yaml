@@ -264,7 +264,7 @@ audit:
   format: json
   # Event types recorded; starts, stops and the audit log's own events always are.
   events: [authentication, authorization, session, lifecycle, data_rule, residency, topic_create, topic_delete, topic_alter, records_delete, config_change, acl_change, user_change, token_change, role_change, policy_change, key_change, session_change, group_change, quota_change, cluster_change, schema_change, transform_change, bridge_change]
-  # How allowed requests are audited: first use plus counts per minute, or individually. One of: counts,
+  # How allowed requests are audited: first use plus later counts, or individually. One of: counts,
   # each.
   allowed: counts
   # When required outputs fall behind: block requests, or drop their audit events and record the count.
@@ -281,12 +281,18 @@ audit:
     max_bytes: 104857600
     # Age at which the log rotates.
     max_age_hours: 24
+    # Whether closed files are compressed, which 0.5.0 cannot read. By default they are, except on a
+    # single node whose trail 0.5.0 or older began. A cluster waits for level 10.
+    compress: null
   # When a full file is removed.
   retention:
     # Old files kept; null: all.
     max_files: null
     # Retention from a file's last line; null: no limit.
     max_age_days: 365
+    # Size of all files, at least 16MiB; null: no limit. auto is a tenth of the data volume, or half of
+    # another volume; and no limit for a trail that 0.5.0 or older began.
+    max_bytes: auto
   # Audit destinations; only the file if empty.
   output: []
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import asdict
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -14,7 +16,7 @@ import click
 from rivven.text import cell
 from rivven_cli.amounts import AuditMoment, warn_of_empty_range
 from rivven_cli.audit_follow import following_all
-from rivven_cli.audit_remote import remote_events, verify_remote
+from rivven_cli.audit_remote import RemoteSearch, remote_events, verify_remote
 from rivven_cli.audit_tenant import download, is_tenant, tenant_events
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, output_option, show_next, show_one, show_rows, warn
@@ -30,7 +32,6 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 DEFAULT_LOG = Path("data/audit/audit.log")
 _COLUMNS = ("timestamp", "event_type", "principal", "action", "resource", "result", "client_ip", "reason")
-_FULL = re.compile(r".+\.\d{20}")
 
 
 _remote = click.option("--remote", is_flag=True, help="Ask all running nodes instead of reading files.")
@@ -185,6 +186,7 @@ def _verified(
             else report.lines,
             "recoveries": report.recovered,
             "dropped_events": report.dropped_events,
+            "removed": report.removed or None,
             "findings": findings,
         }
     return results
@@ -211,22 +213,17 @@ def tail(
     **filters: str | None,
 ) -> None:
     """Show the last events."""
-    if (asked := _asked(session, files, remote, only, filters, lines, follow=follow)) is not None:
+    conditions = _conditions(filters)
+    if (asked := _asked(session, files, remote, only, RemoteSearch(conditions, lines, follow))) is not None:
         for event in asked:
             _show(output, event)
         return
-    from rivven.audit.event_reader import events_of
-    from rivven.log.files import OsFiles
     from rivven_client.nodes import by_time
 
-    wanted, trails = _wanted(filters), _trails(files)
-    found, ends = {name: deque[dict[str, Any]](maxlen=lines) for name in trails}, {}
+    wanted, trails = _wanted(conditions), _trails(files)
+    found, ends = {}, {}
     for name, paths in trails.items():
-        newest = -1
-        for event in events_of(OsFiles(), paths):
-            newest = int(event.get("sequence", newest))
-            if wanted.matches(event):
-                found[name].append(event)
+        found[name], newest = _last_events(paths, wanted, lines)
         ends[name] = Path(paths[-1]), newest
     for event in deque(by_time(found, _label(trails)), maxlen=lines):
         _show(output, event)
@@ -234,6 +231,21 @@ def tail(
         for event in following_all(ends, _label(trails)):
             if wanted.matches(event):
                 _show(output, event)
+
+
+def _last_events(paths: list[str], wanted: EventFilter, count: int) -> tuple[list[dict[str, Any]], int]:
+    """A trail's last wanted events, oldest first, and the sequence number up to which it was read."""
+    from rivven.audit.event_reader import EventFilter, events_backwards
+    from rivven.log.files import OsFiles
+
+    try:
+        last = next(events_backwards(OsFiles(), paths, EventFilter()), {})
+        events = list(islice(events_backwards(OsFiles(), paths, wanted), count))
+    except OSError as error:
+        raise CommandFailed(str(error), "", Exit.STORAGE) from None
+    # The broker may have written further lines between the two reads.
+    numbers = [event.get("sequence") for event in (last, *events[:1])]
+    return events[::-1], max((number for number in numbers if isinstance(number, int)), default=-1)
 
 
 @audit.command("search")
@@ -256,15 +268,14 @@ def search(
 ) -> None:
     """Show events by who, what, on what, with what result, and when.
 
-    With --remote the newest ones that the nodes find in the newest parts of their logs.
+    With --remote the newest ones. It goes back to --since; without that, a warning says if it has given up.
     """
     if _is_remote(remote, files, only):
-        for event in _asked(session, files, remote, only, filters, limit) or ():
+        asked = RemoteSearch(_conditions(filters), limit, says_more=True)
+        for event in _asked(session, files, remote, only, asked) or ():
             _show(output, event)
         return
-    if _of_tenant(session, files):
-        files = _fetched(session)[0]
-    for number, event in enumerate(_merged(files, filters), 1):
+    for number, event in enumerate(_searched(session, files, filters), 1):
         _show(output, event)
         if number >= limit:
             click.echo(f"rivven: only the first {limit} are shown; see --limit", err=True)
@@ -288,7 +299,7 @@ def export(session: CliSession, /, files: tuple[Path, ...], language: str, **fil
     from rivven.audit.events import json_line
     from rivven.audit.export import csv_header, to_csv, to_ocsf
 
-    events = _merged(_fetched(session)[0] if _of_tenant(session, files) else files, filters)
+    events = _searched(session, files, filters)
     if language == "csv":
         click.echo(csv_header())
     for event in events:
@@ -358,10 +369,14 @@ def report(
 
 
 def _whole_lines(paths: list[str]) -> Iterator[bytes]:
-    from rivven.audit.verify import lines_of
+    from rivven.audit.closed_files import open_lines
+    from rivven.audit.compressed import DamagedFile
+    from rivven.audit.spans import lines_of
     from rivven.log.files import OsFiles
 
-    return (line for path in paths for line, whole in lines_of(OsFiles().open(path, "read")) if whole)
+    for path in paths:
+        with suppress(DamagedFile):  # The verification reports it.
+            yield from (line for line, whole in lines_of(open_lines(OsFiles(), path)) if whole)
 
 
 @audit.command("download")
@@ -395,45 +410,60 @@ def _asked(
     files: tuple[Path, ...],
     remote: bool,
     only: tuple[int, ...],
-    filters: dict[str, str | None],
-    count: int,
-    *,
-    follow: bool = False,
+    asked: RemoteSearch,
 ) -> Iterator[dict[str, Any]] | None:
     """Returns the newest audit events from the brokers, or None if the command should read files."""
     if _of_tenant(session, files, _is_remote(remote, files, only)):
-        return tenant_events(session.admin, only, _conditions(filters), count, follow=follow)
-    return remote_events(session, only, _conditions(filters), count, follow=follow) if remote else None
+        return tenant_events(session, only, asked)
+    return remote_events(session, only, asked) if remote else None
 
 
-def _fetched(session: CliSession, only: tuple[int, ...] = ()) -> tuple[tuple[Path, ...], bool]:
+def _fetched(
+    session: CliSession, only: tuple[int, ...] = (), since: str = ""
+) -> tuple[tuple[Path, ...], bool]:
     """Downloads the tenant's audit trail to a temporary directory that is deleted when the command ends."""
     from tempfile import TemporaryDirectory
 
     directory = click.get_current_context().with_resource(TemporaryDirectory(prefix="rivven-audit-"))
-    return _downloaded(session, Path(directory), only)
+    return _downloaded(session, Path(directory), only, since)
 
 
-def _downloaded(session: CliSession, to: Path, only: tuple[int, ...] = ()) -> tuple[tuple[Path, ...], bool]:
+def _downloaded(
+    session: CliSession, to: Path, only: tuple[int, ...] = (), since: str = ""
+) -> tuple[tuple[Path, ...], bool]:
     try:
-        made, whole = download(session.admin, to, only)
+        made, whole = download(session.admin, to, only, since)
     except OSError as error:
         code = Exit.EXISTS if isinstance(error, FileExistsError) else Exit.STORAGE
         raise CommandFailed(f"{error.filename}: {why_failed(error)}", "", code) from None
-    if not made:
+    if not made and not since:
         raise CommandFailed("the tenant's trail has no such lines", "", Exit.NOT_FOUND)
     return tuple(made), whole
 
 
-def _merged(files: tuple[Path, ...], filters: dict[str, str | None]) -> Iterator[dict[str, Any]]:
-    from rivven.audit.event_reader import events_of
-    from rivven.log.files import OsFiles
+def _searched(
+    session: CliSession, files: tuple[Path, ...], filters: dict[str, str | None]
+) -> Iterator[dict[str, Any]]:
+    """The wanted events of the files, or of the tenant's trail, merged by time."""
     from rivven_client.nodes import by_time
 
-    wanted, trails = _wanted(filters), _trails(files)
-    return by_time(
-        {name: events_of(OsFiles(), paths, wanted) for name, paths in trails.items()}, _label(trails)
-    )
+    wanted = _wanted(_conditions(filters))
+    if _of_tenant(session, files):
+        files = _fetched(session, since=wanted.since)[0]
+        if not files:
+            return iter(())
+    trails = _trails(files)
+    return by_time({name: _events(paths, wanted) for name, paths in trails.items()}, _label(trails))
+
+
+def _events(paths: list[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
+    from rivven.audit.event_reader import events_of
+    from rivven.log.files import OsFiles
+
+    try:
+        yield from events_of(OsFiles(), paths, wanted)
+    except OSError as error:
+        raise CommandFailed(str(error), "", Exit.STORAGE) from None
 
 
 def _label(trails: dict[str, list[str]]) -> str | None:
@@ -460,7 +490,7 @@ def _trails(given: tuple[Path, ...]) -> dict[str, list[str]]:
 
 def log_paths(given: tuple[Path, ...]) -> list[str]:
     """Returns audit log files, oldest first. A directory means its audit.log; rotated files are included."""
-    from rivven.audit.verify import chain_files
+    from rivven.audit.closed_files import chain_files, first_sequence
     from rivven.log.files import OsFiles
 
     paths: dict[str, None] = {}
@@ -470,7 +500,7 @@ def log_paths(given: tuple[Path, ...]) -> list[str]:
             hint = "name the audit log, or ask a running broker with --remote"
             raise CommandFailed(f"there is no {current}", hint, Exit.NOT_FOUND)
         paths |= dict.fromkeys(
-            [str(current)] if _FULL.fullmatch(current.name) else chain_files(OsFiles(), str(current))
+            chain_files(OsFiles(), str(current)) if first_sequence(current.name) is None else [str(current)]
         )
     return list(paths)
 
@@ -490,10 +520,9 @@ def _heads(text: str) -> list[str]:
     return found
 
 
-def _wanted(filters: dict[str, str | None]) -> EventFilter:
+def _wanted(conditions: dict[str, Any]) -> EventFilter:
     from rivven.audit.event_reader import EventFilter
 
-    conditions: dict[str, Any] = _conditions(filters)
     return EventFilter(**conditions)
 
 

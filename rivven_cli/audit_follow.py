@@ -6,12 +6,13 @@ log rotates several times between two polls.
 
 from __future__ import annotations
 
+import gzip
 import os
 import sys
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, cast
 
 Event = dict[str, Any]
 
@@ -86,8 +87,8 @@ def _next_file(path: Path, last: int) -> BinaryIO:
     while True:
         found = _after(path, last)
         try:
-            file = found.open("rb")
-        except FileNotFoundError:  # renamed, or its successor is not there yet
+            file = _open(found)
+        except FileNotFoundError:  # renamed or compressed, or its successor is not there yet
             time.sleep(FOLLOW_SECONDS)
             continue
         if _after(path, last) == found:
@@ -96,20 +97,48 @@ def _next_file(path: Path, last: int) -> BinaryIO:
 
 
 def _begin(path: Path, last: int) -> BinaryIO:
-    """Opens the file that holds sequence `last`, near its end. The log may rotate before or during this."""
+    """Opens the file that holds sequence `last`, at or before that line. The log may rotate meanwhile."""
     while True:
-        before = [found for found in _rotated(path) if _first_of(found) <= last]
+        rotated = _rotated(path)
+        before = [found for found in rotated if _first_of(found) <= last]
         try:
-            file = (before[-1] if before else path).open("rb")
+            file = _open(path)
+            if before and not _begins_by(file, last):
+                file.close()
+                file = _open(before[-1])
         except FileNotFoundError:
-            if before or not _rotated(path):
+            if not _rotated(path):
                 raise
-            time.sleep(FOLLOW_SECONDS)  # The file was just renamed, and its successor is not there yet.
+            time.sleep(FOLLOW_SECONDS)  # A file was just renamed or compressed.
             continue
-        if before or not any(_first_of(found) <= last for found in _rotated(path)):
-            file.seek(max(0, file.seek(0, os.SEEK_END) - STEP_BACK_BYTES))
+        if _rotated(path) == rotated:
+            _seek_before(file, last)
             return file
         file.close()
+
+
+def _open(path: Path) -> BinaryIO:
+    from rivven.audit.closed_files import COMPRESSED
+
+    return cast(BinaryIO, gzip.open(path)) if path.name.endswith(COMPRESSED) else path.open("rb")
+
+
+def _begins_by(file: BinaryIO, last: int) -> bool:
+    """Whether the first whole event from the file's position on is not after the line `last`."""
+    first = next(_read(file), None)
+    return first is not None and first["sequence"] <= last
+
+
+def _seek_before(file: BinaryIO, last: int) -> None:
+    """Goes back from the file's end, in growing steps, until no event after `last` lies before it."""
+    end = file.seek(0, os.SEEK_END)
+    back = STEP_BACK_BYTES
+    while back < end:
+        file.seek(end - back)
+        if _begins_by(file, last):
+            break
+        back *= 4
+    file.seek(max(0, end - back))
 
 
 def _after(path: Path, last: int) -> Path:
@@ -118,12 +147,14 @@ def _after(path: Path, last: int) -> Path:
 
 def _rotated(path: Path) -> list[Path]:
     """Returns the rotated files of the audit log, oldest first."""
-    from rivven.audit.verify import chain_files
+    from rivven.audit.closed_files import closed_files
     from rivven.log.files import OsFiles
 
-    return [Path(found) for found in chain_files(OsFiles(), str(path))[:-1]]
+    return [Path(found) for found in closed_files(OsFiles(), str(path))]
 
 
 def _first_of(rotated: Path) -> int:
     """Returns the sequence number of a rotated file's first event."""
-    return int(rotated.suffix[1:])
+    from rivven.audit.closed_files import first_sequence
+
+    return first_sequence(rotated.name) or 0

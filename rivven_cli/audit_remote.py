@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
+from rivven.text import cell
 from rivven_cli.audit_follow import FOLLOW_SECONDS
 from rivven_cli.exits import Exit
 from rivven_cli.output import show_one, show_rows, warn
@@ -19,34 +22,49 @@ from rivven_client.failures import ClientFailed
 
 if TYPE_CHECKING:
     from rivven_client.admin import AdminApi
+    from rivven_client.audit_search import AuditSearch
     from rivven_client.nodes import NodeFinder
 
-PAGE_EVENTS = 1_000
-"""The maximum number of events in one Admin API response."""
 LOOK_AROUND_SECONDS = 15.0
 """How often --follow checks for nodes that have joined or returned."""
 VERIFY_SECONDS = 120.0
 
 
+class RemoteSearch(NamedTuple):
+    """What a command wants of running nodes: the newest `limit` events that meet the conditions."""
+
+    conditions: dict[str, str]
+    limit: int
+    follow: bool = False
+    says_more: bool = False
+    """Whether to say that older events match too. `tail` does not."""
+
+    @property
+    def query(self) -> dict[str, str]:
+        return {"type" if name == "event_type" else name: value for name, value in self.conditions.items()}
+
+    def say_more(self) -> None:
+        if self.says_more:
+            warn(f"only the newest {self.limit} are shown, and older ones may match too; see --limit")
+
+
 def remote_events(
-    session: CliSession,
-    only: tuple[int, ...],
-    conditions: dict[str, str],
-    count: int,
-    *,
-    follow: bool = False,
+    session: CliSession, only: tuple[int, ...], asked: RemoteSearch
 ) -> Iterator[dict[str, Any]]:
     """Yields all nodes' newest matching audit events, oldest first; with `follow`, also all later ones."""
-    query = {"type" if name == "event_type" else name: value for name, value in conditions.items()}
-    last: dict[int, int] = {}
-    count = min(count, PAGE_EVENTS)
-    limit = max(1, count)
+    from rivven_client.audit_search import PAGE_EVENTS, search_trail
 
-    def page(node: int, admin: AdminApi) -> list[dict[str, Any]]:
-        wanted: dict[str, str | int] = {**query, "limit": limit, "after": last.get(node, -1)}
-        found: list[dict[str, Any]] = rest.audit_events(admin, query=wanted)["items"]
-        last[node] = found[-1]["sequence"] if found else last.get(node, -1)
+    last: dict[int, int] = {}
+
+    def search(count: float, node: int, admin: AdminApi) -> AuditSearch:
+        found = search_trail(admin, {**asked.query, "after": last.get(node, -1)}, count, session.timeout_s)
+        seen = [event["sequence"] for event in found.events[-1:]]
+        last[node] = max(last.get(node, -1), found.newest, *seen)
         return found
+
+    def later_events(node: int, admin: AdminApi) -> list[dict[str, Any]]:
+        # Of a node that has just joined or returned, only the newest are wanted.
+        return search(math.inf if node in last else PAGE_EVENTS, node, admin).events
 
     def forget_if_replaced(node: int, admin: AdminApi) -> None:
         """Resets the position in a replaced node's trail, whose sequence numbers start again."""
@@ -54,10 +72,16 @@ def remote_events(
             del last[node]
 
     nodes = _nodes(session.admin, only)
-    newest = nodes.by_time(nodes.ask(page))
-    yield from newest[max(0, len(newest) - count) :]
-    said, looked, limit = _say_missing(nodes, set()), time.monotonic(), PAGE_EVENTS
-    while follow:
+    searches = nodes.ask(partial(search, max(1, asked.limit)))
+    newest = nodes.by_time({node: found.events for node, found in searches.items()})
+    yield from newest[max(0, len(newest) - asked.limit) :]
+    for node, found in sorted(searches.items()):
+        if found.unsearched and asked.limit:
+            warn(f"older events of node {node} may be missing: {found.unsearched}")
+    if len(newest) > asked.limit or any(found.more for found in searches.values()):
+        asked.say_more()
+    said, looked = _say_missing(nodes, set()), time.monotonic()
+    while asked.follow:
         sys.stdout.flush()
         time.sleep(FOLLOW_SECONDS)
         if nodes.clustered and time.monotonic() - looked > LOOK_AROUND_SECONDS:
@@ -65,7 +89,7 @@ def remote_events(
                 nodes = _nodes(session.admin, only)
                 nodes.ask(forget_if_replaced)
             looked = time.monotonic()
-        yield from nodes.by_time(nodes.ask(page))
+        yield from nodes.by_time(nodes.ask(later_events))
         said = _say_missing(nodes, said)
 
 
@@ -79,6 +103,9 @@ def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> in
         show_rows(
             output, trails, ("node", "intact", "files", "lines", "checkpoints", "dropped_events", "head")
         )
+        for trail in trails:
+            if trail.get("removed"):
+                click.echo(f"removed on node {trail['node']}: {cell(trail['removed'])}")
         if not intact:
             click.echo()
             findings = [{"node": trail["node"], **found} for trail in trails for found in trail["findings"]]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from collections.abc import Iterator
@@ -10,14 +11,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from rivven_cli.audit_follow import FOLLOW_SECONDS
+from rivven_cli.audit_remote import RemoteSearch
+from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
     from rivven_client.admin import AdminApi
-
-PAGE_EVENTS = 1_000
+    from rivven_client.audit_search import AuditSearch
 
 
 def is_tenant(session: CliSession) -> bool:
@@ -31,14 +33,17 @@ def is_tenant(session: CliSession) -> bool:
     return True
 
 
-def download(admin: AdminApi, directory: Path, only: tuple[int, ...] = ()) -> tuple[list[Path], bool]:
+def download(
+    admin: AdminApi, directory: Path, only: tuple[int, ...] = (), since: str = ""
+) -> tuple[list[Path], bool]:
     """Write `node-ID/audit.log` and `signing.pub` for each node. Also raises OSError.
 
-    Returns those directories, and whether the trail still has its first lines.
+    Returns those directories, and whether the trail still has its first lines. With `since`, most older lines
+    are left out.
     """
     from rivven.audit.tenant_verify import Repeats, pem_of
 
-    page = rest.audit_lines(admin)
+    page = _first_page(admin, since)
     end, whole, repeats = page["end"], page["start"] == 0, Repeats()
     logs: dict[int, BinaryIO] = {}
     with ExitStack() as opened:
@@ -60,19 +65,35 @@ def download(admin: AdminApi, directory: Path, only: tuple[int, ...] = ()) -> tu
     return [directory / f"node-{node}" for node in sorted(logs)], whole
 
 
+def _first_page(admin: AdminApi, since: str) -> dict[str, Any]:
+    try:
+        return dict(rest.audit_lines(admin, query={"since": since} if since else {}))
+    except ClientFailed as failure:
+        if not since or failure.kind is not FailureKind.INVALID:
+            raise
+        return dict(rest.audit_lines(admin))  # A node of 0.5.0 or older can only begin at an offset.
+
+
 def tenant_events(
-    admin: AdminApi, only: tuple[int, ...], conditions: dict[str, str], count: int, *, follow: bool = False
+    session: CliSession, only: tuple[int, ...], asked: RemoteSearch
 ) -> Iterator[dict[str, Any]]:
     """Yields the tenant's newest matching audit events, oldest first; with `follow`, also all later ones."""
-    query = {"type" if name == "event_type" else name: value for name, value in conditions.items()}
+    from rivven_client.audit_search import search_trail
+
+    def of_the_nodes(found: AuditSearch) -> list[dict[str, Any]]:
+        return [event for event in found.events if not only or event["node"] in only]
+
+    found = search_trail(session.admin, asked.query, max(1, asked.limit), session.timeout_s)
+    if asked.limit:
+        yield from of_the_nodes(found)
+        if found.unsearched:
+            warn(f"older events of the tenant's trail may be missing: {found.unsearched}")
+        if found.more:
+            asked.say_more()
     after = -1
-    while True:
-        wanted: dict[str, str | int] = {**query, "limit": min(max(1, count), PAGE_EVENTS), "after": after}
-        found = rest.audit_events(admin, query=wanted)["items"]
-        after = found[-1]["offset"] if found else after
-        yield from (event for event in found if count and (not only or event["node"] in only))
-        if not follow:
-            return
-        count = PAGE_EVENTS
+    while asked.follow:
+        after = max(after, found.newest, *(event["offset"] for event in found.events[-1:]))
         sys.stdout.flush()
         time.sleep(FOLLOW_SECONDS)
+        found = search_trail(session.admin, {**asked.query, "after": after}, math.inf, session.timeout_s)
+        yield from of_the_nodes(found)

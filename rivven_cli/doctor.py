@@ -18,7 +18,7 @@ from rivven_cli.completing import topics
 from rivven_cli.doctor_disk import disk_findings
 from rivven_cli.doctor_network import ServerAddress, examine, places, speaks_tls
 from rivven_cli.doctor_rules import check_rules
-from rivven_cli.doctor_trail import trail_findings
+from rivven_cli.doctor_trail import space_findings, trail_findings
 from rivven_cli.exits import Exit, from_client
 from rivven_cli.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
 from rivven_cli.hints import login_hint
@@ -76,7 +76,9 @@ def doctor(session: CliSession, topic: str | None, output: str) -> int:
                 report.add(finding)
         check_rules(session, report)
         nodes = cache(partial(_find_nodes, session))
-        for finding in chain(disk_findings(session, nodes), trail_findings(session, nodes)):
+        for finding in chain(
+            disk_findings(session, nodes), space_findings(session, nodes), trail_findings(session, nodes)
+        ):
             report.add(finding)
     return report.end()
 

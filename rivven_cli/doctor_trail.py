@@ -1,4 +1,4 @@
-"""The check of `rivven doctor` for live tokens in audit trails, which versions up to 0.4.0 wrote there."""
+"""The checks of `rivven doctor` for audit trails: their size, and live tokens, which 0.4.0 wrote there."""
 
 from __future__ import annotations
 
@@ -26,6 +26,25 @@ _CURES = {
     ),
     "jwt": ("the unexpired JWT of {}", "revoke {} with `rivven revocation create`, unless you have"),
 }
+
+
+def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
+    """Warns of each node whose trail threatens to fill its volume."""
+    if not session.connection.profile.admin_url:
+        return
+    try:
+        heads = find_nodes().ask(lambda _, admin: rest.audit_head(admin))
+    except ClientFailed:
+        return  # A tenant or an ordinary user may not ask, and other checks name a node that does not answer.
+    for node, head in sorted(heads.items()):
+        space = head.get("space")  # Nodes of 0.5.0 and older do not measure it.
+        if space and space["warning"]:
+            cure = (
+                "set audit.retention.max_bytes and audit.rotation.compress, or give the trail a larger volume"
+            )
+            yield CheckFinding(
+                "audit", "size of the audit trail", WARNING, f"node {node}: {space['warning']}", cure
+            )
 
 
 def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:

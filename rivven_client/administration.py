@@ -8,6 +8,7 @@ write raises OutcomeUnknown.
 from __future__ import annotations
 
 import logging
+import math
 import re
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
@@ -316,14 +317,26 @@ class Admin(
         return _item(rest.explain(self.api, query=query))
 
     @reads
-    def audit(self) -> list[Item]:
-        """The newest audit events of all nodes, by time. Each node that is missing is logged."""
+    def audit(self, *, since: datetime | None = None) -> list[Item]:
+        """The newest 100 audit events of all nodes, or all of them `since` a time, in the order of time.
+
+        Each node that is missing, or that could not search so far back, is logged.
+        """
+        from rivven_client.audit_chain import time_text
+        from rivven_client.audit_search import search_trail
+
+        query = {"since": time_text(since)} if since else {}
+        count = math.inf if since else AUDIT_EVENTS
         api = self.api
         nodes = NodeFinder(api, rest.cluster_status(api))
-        found = nodes.ask(lambda _, own: _items(rest.audit_events(own, query={"limit": AUDIT_EVENTS})))
+        found = nodes.ask(lambda _, own: search_trail(own, query, count, self.connection.timeout_s))
         for node, failure in nodes.missing.items():
             _log.warning("the audit events of node %d are missing: %s", node, failure.reason)
-        return nodes.by_time(found)[-AUDIT_EVENTS:]
+        for node, search in found.items():
+            if since and search.unsearched:
+                _log.warning("audit events of node %d may be missing: %s", node, search.unsearched)
+        events = nodes.by_time({node: search.events for node, search in found.items()})
+        return events if since else events[-AUDIT_EVENTS:]
 
     @reads
     def audit_report(

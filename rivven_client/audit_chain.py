@@ -21,9 +21,12 @@ EVERYTHING = REQUESTS, LOGINS, UNMASKING, CHANGES
 
 END = "9999"
 COUNT_SECONDS = 65
-"""Repeated decisions are recorded as a count, up to a minute later."""
+"""Repeated decisions are recorded as a count, up to a minute later.
 
-_HIDDEN_WITHOUT = {
+Steady use and floods are counted until the hour ends. Such a line has `counted_since` and `counted_until`.
+"""
+
+HIDDEN_WITHOUT = {
     "authorization": (REQUESTS,),
     "authentication": (LOGINS,),
     "data_rule": (UNMASKING,),
@@ -133,6 +136,11 @@ class ChainReading:
         self._seen: set[str] = set()
         self._older = False
         """Whether the last run was of a version that leaves no mark of a run without its trail."""
+        self._counts_hourly = True
+        """False if the present run is known to be of a version that counts only by the minute."""
+        self._first_sequence = 0
+        self.removed_by = ""
+        """The rule that has removed the lines before the first, if a line states it."""
 
     def feed(self, line: bytes) -> None:
         digest = hashlib.sha256(line).hexdigest()
@@ -171,12 +179,16 @@ class ChainReading:
 
     def lost_until(self, until: str, reason: str, hides: tuple[str, ...] = EVERYTHING) -> None:
         """Notes a gap after the last event, which includes the counts that were still open then."""
-        self.gap(self.stopped_at or shifted(self._busy, -COUNT_SECONDS), until, reason, hides)
+        since = shifted(self._busy, -COUNT_SECONDS)
+        if self._counts_hourly and since:
+            since = min(since, max(self._run_since, f"{since[:13]}:00:00.000Z"))
+        self.gap(self.stopped_at or since, until, reason, hides)
 
     def _follow(self, event: TrailEvent) -> None:
         at, kind = event.timestamp, event.event_type
         if not self.first:
             self.first, self._run_since = at, at if event.sequence else ""
+            self._first_sequence = event.sequence
         if at < self.last and at < shifted(self.last, -2 * COUNT_SECONDS):
             self._behind = max(self._behind, self.last)
             self.gap(at, self.last, _WRONG_CLOCK)
@@ -189,6 +201,8 @@ class ChainReading:
         if kind == "audit":
             self.of_tenant |= bool(event.tenant)
             if event.action == "checkpoint":
+                if "node" in event.details:  # A node has started, and writes to a tenant's trail again.
+                    self._counts_hourly = "count_seconds" in event.details
                 return
             self._of_the_trail(event)
         elif kind == "lifecycle" and event.action == "start":
@@ -204,10 +218,12 @@ class ChainReading:
     def _of_the_trail(self, event: TrailEvent) -> None:
         if event.action == "gap":
             types = [name.removeprefix("of_") for name in event.details if name.startswith("of_")]
-            hides = {hidden for name in types for hidden in _HIDDEN_WITHOUT.get(name, (DETAILS,))}
+            hides = {hidden for name in types for hidden in HIDDEN_WITHOUT.get(name, (DETAILS,))}
             # A tenant's line is dated too early, and older versions did not say by how much.
             until = str(event.details.get("until", END)) if self.of_tenant else event.timestamp
             self.lost_until(until, "events were dropped", tuple(sorted(hides)) or EVERYTHING)
+        elif event.action == "retention" and event.details.get("removed_below") == self._first_sequence:
+            self.removed_by = str(event.details.get("rule", "retention"))
         elif event.action == "recovered":
             self.lost_until(event.timestamp, "the node did not stop in order")
         elif event.action in ("truncated", "file_changed"):
@@ -225,6 +241,7 @@ class ChainReading:
             self.lost_until(at, "the node was stopped", ())
         self._end_run(at)
         self._older = paused is None
+        self._counts_hourly = "count_seconds" in event.details
         self._run_since, self._recorded, self.stopped_at = at, event.details.get("events"), ""
 
     def _end_run(self, at: str) -> None:
@@ -233,7 +250,7 @@ class ChainReading:
         self._run_since, self._recorded, self._seen = "", None, set()
         if self.of_tenant or not since or not self._busy:
             return
-        for kind, hides in _HIDDEN_WITHOUT.items():
+        for kind, hides in HIDDEN_WITHOUT.items():
             if recorded is not None and kind not in recorded:
                 self.gap(since, at, f"audit.events lacks {kind}", hides)
             elif recorded is None and kind not in seen and hides[0] in (REQUESTS, LOGINS):

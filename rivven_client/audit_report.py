@@ -24,6 +24,7 @@ NOTES = (
     "Wrote and read count allowed requests, also empty fetches, commits and registrations of schemas.",
     "Refused counts denied requests, and the records that a data rule has refused.",
     "Times are in UTC. Repeated requests and the copies of bridges are recorded up to a minute late.",
+    "Steady use is counted by the hour. A count that the period's edge cuts is shared out by time.",
     "Unmasked names the masks that were lifted. Every reader of a topic without masks sees all of it.",
     "Maybe unmasked names the masks that this reader has lifted on a topic that is not recorded.",
     "Readers of an exported topic stand under its alias, in the importer's namespace and trail.",
@@ -86,7 +87,8 @@ class ReportDraft:
         for chain in read:
             # All nodes write a tenant's trail into one topic, and each from its first event on.
             begins = oldest if chain.of_tenant else chain.first
-            chain.gap("", begins, "the trail begins here: older lines were removed, or never written")
+            why = f"removed by {chain.removed_by}" if chain.removed_by else "removed, or never written"
+            chain.gap("", begins, f"the trail begins here: older lines were {why}")
         if not read:
             self._gaps.add("", "", END, EVERYTHING, "the trail has no lines")
         for name, at in uses.nodes_changed.items() if held else ():

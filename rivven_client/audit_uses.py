@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from datetime import datetime
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import asdict, replace
 
-from rivven_client.audit_chain import COUNT_SECONDS, DETAILS, TrailEvent, TrailGaps, shifted, time_of
+from rivven_client.audit_chain import (
+    COUNT_SECONDS,
+    DETAILS,
+    HIDDEN_WITHOUT,
+    TrailEvent,
+    TrailGaps,
+    shifted,
+    time_of,
+)
 from rivven_client.calls import Item
 
 IMPLIED = {
@@ -33,6 +44,21 @@ _Decided = tuple[str, str, tuple[str, ...], tuple[str, ...], str, str, str]
 """The namespace, principal, groups, scope, rule, action and resource of an allowed decision."""
 
 
+_AT_THE_EDGE = "this may have happened in the minute before or after the period"
+_ESTIMATED = "the numbers are estimates, because the period's edge cuts a count of up to an hour"
+
+
+class _CountPart(NamedTuple):
+    """The part of a count by the hour that lies in the period."""
+
+    since: str
+    until: str
+    number: int
+    certain: bool
+    """Whether at least one of its events surely lies in the period."""
+    estimated: bool
+
+
 class _TopicUse(msgspec.Struct, gc=False):
     since: str
     until: str
@@ -40,12 +66,33 @@ class _TopicUse(msgspec.Struct, gc=False):
     read: int = 0
     refused: int = 0
     unmasked: frozenset[str] = frozenset()
-    note: str = "this may have happened in the minute before or after the period"
+    note: str = _AT_THE_EDGE
 
 
 def _later(times: dict[str, str], name: str, at: str) -> None:
     if at > times.get(name, ""):
         times[name] = at
+
+
+def _seconds_between(first: str, last: str) -> float:
+    return (datetime.fromisoformat(last) - datetime.fromisoformat(first)).total_seconds()
+
+
+def _part_in_period(details: Item, since: str, until: str) -> _CountPart | None:
+    """A count's first event was within a minute of `counted_since`, and its last of `counted_until`."""
+    first, last = str(details["counted_since"]), str(details["counted_until"])
+    if last < since or first >= until:
+        return None
+    begin, end = max(first, since), min(last, shifted(until, -0.001))
+    whole, inside = _seconds_between(first, last), _seconds_between(begin, end)
+    number = int(details.get("count", 1))
+    has_first = first >= since and shifted(first, COUNT_SECONDS) < until
+    has_last = last < until and shifted(last, -COUNT_SECONDS) >= since
+    certain = has_first or has_last or (first >= since and last < until)
+    if whole - inside <= COUNT_SECONDS:
+        return _CountPart(begin, end, number, certain, estimated=False)
+    share = max(1, math.ceil(number * inside / whole))
+    return _CountPart(begin, end, share, certain, estimated=inside > COUNT_SECONDS)
 
 
 def _is_incomplete(name: str) -> bool:
@@ -78,6 +125,9 @@ class TrailUses:
         self._intended: dict[tuple[str | None, str], list[str]] = {}
         self._names = Counter[tuple[str, ...]]()
         self._begun_later: set[str] = set()
+        self._part: _CountPart | None = None
+        """Set while the event that is being taken is a count by the hour."""
+        self._estimated: set[tuple[str, str, str]] = set()
 
     def had_sessions(self, sessions: Iterable[tuple[str, int]]) -> None:
         self.connected.update(name for name, since_ms in sessions if time_of(since_ms) < self.until)
@@ -95,13 +145,24 @@ class TrailUses:
             token = details.get("credential_id") if details.get("credential") == "token" else ""
             since_ms = int(details.get("connected_at_ms", 0))
             self.had_sessions((str(name), since_ms) for name in (event.principal, token))
-        if at >= self.until and (at >= self._late or not self._counts_back(trail, event)):
+        self._part = None
+        if "counted_since" in details:
+            self._part = _part_in_period(details, self.since, self.until)
+            if self._part is None:
+                return
+            event = replace(event, timestamp=self._part.until, details=details | {"count": self._part.number})
+        elif at >= self.until and (at >= self._late or not self._counts_back(trail, event)):
             return
+        together = (event.reason or "").startswith("counted together")
+        if together and (kind != "authorization" or not event.principal):
+            self._flooded(event)
+            if not event.principal:
+                return
         if kind == "authorization":
             self._decision(event, ours)
         elif kind == "authentication" and event.result == "success" and ours:
             token = details.get("credential_id") if details.get("credential") == "token" else None
-            self._acted(event, token or details.get("token_id"), named=bool(details))
+            self._acted(event, token or details.get("token_id"), named=bool(details) and not together)
         elif kind == "data_rule" and event.action == "unmask":
             rule, topic = str(details.get("rule", "?")), (event.resource or "").removeprefix("topic:")
             self._lifted(event, rule, named=topic != "*")
@@ -113,6 +174,19 @@ class TrailUses:
             self._topic(event, str(details.get("topic")), event.resource or "").wrote += 1
         elif kind in ("topic_create", "topic_delete") and event.result == "success":
             self._note_topic(event)
+
+    def _since(self, event: TrailEvent) -> str:
+        """When the events that a count stands for may have begun."""
+        return self._part.since if self._part else shifted(event.timestamp, -COUNT_SECONDS)
+
+    def _flooded(self, event: TrailEvent) -> None:
+        """Notes the gap of a count without names. If it has no user either, anybody's use may be in it."""
+        kind, who = event.event_type, event.principal
+        hides: tuple[str, ...] = (DETAILS,)
+        if not who and event.result in ("allowed", "success"):
+            hides = HIDDEN_WITHOUT.get(kind, hides)
+        reason = f"{kind} events of {who or 'a flood'} were counted together, without their names"
+        self._gaps.add(_place(event), self._since(event), shifted(event.timestamp, 0.001), hides, reason)
 
     def _counts_back(self, trail: str, event: TrailEvent) -> bool:
         """Whether a line after the period may count uses in its last minute."""
@@ -152,7 +226,8 @@ class TrailUses:
         together = (event.reason or "").startswith("counted together")
         if together:
             reason = f"decisions about {who} were counted together, without their names"
-            self._gaps.add(_place(event), shifted(at, -COUNT_SECONDS), at, (DETAILS,), reason)
+            until = shifted(at, 0.001) if self._part else at  # A single event must leave a gap too.
+            self._gaps.add(_place(event), self._since(event), until, (DETAILS,), reason)
         elif resource.startswith("topic:") and resource not in ("topic:*", "topic:"):
             count = int(details.get("count", 1))
             if not allowed:
@@ -193,14 +268,20 @@ class TrailUses:
             use.until = at
         elif at < use.since:
             use.since = at
-        if at < self.until and (at >= self._early or event.request_id or event.details.get("first_use")):
+        if self._part is not None:
+            use.since = min(use.since, self._part.since)
+            if self._part.certain:
+                use.note = ""
+            if self._part.estimated:
+                self._estimated.add(key)
+        elif at < self.until and (at >= self._early or event.request_id or event.details.get("first_use")):
             use.note = ""
         return use
 
     def _lifted(self, event: TrailEvent, rule: str, *, named: bool) -> None:
         at = event.timestamp
         span = self._lifts.setdefault((_place(event), event.principal or "", rule, named), [at, at])
-        span[:] = min(at, span[0]), max(at, span[1])
+        span[:] = min(self._part.since if self._part else at, span[0]), max(at, span[1])
 
     def _note_topic(self, event: TrailEvent) -> None:
         topic, at = (event.resource or "").removeprefix("topic:"), event.timestamp
@@ -271,6 +352,9 @@ class TrailUses:
                 unnamed.setdefault((place, who), []).append(rule)
         for (place, topic, who), use in sorted(self._topics.items()):
             doubtful = unnamed.get((place, who), []) if use.read else []
+            notes = [self._topic_notes.get((place, topic)), use.note]
+            if (place, topic, who) in self._estimated:
+                notes[1:] = [_ESTIMATED if not use.note else f"{_ESTIMATED}, whose uses may all lie outside"]
             yield {
                 "namespace": place,
                 "topic": topic,
@@ -278,7 +362,7 @@ class TrailUses:
                 **asdict(use),
                 "unmasked": sorted(use.unmasked),
                 "maybe_unmasked": [rule for rule in doubtful if rule not in use.unmasked],
-                "note": "; ".join(filter(None, (self._topic_notes.get((place, topic)), use.note))),
+                "note": "; ".join(filter(None, notes)),
             }
 
 

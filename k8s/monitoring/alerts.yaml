@@ -166,6 +166,12 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: An output of the audit trail takes no lines.
+        - alert: RivvenAuditTrailFillsDisk
+          expr: rivven_audit_space_low > 0
+          for: 15m
+          labels: {severity: warning}
+          annotations:
+            summary: The audit trail is going to fill its volume.
         - alert: RivvenKeysUnavailable
           expr: rivven_topics_without_keys > 0
           for: 2m

@@ -148,6 +148,7 @@ class Administration:
                 s.authentication.services,
                 s.metadata,
                 lambda: s.node_relay,
+                s.auditing.space,
             ),
             clock=self._clock,
             entropy=os.urandom,

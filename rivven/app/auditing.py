@@ -12,10 +12,12 @@ import posixpath
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
+from rivven.app.audit_upkeep import KEY_DIRECTORY, AuditUpkeep
 from rivven.app.storage import Storage
-from rivven.audit.event_reader import EventFilter, newest_events
+from rivven.audit.aggregation import COUNT_SECONDS
+from rivven.audit.event_reader import EventFilter, SearchPage, search_page
 from rivven.audit.events import (
     AUDIT,
     FAILURE,
@@ -23,7 +25,6 @@ from rivven.audit.events import (
     AuditEvent,
     Fact,
 )
-from rivven.audit.file_sink import FileRules, FileSink
 from rivven.audit.signing import PUBLIC_NAME, Signer, new_secret, publish, signer_of
 from rivven.audit.sinks import (
     RETRY_SECONDS,
@@ -34,6 +35,7 @@ from rivven.audit.sinks import (
     SinkQueue,
     ThreadDelivery,
 )
+from rivven.audit.space import TrailSpace
 from rivven.audit.tail import numbered
 from rivven.audit.topic_sink import TopicDelivery
 from rivven.audit.trail import PERIOD_SECONDS, AuditTrail, TrailSettings
@@ -43,7 +45,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
-from rivven.config.audit import AUDIT_TOPIC, AuditConfig, AuditOutput
+from rivven.config.audit import AUDIT_TOPIC, AuditOutput
 from rivven.config.models import Config
 from rivven.core.extensions import Extensions, UnknownExtension
 from rivven.core.failures import ExitCode, StartFailed
@@ -72,11 +74,8 @@ _SINKS = Extensions("rivven.audit_sinks", _BUILT_IN)
 AUDIT_TOPIC_CONFIGS = {"cleanup.policy": "delete", "retention.ms": str(30 * 86_400_000)}
 """The audit topic needs no special durability: the file is authoritative, and the topic is for consumers."""
 
-KEY_DIRECTORY = "audit"
-"""The data directory's subfolder for the public keys and, by default, the audit log."""
-
 PAUSE_MARK = "paused"
-"""An empty file there: the broker has run without its audit file. The next start event says so."""
+"""An empty file in `KEY_DIRECTORY`: the broker has run without its audit file. The next start says so."""
 
 
 class Auditing:
@@ -89,6 +88,8 @@ class Auditing:
         self._topics: dict[str, TopicDelivery] = {}
         self._required_topics: list[str] = []
         self._threads: Threads = LoopThreads(asyncio.get_running_loop())
+        self._upkeep: AuditUpkeep | None = None
+        self._file_delivery: ThreadDelivery | None = None
         self.trail = self._build()
         self._started = False
         self._announced = False
@@ -101,6 +102,12 @@ class Auditing:
             lambda: self.trail.dropped,
             lambda: self.trail.backlog,
             {queue.name: _watched(queue) for queue in self.trail.queues},
+        )
+        metrics.watch_audit_space(
+            lambda: space.stored_bytes if (space := self.space()) else 0,
+            lambda: (space.bound_bytes or 0) if (space := self.space()) else 0,
+            lambda: bool(space.warning) if (space := self.space()) else 0,
+            lambda: self.trail.coarse,
         )
 
     def _build(self) -> AuditTrail:
@@ -134,13 +141,14 @@ class Auditing:
             if output.is_required:
                 self._required_topics.append(name)
             return delivery
+        if output.type == "file":
+            path = self._config.audit.file_path(self._config.data_dir)
+            self._upkeep = AuditUpkeep(self._config, self._files, self._clock, str(path))
+            self._file_delivery = ThreadDelivery(name, self._upkeep.sink, self._threads)
+            return self._file_delivery
         return ThreadDelivery(name, self._sink(output), self._threads)
 
     def _sink(self, output: AuditOutput) -> AuditSink:
-        if output.type == "file":
-            path = self._config.audit.file_path(self._config.data_dir)
-            assert path is not None
-            return FileSink(self._files, str(path), self._clock, _rules(self._config.audit))
         try:
             make = _SINKS.load(output.type)
             sink: AuditSink = make(output) if output.type in _BUILT_IN else make(dict(output.options))
@@ -161,6 +169,8 @@ class Auditing:
         if not self._config.audit.enabled:
             return
         try:
+            if self._upkeep is not None:
+                self._upkeep.mark_if_new()
             await self.trail.start()
         except (OSError, SinkFailed) as error:
             reason = why_failed(error) if isinstance(error, OSError) else str(error)
@@ -223,17 +233,27 @@ class Auditing:
         return None if path is None else (str(path), str(data_dir / KEY_DIRECTORY / PUBLIC_NAME))
 
     @property
-    def search(self) -> Callable[[EventFilter, int], Awaitable[list[dict[str, Any]]]] | None:
-        """Searches the newest part of the audit file; None without a file."""
+    def search(self) -> Callable[[EventFilter, int, str], Awaitable[SearchPage]] | None:
+        """Searches one page of the audit files, backwards from a cursor; None without a file."""
         path = self._config.audit.file_path(self._config.data_dir) if self._started else None
         if path is None:
             return None
 
-        async def search(wanted: EventFilter, count: int) -> list[dict[str, Any]]:
-            files = self._files
-            return await self._on_thread("search", lambda: newest_events(files, str(path), count, wanted))
+        async def search(wanted: EventFilter, count: int, cursor: str) -> SearchPage:
+            return await self._on_thread(
+                "search", partial(search_page, self._files, str(path), wanted, count, cursor)
+            )
 
         return search
+
+    def space(self) -> TrailSpace | None:
+        """What the audit files take, as last measured; None without a file."""
+        return None if self._upkeep is None else self._upkeep.space
+
+    async def keep_files(self, metadata: MetadataService) -> None:
+        """Compress the audit files and keep them within their bound, until cancelled."""
+        if self._upkeep is not None and self._file_delivery is not None:
+            await self._upkeep.run(self.trail, self._file_delivery, lambda: metadata.image.nodes)
 
     async def _on_thread(self, name: str, work: Callable[[], T]) -> T:
         """Run blocking work on a thread. Re-raises its OSError, SinkFailed or RivvenError."""
@@ -302,7 +322,7 @@ class Auditing:
         """Record the broker's start event. Called once the listeners accept clients."""
         self._announced = self._started
         paused = self._files.exists(self._pause_mark)
-        details = {"events": self.trail.types, "after_pause": paused, **facts}
+        details = {"events": self.trail.types, "after_pause": paused, **COUNT_SECONDS, **facts}
         self.trail.event(AuditEvent(LIFECYCLE, "start", "broker", details=details))
 
     async def sign(self, secrets: Secrets) -> None:
@@ -397,16 +417,6 @@ def _named(outputs: list[AuditOutput]) -> list[tuple[str, AuditOutput]]:
         same = sum(1 for _, other in names if other.type == output.type)
         names.append((output.type if not same else f"{output.type}{same + 1}", output))
     return names
-
-
-def _rules(audit: AuditConfig) -> FileRules:
-    days = audit.retention.max_age_days
-    return FileRules(
-        bytes_max=audit.rotation.max_bytes,
-        age_ms_max=int(audit.rotation.max_age_hours * 3_600_000),
-        keep_files_max=audit.retention.max_files,
-        keep_ms_max=None if days is None else int(days * 86_400_000),
-    )
 
 
 def _watched(queue: SinkQueue) -> tuple[Callable[[], float], Callable[[], float], Callable[[], float]]:

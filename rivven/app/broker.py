@@ -108,6 +108,7 @@ class Broker:
         s.tls.trust_changed.append(s.sessions.recheck_soon)
         s.tls.follow(s.tasks)
         s.tasks.spawn(s.auditing.keep_heads(s.metadata), "audit heads")
+        s.tasks.spawn(s.auditing.keep_files(s.metadata), "audit files")
         start_retention(s)
         s.on_stop(Stage.WORK, s.metrics.stalls.stop)
         s.metrics.stalls.start()

@@ -1,8 +1,12 @@
-"""Turns authorization decisions into events: rate-limited denials, first uses, and counts per minute.
+"""Turns authorization decisions into events: rate-limited denials, first uses, and counts.
 
 Pure apart from its own counters; the trail calls it on the event loop and ends each period. Counts are keyed
 by every attribute that a decision can depend on, so a count is as informative as single events. The hot path,
 an allowed decision that was counted before, is two lookups and an increment.
+
+Allowed use is *steady* if the same kind was allowed in an earlier minute, within the last hour. It is counted
+until the hour of UTC ends, and its line says when the uses were. So a first use has a line at once, and a use
+after a pause within a minute. A crash loses only the number of further uses since the hour began.
 
 A client could invent endless names, so the lines about one principal are limited. Beyond the limit, decisions
 of one kind are counted together, whatever their names.
@@ -10,7 +14,8 @@ of one kind are counted together, whatever their names.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
+from dataclasses import replace
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -30,10 +35,22 @@ from rivven.audit.events import (
     principal_text,
     resource_text,
     subject_details,
+    timestamp,
 )
+from rivven.core.shares import Ledger, room
 from rivven.protocol.namespaces import tenant_of
 from rivven.text import cut_short
 from rivven.types import ANONYMOUS, WILDCARD, Operation, ResourceType
+
+MINUTE_MS: Final = 60_000
+HOUR_MS: Final = 3_600_000
+
+COUNTED_SINCE: Final = "counted_since"
+COUNTED_UNTIL: Final = "counted_until"
+"""The details of a count that may cover more than the minute before its line: the bounds of its events."""
+
+COUNT_SECONDS: Final = {"count_seconds": HOUR_MS // 1000}
+"""The detail that tells a report, at a node's start, how far back a crash may lose counts."""
 
 DENIALS_PER_PERIOD: Final = 60
 """The most individual events per minute for one kind of denial. Further denials are only counted, so that a
@@ -43,7 +60,10 @@ SUBJECTS_MAX: Final = 10_000
 """The most subjects counted in a period, about one per connection. Reaching it ends the period early."""
 
 KEYS_MAX: Final = 50_000
-"""The most distinct kinds of decisions counted in a period. Reaching it ends the period early."""
+"""The most distinct kinds of decisions counted in a period. Reaching it ends the period early.
+
+As many are counted by the hour, nine tenths of them for one principal. The rest are counted by the minute.
+"""
 
 SEEN_MAX: Final = 100_000
 """The most permissions tracked as already used. Evicting one only repeats its first-use event."""
@@ -113,18 +133,31 @@ class _Count(Struct, gc=False):
     count: int = 0
     reported: int = 0
     """How many of the counted decisions were recorded as individual events."""
+    since_ms: int | None = None
+    """When the decisions that are not yet reported began. Only a count by the hour has it."""
+    until_ms: int = 0
+    """The time by which the last of them was taken."""
 
 
 class Decisions:
-    """The counters of one period; `each` makes an event of every allowed decision as well."""
+    """The counters of one period; `each` makes an event of every allowed decision as well.
 
-    def __init__(self, *, each: bool) -> None:
+    `now_ms` dates the counts by the hour, which exist only once `renew` has been called.
+    """
+
+    def __init__(self, *, each: bool, now_ms: Callable[[], int] = lambda: 0) -> None:
+        self._now_ms = now_ms
+        self._minute = 0
+        """The number of calls of `renew`, which is the age of this object whatever the clock says."""
         self._each = each
         self._by_subject: dict[int, tuple[Asking, dict[object, _Count]]] = {}
         """The key is `id(subject)`. The subject is kept alive, so that its id is not reused."""
         self._counts: dict[_Kind, _Count] = {}
-        self._seen: dict[_Kind, None] = {}
-        self._seen_earlier: dict[_Kind, None] = {}
+        self._hourly: dict[_Kind, _Count] = {}
+        self._hourly_shares = Ledger()
+        self._seen: dict[_Kind, int] = {}
+        """The minute of each permission's last use."""
+        self._seen_earlier: dict[_Kind, int] = {}
         """The older generation of used permissions, which is dropped when `_seen` is full."""
         self._together: dict[Key, _Count] = {}
         self._spent: dict[Key, int] = {}
@@ -135,6 +168,7 @@ class Decisions:
     def renew(self) -> None:
         """Reset every principal's allowance of individual lines. This is called once a minute."""
         self._spent = {}
+        self._minute += 1
 
     @property
     def full(self) -> bool:
@@ -165,27 +199,29 @@ class Decisions:
         self._counts, self._together, self._by_subject = {}, {}, {}
         return self._events(ended)
 
+    def end_hour(self) -> Iterator[AuditEvent]:
+        """Like `counts`, but with the counts of steady use."""
+        ended, self._hourly, self._hourly_shares = self._hourly, {}, Ledger()
+        return chain(self.counts(), self._events([ended.values()]))
+
     def early_counts(self, tenant: str, now_ms: int) -> tuple[Iterator[AuditEvent], int]:
         """Returns the counts so far of a tenant or the root, and the time up to which they are complete."""
         last_ms, next_ms = self._early.get(tenant, (0, 0))
         if last_ms <= now_ms < next_ms:
             return iter(()), last_ms
-        due = [
-            (count, count.count - count.reported)
-            for count in chain(self._counts.values(), self._together.values())
-            if count.count > count.reported and tenant_of(count.subject.principal.realm) == tenant
-        ]
-        for count, _ in due:
-            count.reported = count.count
+        counts = chain(self._counts.values(), self._together.values(), self._hourly.values())
+        due = _taken_early(counts, {tenant}, now_ms)
         self._early[tenant] = now_ms, now_ms + len(due) * EARLY_LINE_MS
-        return (_event(count, number, first_use=False) for count, number in due), now_ms
+        return _early_events(due), now_ms
 
-    @staticmethod
-    def _events(ended: Iterable[Iterable[_Count]]) -> Iterator[AuditEvent]:
-        for count in chain.from_iterable(ended):
-            unreported = count.count - count.reported
-            if unreported:
-                yield _event(count, unreported, first_use=False)
+    def early_hourly_counts(self, tenants: Container[str], now_ms: int) -> Iterator[AuditEvent]:
+        """The counts so far of these tenants' steady use, for the operator's report."""
+        return _early_events(_taken_early(self._hourly.values(), tenants, now_ms))
+
+    def _events(self, ended: Iterable[Iterable[_Count]]) -> Iterator[AuditEvent]:
+        now_ms = self._now_ms()
+        unreported = (count for count in chain.from_iterable(ended) if count.count > count.reported)
+        return (_count_event(_taken(count, now_ms)) for count in unreported)
 
     def _first(
         self, subject: Asking, action: Asked, decision: Decided, request_id: Callable[[], str]
@@ -201,23 +237,40 @@ class Decisions:
         if len(name) > TEXT_CHARS_MAX:
             action = _Shortened(action.operation, action.resource_type, cut_short(name, TEXT_CHARS_MAX))
         key = _key(subject, action, decision)
-        count = self._counts.get(key)
+        last_used = self._seen.get(key, self._seen_earlier.get(key))
+        count = self._hourly.get(key) or self._counts.get(key)
         if count is None:
-            count = self._counts[key] = _Count(subject, key, decision)
+            count = self._new_count(subject, key, decision, last_used)
+        if count.since_ms is not None:
+            # Further uses in this minute take the hot path, which does not read the clock.
+            now_ms = self._now_ms()
+            count.since_ms = now_ms if count.count == count.reported else min(count.since_ms, now_ms)
+            count.until_ms = max(count.until_ms, now_ms + MINUTE_MS)
         count.count += 1
         # This tuple equals the action, and the garbage collector stops tracking tuples of plain values.
         plain = (int(action.operation), int(action.resource_type), action.resource_name)
         self._by_subject.setdefault(id(subject), (subject, {}))[1][plain] = count
         if not decision.allowed or self._each:
             return self._repeated(count, request_id)
-        known = key in self._seen or key in self._seen_earlier
-        self._seen[key] = None
+        self._seen[key] = self._minute
         if len(self._seen) >= SEEN_MAX // 2:
             self._seen_earlier, self._seen = self._seen, {}
-        if known:
+        if last_used is not None:
             return None
         count.reported += 1
         return _event(count, 1, first_use=True, request_id=request_id())
+
+    def _new_count(self, subject: Asking, key: _Kind, decision: Decided, last_used: int | None) -> _Count:
+        count = _Count(subject, key, decision)
+        steady = last_used is not None and 0 < self._minute - last_used <= HOUR_MS // MINUTE_MS
+        shares = self._hourly_shares
+        if steady and room(shares.held(subject.principal), shares.used, KEYS_MAX) > 0:
+            shares.add(subject.principal)
+            count.since_ms = self._now_ms()
+            self._hourly[key] = count
+        else:
+            self._counts[key] = count
+        return count
 
     def _may_cause_a_line(self, subject: Asking, action: Asked, decision: Decided) -> bool:
         """Take one line from the caller's allowance. Returns False if it is used up."""
@@ -230,10 +283,7 @@ class Decisions:
             decision.allowed and self._each
         ):
             return False
-        names = (action.resource_name[:TEXT_CHARS_MAX], subject.client_id[:TEXT_CHARS_MAX])
-        size = sum(
-            len(name) * (1 if name.isascii() and name.isprintable() else ESCAPED_BYTES) for name in names
-        )
+        size = text_bytes(action.resource_name) + text_bytes(subject.client_id)
         self._spent[whose] = spent + LINE_BYTES + size
         return True
 
@@ -254,6 +304,43 @@ class Decisions:
             return None
         count.reported += 1
         return _event(count, 1, first_use=False, request_id=request_id())
+
+
+def text_bytes(text: str) -> int:
+    """The most bytes that a text takes in a line."""
+    text = text[:TEXT_CHARS_MAX]
+    return len(text) * (1 if text.isascii() and text.isprintable() else ESCAPED_BYTES)
+
+
+def _taken(count: _Count, now_ms: int) -> _Count:
+    """A copy with the decisions that are not yet reported. From now on they are."""
+    taken = _Count(count.subject, count.action, count.decision, count.count - count.reported)
+    count.reported = count.count
+    if count.since_ms is not None:
+        taken.since_ms = min(count.since_ms, now_ms)  # The clock may have stepped back.
+        taken.until_ms = max(count.since_ms, min(count.until_ms, now_ms))
+        count.since_ms = now_ms
+    return taken
+
+
+def _taken_early(counts: Iterable[_Count], tenants: Container[str], now_ms: int) -> list[_Count]:
+    return [
+        _taken(count, now_ms)
+        for count in counts
+        if count.count > count.reported and tenant_of(count.subject.principal.realm) in tenants
+    ]
+
+
+def _early_events(taken: list[_Count]) -> Iterator[AuditEvent]:
+    return (replace(_count_event(count), for_report=True) for count in taken)
+
+
+def _count_event(count: _Count) -> AuditEvent:
+    event = _event(count, count.count, first_use=False)
+    if count.since_ms is None:
+        return event
+    times = {COUNTED_SINCE: timestamp(count.since_ms), COUNTED_UNTIL: timestamp(count.until_ms)}
+    return replace(event, details={**event.details, **times})
 
 
 def _owner(subject: Asking) -> Key:

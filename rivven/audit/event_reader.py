@@ -6,21 +6,31 @@ This module trusts the lines that it reads. The module `verify` checks whether t
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
+from rivven.audit.closed_files import closed_files, first_sequence, open_lines
 from rivven.audit.events import AUTHENTICATION, CHANGES, DENIED, FAILURE, INTENT, VIEW_AS
-from rivven.audit.verify import lines_of
+from rivven.audit.spans import LineSpan, lines_backwards, lines_of, spans_since
+from rivven.audit.tail import Readable, read_first, timestamp_of
 from rivven.log.files import Files
 from rivven.protocol.namespaces import realm_of
 
-NEWEST_BYTES = 4 << 20
-"""The bytes at the end of its audit file that a running broker searches: about 8,000 events, parsed in 50 ms
-off the event loop. `rivven audit search` searches whole logs, in its own process.
-"""
+PAGE_BYTES = 4 << 20
+"""The bytes that a running broker parses for one page of a search: about 8,000 events, in 50 ms off the event
+loop."""
+
+SKIP_SPEEDUP = 16
+"""A line that lacks a wanted text is not parsed, and costs this much less."""
+
+_PATTERN_FIELDS = "event_type", "principal", "action", "resource", "result", "reason"
+_SEQUENCE = re.compile(rb',"sequence":([0-9]{1,20}),')
+_NEVER_ESCAPED = re.compile(r"[A-Za-z0-9_:.@# -]+")
 
 Event = Mapping[str, Any]
 
@@ -57,7 +67,7 @@ class EventFilter(Struct, frozen=True):
         at = str(event.get("timestamp") or "")
         if (self.since and at < self.since) or (self.until and at >= self.until):
             return False
-        for name in ("event_type", "principal", "action", "resource", "result", "reason"):
+        for name in _PATTERN_FIELDS:
             pattern = getattr(self, name)
             if pattern and not fnmatchcase(str(event.get(name) or ""), pattern):
                 return False
@@ -73,32 +83,138 @@ def is_notable(event: Event) -> bool:
     )
 
 
+class PlacedLine(NamedTuple):
+    """A line with its newline. A file is known by its first sequence number, which no rename changes."""
+
+    file: int
+    position: int
+    data: bytes
+
+    @property
+    def cursor(self) -> str:
+        """Where a search goes on with the lines before this one."""
+        return f"{self.file}-{self.position}"
+
+
+class SearchPage(NamedTuple):
+    """One step of a search backwards through a trail."""
+
+    items: list[dict[str, Any]]
+    """The newest first."""
+    next: str | None = None
+    """The cursor of the next page, or None if no wanted line is left."""
+    searched_to: str = ""
+    """The time of the last line that was looked at, if there is a next page."""
+
+
+class _Sieve:
+    """Rules out most unwanted lines without parsing them, which is the main cost of a search."""
+
+    def __init__(self, wanted: EventFilter) -> None:
+        self._since = wanted.since
+        patterns = [getattr(wanted, name) for name in _PATTERN_FIELDS]
+        self._texts = [
+            text.encode()
+            for pattern in patterns
+            if "[" not in pattern  # Only one of the characters in brackets must be there.
+            for text in _NEVER_ESCAPED.findall(pattern)
+        ]
+
+    def may_match(self, line: bytes) -> bool:
+        for text in self._texts:
+            if text not in line:
+                return False
+        return not (self._since and "" < timestamp_of(line) < self._since)
+
+
 def events_of(
     files: Files, paths: Sequence[str], wanted: EventFilter | None = None
 ) -> Iterator[dict[str, Any]]:
-    """The events of the files, in order. Invalid lines are skipped. Raises OSError."""
+    """The wanted events of the files, in order. Invalid lines are skipped. Raises OSError."""
+    wanted = wanted or EventFilter()
+    sieve = _Sieve(wanted)
     for path in paths:
-        for data, whole in lines_of(files.open(path, "read")):
-            event = parse(data) if whole else None
-            if event is not None and (wanted is None or wanted.matches(event)):
-                yield event
+        file = open_lines(files, path)
+        for span in spans_since(file, wanted.since):
+            for data, whole in lines_of(file, span):
+                event = parse(data) if whole and sieve.may_match(data) else None
+                if event is not None and wanted.matches(event):
+                    yield event
 
 
-def newest_events(files: Files, path: str, count: int, wanted: EventFilter) -> list[dict[str, Any]]:
-    """The last `count` wanted events in the newest NEWEST_BYTES of a file, oldest first. Raises OSError."""
-    file = files.open(path, "read")
-    size = file.size()
-    start = max(0, size - NEWEST_BYTES)
-    lines = file.read(size - start, start).split(b"\n")
-    found: list[dict[str, Any]] = []
-    for data in reversed(lines[1:-1] if start else lines[:-1]):
-        event = parse(data)
-        if event is not None and wanted.matches(event):
-            found.append(event)
-            if len(found) >= count:
-                break
-    found.reverse()
-    return found
+def events_backwards(files: Files, paths: Sequence[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
+    """Like `events_of`, but the newest first."""
+    sieve = _Sieve(wanted)
+    for path in reversed(paths):
+        file = open_lines(files, path)
+        for span in reversed(spans_since(file, wanted.since)):
+            for _, data in lines_backwards(file, span):
+                event = parse(data) if data.endswith(b"\n") and sieve.may_match(data) else None
+                if event is not None and wanted.matches(event):
+                    yield event
+
+
+def lines_before(files: Files, log: str, cursor: str, since: str = "") -> Iterator[PlacedLine]:
+    """The lines of a running broker's trail before `cursor`, the newest first. Raises OSError.
+
+    An empty cursor is the trail's end. Most lines before `since` are left out.
+    """
+    newest, end = map(int, cursor.split("-")) if cursor else (1 << 63, 0)
+    for first, file in _files_backwards(files, log, newest):
+        for span in reversed(spans_since(file, since)):
+            before_cursor = LineSpan(span.start, min(span.end, end)) if first == newest else span
+            for position, data in lines_backwards(file, before_cursor):
+                yield PlacedLine(first, position, data)
+
+
+def _files_backwards(files: Files, log: str, newest: int) -> Iterator[tuple[int, Readable]]:
+    """The files that begin at or before the line `newest`, each with its first sequence number."""
+    # The current file is opened before the others are listed, so that a rotation hides none of them.
+    with suppress(FileNotFoundError):
+        current = files.open(log, "read")
+        if (line := read_first(current)) is not None and line.sequence <= newest:
+            newest = line.sequence - 1
+            yield line.sequence, current
+    for path in reversed(closed_files(files, log)):
+        first = first_sequence(path)
+        if first is not None and first <= newest:
+            with suppress(FileNotFoundError):  # Retention has just removed it.
+                yield first, open_lines(files, path)
+
+
+def search_page(
+    files: Files,
+    log: str,
+    wanted: EventFilter,
+    limit: int,
+    cursor: str = "",
+    text: str = "",
+    work: int = PAGE_BYTES,
+) -> SearchPage:
+    """The newest wanted events before `cursor` that have `text` anywhere in their line. Raises OSError.
+
+    The page ends with `limit` events, or after about as much `work` as it takes to parse so many bytes.
+    """
+    sieve, needle = _Sieve(wanted), text.encode().lower()
+    items: list[dict[str, Any]] = []
+    for line in lines_before(files, log, cursor, wanted.since):
+        if wanted.after >= 0 and 0 <= _sequence_of(line.data) <= wanted.after:
+            break
+        if sieve.may_match(line.data) and (not needle or needle in line.data.lower()):
+            work -= len(line.data)
+            if (event := parse(line.data)) is not None and wanted.matches(event):
+                items.append(event)
+        else:
+            work -= len(line.data) // SKIP_SPEEDUP
+        if len(items) == limit or work <= 0:
+            return SearchPage(items, line.cursor, timestamp_of(line.data))
+    return SearchPage(items)
+
+
+def _sequence_of(line: bytes) -> int:
+    """A line's number without parsing it, or -1. Texts cannot imitate it, since their quotes are escaped."""
+    found = _SEQUENCE.search(line)
+    return -1 if found is None else int(found[1])
 
 
 def parse(data: bytes) -> dict[str, Any] | None:

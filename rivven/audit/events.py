@@ -85,6 +85,10 @@ class AuditEvent:
     signed: bool = False
     namespace: str = ""
     """The namespace's name within its tenant, such as ``prod``."""
+    for_report: bool = False
+    """Whether this is a count that a report has fetched before its time. No line shows it."""
+    coarse: bool = False
+    """Whether the guard against floods has made this count, which it must not count again."""
 
 
 class Decided(Protocol):

@@ -1,4 +1,4 @@
-"""Writes lines to ``audit.log``, rotates it by size and age, and removes the oldest files as configured.
+"""Writes lines to ``audit.log``, rotates it by size and age, and compresses and removes closed files.
 
 This driver uses the file seam, on its own thread. A full file is renamed to ``audit.log.<number of its first
 line, 20 digits>``, and the chain continues in the next file. On opening, a partial line left by a crash is
@@ -10,13 +10,25 @@ stable storage.
 from __future__ import annotations
 
 import hashlib
+import logging
 import posixpath
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
 from rivven.audit.chain import Head, Line
+from rivven.audit.closed_files import (
+    COMPRESSED,
+    DIGITS,
+    Compression,
+    closed_files,
+    open_lines,
+    temporary_file,
+    write_all,
+)
+from rivven.audit.compressed import DamagedFile
 from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
 from rivven.audit.sinks import Opened, SinkBroken, SinkFailed
 from rivven.audit.tail import Numbered, Tail, read_first, read_tail
@@ -25,11 +37,17 @@ from rivven.core.ages import Ages
 from rivven.log.files import File, Files
 from rivven.log.reserve import Ahead
 
-DIGITS: Final = 20
-"""The digits in a rotated file's name. They cover 64 bits, so that names sort in chain order."""
+_log = logging.getLogger("rivven.audit")
 
 REMOVED_AT_ONCE_MAX: Final = 1000
 """The most files that one rotation removes. Later rotations remove the rest."""
+
+SPARE_BYTES: Final = 4 << 20
+"""The free space that compressing a file must leave, even if the file does not shrink."""
+
+AGE_RULE: Final = "audit.retention.max_age_days"
+FILES_RULE: Final = "audit.retention.max_files"
+SIZE_RULE: Final = "audit.retention.max_bytes"
 
 RETENTION = "retention"
 _RETENTION_MARK: Final = b'"event_type":"audit","principal":null,"action":"retention"'
@@ -42,10 +60,20 @@ class FileRules(Struct, frozen=True):
     age_ms_max: int | None = 86_400_000
     keep_files_max: int | None = None
     keep_ms_max: int | None = None
+    keep_bytes_max: int | None = None
+    compress: bool = False
+
+
+class StoredFile(NamedTuple):
+    """A file of the trail: its size on the disk, and the time of its first line."""
+
+    size: int
+    began_ms: int
+    compressed: bool
 
 
 class FileSink:
-    """Implements `AuditSink`."""
+    """Implements `AuditSink`. All its methods run on one thread. Any thread may replace `rules`."""
 
     def __init__(self, files: Files, path: str, clock: Clock, rules: FileRules) -> None:
         self._files = files
@@ -54,7 +82,9 @@ class FileSink:
         self._directory = self._directory or "."
         self._clock = clock
         self._ages = Ages(clock)
-        self._rules = rules
+        self.rules = rules
+        self.rotated: Callable[[], object] = lambda: None
+        """Called on the sink's thread when a file has been closed."""
         self._file: File | None = None
         self._size = 0
         self._ahead = Ahead()
@@ -62,11 +92,16 @@ class FileSink:
         self._first_sequence: int | None = None
         self._began_ms = 0
         self._doomed: list[str] = []
+        """The paths of the files that go once the record of their removal is written."""
+        self._firsts: dict[str, Numbered | None] = {}
+        self._compression: Compression | None = None
 
     # -- opening ---------------------------------------------------------------------------------------------
 
     def open(self) -> Opened:
         self._make_directory()
+        if self._files.exists(temporary_file(self._path)):
+            self._stop_compressing()
         events: list[AuditEvent] = []
         head: Head | None = None
         if self._files.exists(self._path):
@@ -129,16 +164,16 @@ class FileSink:
     def _write_whole(self, path: str, content: bytes) -> None:
         file = self._files.open(path, "create")
         file.truncate(0)
-        _write_all(file, content, 0)
+        write_all(file, content, 0)
         file.sync()
         self._files.sync_directory(self._directory)
 
     def _rotated_head(self) -> Head | None:
         """Returns the head of the newest rotated file, for recovery from a crash during rotation."""
-        rotated = self._rotated()
+        rotated = closed_files(self._files, self._path)
         if not rotated:
             return None
-        return read_tail(self._files.open(f"{self._directory}/{rotated[-1]}", "read")).head
+        return read_tail(open_lines(self._files, rotated[-1])).head
 
     # -- writing ---------------------------------------------------------------------------------------------
 
@@ -163,7 +198,7 @@ class FileSink:
         content = b"\n".join((*(line.data for line in lines), b""))
         self._synced = False
         try:
-            _write_all(self._file, content, self._size)
+            write_all(self._file, content, self._size)
         except OSError:
             self._file.truncate(self._size)  # The same lines will be retried.
             self._ahead = Ahead()
@@ -201,6 +236,8 @@ class FileSink:
         return (AuditEvent(AUDIT, "file_changed", f"file:{self._name}", FAILURE, details=details),)
 
     def close(self) -> None:
+        if self._compression is not None:
+            self._stop_compressing()
         if self._file is not None and not self._synced:
             try:
                 self._sync()
@@ -213,9 +250,9 @@ class FileSink:
     def _full(self, coming: int) -> bool:
         if not self._size:
             return False
-        if self._size + coming > self._rules.bytes_max:
+        if self._size + coming > self.rules.bytes_max:
             return True
-        age = self._rules.age_ms_max
+        age = self.rules.age_ms_max
         if age is None:
             return False
         # A rotation may push the oldest file out, so it needs a certain age too.
@@ -229,42 +266,53 @@ class FileSink:
         target = f"{self._directory}/{self._name}.{self._first_sequence or 0:0{DIGITS}d}"
         self._files.rename(self._path, target)
         self._use(self._create(), 0)
+        self.rotated()
         return self._plan_removals()
 
-    def _rotated(self) -> list[str]:
-        """Names of rotated files, oldest first."""
-        prefix = f"{self._name}."
-        return sorted(
-            name
-            for name in self._files.list(self._directory)
-            if name.startswith(prefix) and len(name) == len(prefix) + DIGITS and name[-DIGITS:].isdigit()
-        )
-
-    def _plan_removals(self) -> Sequence[AuditEvent]:
+    def _plan_removals(self, *, by_size: bool = False) -> Sequence[AuditEvent]:
         """The event that announces which files will be removed once it is on stable storage."""
         if self._doomed:
             return ()  # The event that records their removal is not written yet.
-        names = self._rotated()
-        firsts = [self._first_of(name) for name in names]
-        count = self._expired(firsts)
-        # The newest rotated file always stays: the hash of the last removed line is in its successor.
-        count = min(count, len(names) - 1, REMOVED_AT_ONCE_MAX)
-        successor = firsts[count] if 0 < count < len(firsts) else None
+        paths = closed_files(self._files, self._path)
+        firsts = [self._first_of(path) for path in paths]
+        counts = {AGE_RULE: self._expired(firsts), SIZE_RULE: self._beyond_size(paths) if by_size else 0}
+        if self.rules.keep_files_max is not None:
+            counts[FILES_RULE] = len(paths) - self.rules.keep_files_max
+        rule = max(counts, key=counts.__getitem__)
+        # The newest closed file always stays: the hash of the last removed line is in its successor.
+        count = min(counts[rule], len(paths) - 1, REMOVED_AT_ONCE_MAX)
+        while 0 < count < len(paths) - 1 and firsts[count] is None and rule == SIZE_RULE:
+            count += 1  # A damaged file cannot be that successor, and must not suspend the bound.
+        successor = firsts[count] if count > 0 else None
         if successor is None:
             return ()
-        self._doomed = names[:count]
+        self._doomed = paths[:count]
         details: dict[str, Fact] = {
-            "files": names[:count],
+            "files": [posixpath.basename(path) for path in self._doomed],
             "removed_below": successor.sequence,
             "last_hash": successor.previous,
+            "rule": rule,
+            "until": successor.timestamp,
         }
+        if rule == SIZE_RULE:
+            _log.warning("%s removes the audit lines before %s", rule, successor.timestamp)
         return (AuditEvent(AUDIT, RETENTION, f"file:{self._name}", details=details, signed=True),)
 
+    def _beyond_size(self, paths: Sequence[str]) -> int:
+        """How many of the oldest files exceed the bound on the trail's size."""
+        if self.rules.keep_bytes_max is None:
+            return 0
+        # Room stays for the current file, and for the one before it while that is being compressed.
+        room = self.rules.keep_bytes_max - 2 * self.rules.bytes_max
+        for kept, path in enumerate(reversed(paths)):
+            room -= self._files.size(path)
+            if room < 0:
+                return len(paths) - kept
+        return 0
+
     def _expired(self, firsts: Sequence[Numbered | None]) -> int:
-        """How many of the oldest files exceed the retention rules."""
-        rules, count = self._rules, 0
-        if rules.keep_files_max is not None:
-            count = max(0, len(firsts) - rules.keep_files_max)
+        """How many of the oldest files exceed the age limit."""
+        rules, count = self.rules, 0
         if rules.keep_ms_max is not None:
             now_ms, limit, latest = self._clock.now_ms(), self._clock.expiry_ms() - rules.keep_ms_max, 0
             # A file's lines are older than the first of every later one. A date in the future, or before that
@@ -278,23 +326,79 @@ class FileSink:
                     count = max(count, index)
         return count
 
-    def _first_of(self, name: str) -> Numbered | None:
-        return read_first(self._files.open(f"{self._directory}/{name}", "read"))
+    def _first_of(self, path: str) -> Numbered | None:
+        """A closed file's first line. It is remembered, because a compressed one takes a while to open."""
+        if path not in self._firsts:
+            try:
+                self._firsts[path] = read_first(open_lines(self._files, path))
+            except DamagedFile:
+                return None
+        return self._firsts[path]
 
     def _remove_doomed(self) -> None:
         doomed, self._doomed = self._doomed, []
-        for name in doomed:
-            path = f"{self._directory}/{name}"
-            if self._files.exists(path):
-                self._files.remove(path)
+        if self._compression is not None and self._compression.path in doomed:
+            self._stop_compressing()
+        for path in doomed:
+            self._firsts.pop(path, None)
+            # The file may have been compressed since it was named, and a crash may have left both forms.
+            plain = path.removesuffix(COMPRESSED)
+            for each in (plain + COMPRESSED, plain):
+                if self._files.exists(each):
+                    self._files.remove(each)
 
+    # -- tidying, between writes -----------------------------------------------------------------------------
 
-def _write_all(file: File, content: bytes, position: int) -> None:
-    view = memoryview(content)
-    while view:
-        written = file.write([view], position)
-        position += written
-        view = view[written:]
+    def compress_step(self) -> bool:
+        """Compress one block of a plain closed file. Returns False if none is left. Raises OSError.
+
+        A step is short, so that a change, which waits for this thread, does not wait for a whole file.
+        """
+        try:
+            self._compression = self._compression or self._next_compression()
+            if self._compression is None:
+                return False
+            if self._compression.step():
+                self._firsts.pop(self._compression.path, None)
+                self._compression = None
+        except OSError:
+            self._stop_compressing()
+            raise
+        return True
+
+    def _next_compression(self) -> Compression | None:
+        if not self.rules.compress:
+            return None
+        for path in closed_files(self._files, self._path):
+            if path.endswith(COMPRESSED) or path in self._doomed:
+                continue
+            # The last free bytes are for the lines of changes that make room.
+            if self._files.free_bytes(self._directory) > self._files.size(path) + SPARE_BYTES:
+                return Compression(self._files, path, temporary_file(self._path))
+        return None
+
+    def _stop_compressing(self) -> None:
+        self._compression = None
+        with suppress(OSError):  # It may not exist. Otherwise the next compression overwrites it.
+            self._files.remove(temporary_file(self._path))
+
+    def apply_retention(self) -> Sequence[AuditEvent]:
+        """Returns the event that removes files, if any must go. Raises OSError.
+
+        Only this applies the bound on the size. Call it once `compress_step` has nothing left to do, lest
+        files go that would fit when compressed.
+        """
+        return self._plan_removals(by_size=True)
+
+    def stored(self) -> list[StoredFile]:
+        """The files of the trail that are not about to be removed, oldest first. Raises OSError."""
+        found = []
+        for path in closed_files(self._files, self._path):
+            if path not in self._doomed:
+                first = self._first_of(path)
+                began_ms = _milliseconds(first) if first else 0
+                found.append(StoredFile(self._files.size(path), began_ms, path.endswith(COMPRESSED)))
+        return [*found, StoredFile(self._size, self._began_ms, compressed=False)]
 
 
 def _milliseconds(line: Numbered) -> int:

@@ -11,67 +11,39 @@ from typing import Any
 from msgspec import msgpack
 
 from rivven.audit.chain import line_hash
-from rivven.audit.event_reader import EventFilter, parse
+from rivven.audit.closed_files import chain_files, first_sequence, open_lines
+from rivven.audit.compressed import DamagedFile
+from rivven.audit.event_reader import EventFilter, lines_before, parse, search_page
 from rivven.audit.events import json_line
 from rivven.audit.pasted_tokens import tokens_in
 from rivven.audit.tail import read_first
-from rivven.audit.verify import READ_BYTES, UNFINISHED, Verifier, chain_files
-from rivven.log.files import File, Files, OsFiles
+from rivven.audit.verify import UNFINISHED, Verifier
+from rivven.log.files import Files, OsFiles
 
 SEARCH_BYTES_MAX = 32 << 20
 TOKENS_MAX = 1_000
+KEYS_BYTES_MAX = 1 << 20
 PAGE_BYTES = 2 << 20
 VERIFY_BYTES_MAX = 512 << 20
 
 
 def search_trail(path: str, conditions: bytes, text: str, limit: int, cursor: str) -> dict[str, Any]:
     """The newest matching events before `cursor`. `next` is the cursor for older ones."""
-    wanted, needle = msgpack.decode(conditions, type=EventFilter), text.encode().lower()
-    # Parsing is the main cost, so skip lines that do not contain the wanted result word.
-    word = wanted.result.encode() if wanted.result.isascii() and wanted.result.isalpha() else b""
-    items, searched = [], 0
-    for first, position, line in _lines_before(OsFiles(), path, cursor):
-        if word in line and needle in line.lower() and (event := parse(line)) and wanted.matches(event):
-            items.append(event)
-        searched += len(line) + 1
-        if len(items) == limit or searched >= SEARCH_BYTES_MAX:
-            return {"items": items, "next": f"{first}-{position}"}
-    return {"items": items, "next": None}
+    wanted = msgpack.decode(conditions, type=EventFilter)
+    page = search_page(OsFiles(), path, wanted, limit, cursor, text, SEARCH_BYTES_MAX)
+    return {"items": page.items, "next": page.next}
 
 
 def find_tokens(path: str, cursor: str) -> dict[str, Any]:
     """What looks like a token in the lines before `cursor`. `next` is the cursor for older ones."""
     found: set[str] = set()
     searched = 0
-    for first, position, line in _lines_before(OsFiles(), path, cursor):
-        found |= tokens_in(line.decode("ascii", "replace"))
-        searched += len(line)
+    for line in lines_before(OsFiles(), path, cursor):
+        found |= tokens_in(line.data.decode("ascii", "replace"))
+        searched += len(line.data)
         if len(found) >= TOKENS_MAX or searched >= SEARCH_BYTES_MAX:
-            return {"items": list(found), "next": f"{first}-{position}"}
+            return {"items": list(found), "next": line.cursor}
     return {"items": list(found), "next": None}
-
-
-def _lines_before(files: Files, path: str, cursor: str) -> Iterator[tuple[int, int, bytes]]:
-    """Yield lines backwards from `cursor`: a file's first sequence number, and a position in that file."""
-    newest, end = map(int, cursor.split("-")) if cursor else (1 << 63, 0)
-    for name in reversed(chain_files(files, path)):
-        with suppress(FileNotFoundError):
-            file = files.open(name, "read")
-            if (first := read_first(file)) is not None and first.sequence <= newest:
-                size = min(end, file.size()) if first.sequence == newest else file.size()
-                for position, line in _backwards(file, size):
-                    yield first.sequence, position, line
-
-
-def _backwards(file: File, end: int) -> Iterator[tuple[int, bytes]]:
-    while end > 0:
-        start = max(0, end - READ_BYTES)
-        lines = file.read(end - start, start).splitlines(keepends=True)
-        if not lines:
-            return
-        for line in reversed(lines[1:] if start and len(lines) > 1 else lines):
-            end -= len(line)
-            yield end, line
 
 
 def read_trail(path: str, since: str, cursor: str, root_only: bool) -> dict[str, Any]:
@@ -89,18 +61,27 @@ def read_trail(path: str, since: str, cursor: str, root_only: bool) -> dict[str,
 
 
 def _page(files: Files, paths: list[str], since: str, cursor: str) -> tuple[list[bytes], str | None]:
-    firsts = [(first, name) for name in paths if (first := read_first(files.open(name, "read")))]
-    older = takewhile(lambda each: each[0].timestamp < since, firsts)  # A wrong clock may date later ones so.
-    begun = max((first.sequence for first, _ in older), default=0)
-    sequence, position = map(int, cursor.split("-")) if cursor else (begun, 0)
-    for first, name in firsts:
-        if first.sequence >= sequence:
-            start = position if first.sequence == sequence else 0
-            data = files.open(name, "read").read(PAGE_BYTES, start)
-            if end := data.rfind(b"\n") + 1:
-                last = name == firsts[-1][1] and len(data) < PAGE_BYTES
-                return data[: end - 1].split(b"\n"), None if last else f"{first.sequence}-{start + end}"
+    sequence, position = map(int, cursor.split("-")) if cursor else (_first_file(files, paths, since), 0)
+    for path in paths:
+        if (named := first_sequence(path)) is not None and named < sequence:
+            continue
+        file = open_lines(files, path)
+        first = read_first(file)
+        if first is None or first.sequence < sequence:
+            continue
+        start = position if first.sequence == sequence else 0
+        data = file.read(PAGE_BYTES, start)
+        if end := data.rfind(b"\n") + 1:
+            last = path == paths[-1] and len(data) < PAGE_BYTES
+            return data[: end - 1].split(b"\n"), None if last else f"{first.sequence}-{start + end}"
     return [], None
+
+
+def _first_file(files: Files, paths: list[str], since: str) -> int:
+    """The first sequence number of the file that holds the time `since`."""
+    firsts = filter(None, (read_first(open_lines(files, path)) for path in paths))
+    older = takewhile(lambda first: first.timestamp < since, firsts)  # A wrong clock may date later ones so.
+    return max((first.sequence for first in older), default=0)
 
 
 def _without_tenants(lines: list[bytes]) -> Iterator[bytes]:
@@ -138,11 +119,12 @@ def _verified(files: Files, paths: list[str], keys_path: str, head: str) -> dict
     chosen, size = [], 0
     for name in reversed(paths):
         chosen.append(name)
-        size += files.open(name, "read").size()
+        with suppress(DamagedFile):  # The verifier reports it.
+            size += open_lines(files, name).size()
         if size >= VERIFY_BYTES_MAX:
             break
     whole = len(chosen) == len(paths)
-    keys = files.open(keys_path, "read").read(READ_BYTES, 0)
+    keys = files.open(keys_path, "read").read(KEYS_BYTES_MAX, 0)
     report = Verifier(files, keys, [head]).verify(chosen, whole=whole)
     # The broker may be writing the last line. If anything before it is cut off, the head is missing.
     findings = [found for found in report.findings if (found.file, found.reason) != (paths[-1], UNFINISHED)]
@@ -153,5 +135,6 @@ def _verified(files: Files, paths: list[str], keys_path: str, head: str) -> dict
         "lines": report.lines,
         "checkpoints": report.checkpoints,
         "dropped_events": report.dropped_events,
+        "removed": report.removed,
         "head": report.head.hash,
     }

@@ -12,9 +12,10 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from rivven.audit.chain import Head, Line
 from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
@@ -24,6 +25,8 @@ from rivven.log.threads import Threads
 from rivven_keys.owners import why_failed
 
 _log = logging.getLogger("rivven.audit")
+
+T = TypeVar("T")
 
 BATCH_LINES_MAX: Final = 500
 BATCH_BYTES_MAX: Final = 1 << 20
@@ -118,6 +121,21 @@ class ThreadDelivery:
             self._threads.post(partial(done, outcome))
 
         self._worker.submit(job)
+
+    async def between_writes(self, work: Callable[[], T]) -> T:
+        """Run work on the sink's thread, after the calls that wait there. Raises what the work raises."""
+        outcome: Future[T] = Future()
+
+        def job() -> None:
+            if not outcome.set_running_or_notify_cancel():
+                return
+            try:
+                outcome.set_result(work())
+            except Exception as error:  # noqa: BLE001 - the caller gets it
+                outcome.set_exception(error)
+
+        self._worker.submit(job)
+        return await asyncio.wrap_future(outcome)
 
     async def close(self) -> None:
         self._worker.submit(self._sink.close)

@@ -7,16 +7,25 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec import Struct
 
 from rivven.audit.chain import Head, line_hash
 from rivven.audit.events import LINE_BYTES_MAX
-from rivven.log.files import File
 
 TAIL_BYTES: Final = 1 << 20
 """The bytes searched back for a whole line. A crash damages at most one write, which is no larger."""
+
+_LINE_START: Final = b'{"timestamp":"'
+_TIMESTAMP_BYTES: Final = 24
+
+
+class Readable(Protocol):
+    """The plain content of an audit file, which may be stored compressed. Both methods raise OSError."""
+
+    def read(self, size: int, position: int) -> bytes: ...
+    def size(self) -> int: ...
 
 
 class Numbered(Struct, frozen=True):
@@ -59,7 +68,15 @@ def numbered(data: bytes) -> Numbered | None:
     return Numbered(sequence, previous, at)
 
 
-def read_tail(file: File) -> Tail:
+def timestamp_of(line: bytes) -> str:
+    """The timestamp at the beginning of a line, without parsing the rest. It is empty if there is none."""
+    at = line[len(_LINE_START) : len(_LINE_START) + _TIMESTAMP_BYTES]
+    if line.startswith(_LINE_START) and len(at) == _TIMESTAMP_BYTES and at.endswith(b"Z") and at.isascii():
+        return at.decode()
+    return ""
+
+
+def read_tail(file: Readable) -> Tail:
     """Find the last whole audit line at the end of a file. Raises OSError."""
     size = file.size()
     start = max(0, size - TAIL_BYTES)
@@ -77,8 +94,10 @@ def read_tail(file: File) -> Tail:
     return Tail(None, 0, size)
 
 
-def read_first(file: File) -> Numbered | None:
+def read_first(file: Readable) -> Numbered | None:
     """Parse the chain fields of a file's first line, or return None. Raises OSError."""
-    content = file.read(LINE_BYTES_MAX * 2, 0)
+    content = file.read(4096, 0)
+    if b"\n" not in content:
+        content = file.read(LINE_BYTES_MAX * 2, 0)
     data, newline, _ = content.partition(b"\n")
     return numbered(data) if newline else None

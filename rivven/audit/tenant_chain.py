@@ -10,9 +10,11 @@ from collections import deque
 from dataclasses import replace
 from typing import Final
 
+from rivven.audit.aggregation import COUNT_SECONDS
 from rivven.audit.chain import Chain, Head, line_hash
 from rivven.audit.event_reader import parse
 from rivven.audit.events import AUDIT, FAILURE, LIFECYCLE, AuditEvent, Fact, timestamp
+from rivven.audit.file_sink import RETENTION
 from rivven.audit.signing import Signer
 from rivven.audit.tail import numbered
 
@@ -52,12 +54,24 @@ class TenantChain:
             reason = "the node did not stop in order, so its last events before this line may be missing"
             self._notes.append(AuditEvent(AUDIT, "recovered", result=FAILURE, reason=reason))
 
+    def state_removal(self, first: bytes, rule: str) -> None:
+        """Have the next batch state that `rule` has removed this node's lines before `first`."""
+        line = numbered(first)
+        if line is not None and line.sequence:
+            details: dict[str, Fact] = {
+                "removed_below": line.sequence,
+                "last_hash": line.previous,
+                "rule": rule,
+                "until": line.timestamp,
+            }
+            self._notes.append(AuditEvent(AUDIT, RETENTION, details=details))
+
     def next_lines(self, signer: Signer, now_ms: int) -> list[bytes]:
         """Chain the next batch. The caller must store it before it asks for another."""
         notes, self._notes = self._notes, []
         if signer.key_id != self._key_id:
             self._key_id = signer.key_id
-            details: dict[str, Fact] = {"key": signer.key_id, "node": self.node_id}
+            details: dict[str, Fact] = {"key": signer.key_id, "node": self.node_id, **COUNT_SECONDS}
             notes.append(AuditEvent(AUDIT, "checkpoint", details=details))
         if self.lost:
             # The line is dated like the oldest waiting event, but the lost ones came later.

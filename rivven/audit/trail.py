@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from rivven.audit.aggregation import Decisions
+from rivven.audit.aggregation import HOUR_MS, Decisions
 from rivven.audit.chain import Chain, Head, Line, Sign
 from rivven.audit.events import (
     AUDIT,
@@ -29,6 +29,7 @@ from rivven.audit.events import (
     Decided,
     principal_text,
 )
+from rivven.audit.flood import FloodGuard
 from rivven.audit.requests import current_request_id
 from rivven.audit.sinks import AuditUnavailable, SinkQueue
 from rivven.clock import Clock
@@ -40,7 +41,7 @@ from rivven.protocol.namespaces import tenant_of
 _log = logging.getLogger("rivven.audit")
 
 PERIOD_SECONDS: Final = 60.0
-"""The period over which authorization decisions are counted."""
+"""The period over which authorization decisions are counted. Steady use is counted by the hour."""
 
 CHECKPOINT_LINES: Final = 1000
 """Lines after which a signature is due even within a minute."""
@@ -86,6 +87,20 @@ class OwnTrails(Protocol):
         """Record a change's events, and wait briefly for them to be stored. Never raises."""
         ...
 
+    def must_wait(self, change: AuditEvent) -> bool:
+        """As `FloodGuard.must_wait`, for the trail of the change's tenant."""
+        ...
+
+    async def record_hourly_counts(self) -> None:
+        """Record the counts so far of all tenants' steady use, which the operator's report shows too."""
+        ...
+
+
+def seconds_to_next_period(now_ms: int) -> float:
+    """A period also ends with the hour, so that no count by the hour reaches into the next day or month."""
+    to_next_hour_ms = HOUR_MS - now_ms % HOUR_MS
+    return min(PERIOD_SECONDS, max(to_next_hour_ms, 50) / 1000)  # A timer may fire a little early.
+
 
 class AuditTrail:
     """Chains audit events into lines and delivers them to all sinks. It is started and closed once."""
@@ -97,6 +112,8 @@ class AuditTrail:
         self.lines = 0
         self.dropped = 0
         """Events counted instead of recorded, since start."""
+        self.coarse = 0
+        """Events of a flood that this trail or a tenant's has counted coarsely, since start."""
         self.scarce: Callable[[], bool] = lambda: False
         """Whether the disk is full."""
         self.tenants: OwnTrails | None = None
@@ -111,7 +128,11 @@ class AuditTrail:
         self.blocks = settings.block
         """Whether requests ever have to wait for room."""
         self._types = settings.types | {AUDIT, LIFECYCLE, USAGE} if queues else frozenset()
-        self._decisions = Decisions(each=settings.each)
+        self._decisions = Decisions(each=settings.each, now_ms=lambda: clock.now_ms())
+        self.guard = FloodGuard(lambda: clock.now_ms(), self.note_coarse)
+        self._hour = clock.now_ms() // HOUR_MS
+        self._complete_ms = clock.now_ms()
+        """When all counts were last recorded."""
         self._wants_decisions = "authorization" in settings.types
         self._chain: Chain | None = None
         self._settled = Head()
@@ -148,7 +169,7 @@ class AuditTrail:
         for opened in found:
             for event in reversed(opened.events):
                 self._pending.appendleft((event, self._clock.now_ms()))
-        self._timer = self._threads.later(PERIOD_SECONDS, self._period)
+        self._timer = self._threads.later(seconds_to_next_period(self._clock.now_ms()), self._period)
         self._drain()
 
     def sign_with(self, sign: Sign, key_id: str) -> None:
@@ -164,7 +185,7 @@ class AuditTrail:
         if self._timer is not None:
             self._timer.cancel()
         if self._chain is not None:
-            self._end_period()
+            self._end_hour()
             await self._chain_all()
             if last is not None:
                 self._take(last)
@@ -193,6 +214,9 @@ class AuditTrail:
         """Like `event`, but only for the operator's trail."""
         if event.event_type not in self._types:
             return
+        if (admitted := self.guard.admit(event)) is None:
+            return
+        event = admitted
         beyond = self._settings.backlog_max * (BEYOND_LIMIT if self._settings.block else 1)
         if self._is_luxury(event) or (
             event.event_type != AUDIT and not self._has_room(_causer(event), beyond)
@@ -217,6 +241,9 @@ class AuditTrail:
         self._in_scarcity = self._in_scarcity + 1 if self.scarce() else 0
         spared = self._settings.block or event.event_type in {AUDIT, LIFECYCLE, USAGE}
         return self._in_scarcity > SCARCE_EVENTS_MAX and not spared
+
+    def note_coarse(self) -> None:
+        self.coarse += 1
 
     def _miss(self, event: AuditEvent) -> None:
         self._gap[event.event_type] += 1
@@ -272,6 +299,12 @@ class AuditTrail:
         """
         if self.scarce() and any(event.event_type in GROWING for event in events):
             raise AuditUnavailable("the broker's disk is full", ErrorCode.KAFKA_STORAGE_ERROR)
+        for event in events:
+            if self.guard.must_wait(event) or (self.tenants is not None and self.tenants.must_wait(event)):
+                raise AuditUnavailable(
+                    "this user's changes have used up their share of the audit trail: "
+                    "try again in an hour, or have the bound on the trail's size raised"
+                )
         await self._durably(events)
         if self.tenants is not None:
             await self.tenants.changed(events)
@@ -293,6 +326,7 @@ class AuditTrail:
         if self.backlog >= self._settings.backlog_max * BEYOND_LIMIT:
             raise AuditUnavailable("the audit trail is full")
         for event in wanted:
+            self.guard.charge_change(event)
             self._take(event)
         await self._stored(await self._chain_pending())
 
@@ -325,13 +359,21 @@ class AuditTrail:
         Returns a time, and the number of lines that the chain needs to hold all events before that time.
         """
         complete_ms = self._clock.now_ms()
-        if self._chain is not None and self.backlog < self._settings.backlog_max:
-            counts, complete_ms = self._decisions.early_counts("", complete_ms)
-            self._counted.append(counts)
-            await self._chain_all()
+        if self._chain is not None:
+            if self.backlog < self._settings.backlog_max and self.guard.reports_may_fetch:
+                await self._record_early(complete_ms)
+            complete_ms = self._complete_ms
         needed = self.head.next_sequence + len(self._pending) + bool(self._gap)
         await self.stored_head()
         return complete_ms, needed
+
+    async def _record_early(self, now_ms: int) -> None:
+        counts, complete_ms = self._decisions.early_counts("", now_ms)
+        if complete_ms == now_ms and self.tenants is not None:
+            await self.tenants.record_hourly_counts()
+        self._counted += (counts, self.guard.early_counts())
+        await self._chain_all()
+        self._complete_ms = complete_ms
 
     @property
     def types(self) -> list[str]:
@@ -385,10 +427,11 @@ class AuditTrail:
         for _ in range(LINES_AT_ONCE):
             event = next(self._counted[0], None) if self._counted else None
             if event is not None:
-                if self._is_luxury(event):
-                    self._miss(event)
-                else:
-                    events.append(event)
+                admitted = self.guard.admit(event)
+                if admitted is not None and self._is_luxury(admitted):
+                    self._miss(admitted)
+                elif admitted is not None:
+                    events.append(admitted)
             elif self._counted:
                 self._counted.popleft()
             else:
@@ -406,14 +449,15 @@ class AuditTrail:
         if self._gap and (self._pending or not self.scarce()):
             lines.append(self._gap_line(chain))
         pending = self._pending
-        if not pending and self._counted and self.backlog < self._settings.backlog_max:
+        takes_counts = not pending and bool(self._counted) and self.backlog < self._settings.backlog_max
+        if takes_counts:
             pending.extend((event, self._clock.now_ms()) for event in self._next_counts())
         for _ in range(min(len(pending), LINES_AT_ONCE)):
             event, at_ms = pending.popleft()
             lines.append(chain.append(event, at_ms, self._sign))
             self._passed += 1
         self._hand_out(lines, durable=durable)
-        if lines and (pending or self._counted):
+        if (lines or takes_counts) and (pending or self._counted):
             self._schedule()
         if self._unsigned >= CHECKPOINT_LINES:
             self._checkpoint()
@@ -440,10 +484,21 @@ class AuditTrail:
 
     def _period(self) -> None:
         self._decisions.renew()
-        self._end_period()
+        now_ms = self._clock.now_ms()
+        if now_ms // HOUR_MS == self._hour:
+            self._end_period()
+        else:
+            self._hour = now_ms // HOUR_MS
+            self._end_hour()
         self._drain()
         self._checkpoint()
-        self._timer = self._threads.later(PERIOD_SECONDS, self._period)
+        self._timer = self._threads.later(seconds_to_next_period(now_ms), self._period)
+
+    def _end_hour(self) -> None:
+        # The guard comes second, because it may have to count the counts of decisions.
+        self._counted += (self._decisions.end_hour(), self.guard.end_hour())
+        self._complete_ms = self._clock.now_ms()
+        self._schedule()
 
     def _end_period(self) -> None:
         self._counted.append(self._decisions.counts())

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Sequence
 
-from rivven.audit.file_sink import DIGITS
+from rivven.audit.closed_files import CLOSED_SUFFIX, open_lines
 from rivven.audit.tail import read_first, read_tail
 from rivven.log.files import Files
-
-_ROTATED = re.compile(rf"\.\d{{{DIGITS}}}$")
 
 
 def trails_of(files: Files, paths: Sequence[str]) -> dict[str, list[str]]:
@@ -18,11 +15,11 @@ def trails_of(files: Files, paths: Sequence[str]) -> dict[str, list[str]]:
 
     Files belong together if they were rotated out of one log, or if one continues the chain of the other.
     """
-    logs = {path: os.path.realpath(_ROTATED.sub("", path)) for path in paths}
+    logs = {path: os.path.realpath(CLOSED_SUFFIX.sub("", path)) for path in paths}
     if len(set(logs.values())) == 1:
-        return {_ROTATED.sub("", paths[-1]): list(paths)}
-    firsts = {path: read_first(files.open(path, "read")) for path in paths}
-    ends = {head.hash: path for path in paths if (head := read_tail(files.open(path, "read")).head)}
+        return {CLOSED_SUFFIX.sub("", paths[-1]): list(paths)}
+    firsts = {path: read_first(open_lines(files, path)) for path in paths}
+    ends = {head.hash: path for path in paths if (head := read_tail(open_lines(files, path)).head)}
     for path, first in firsts.items():
         if first is not None and first.previous in ends:
             one, other = logs[path], logs[ends[first.previous]]
@@ -31,5 +28,5 @@ def trails_of(files: Files, paths: Sequence[str]) -> dict[str, list[str]]:
     for log in dict.fromkeys(logs.values()):
         own = [path for path in paths if logs[path] == log]
         own.sort(key=lambda path: begin.sequence if (begin := firsts[path]) else 1 << 62)
-        trails[_ROTATED.sub("", own[-1])] = own
+        trails[CLOSED_SUFFIX.sub("", own[-1])] = own
     return trails

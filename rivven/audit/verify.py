@@ -8,26 +8,26 @@ a head that was stored elsewhere, or by the signatures as long as the key is saf
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from rivven.audit.chain import GENESIS, Head, line_hash, split_signature
-from rivven.audit.events import LINE_BYTES_MAX
-from rivven.audit.file_sink import DIGITS, RETENTION
+from rivven.audit.closed_files import chain_files as chain_files
+from rivven.audit.closed_files import first_sequence, open_lines
+from rivven.audit.compressed import CompressedFile, DamagedFile
+from rivven.audit.file_sink import RETENTION
 from rivven.audit.signing import public_keys
+from rivven.audit.spans import lines_of
 from rivven.audit.tail import Numbered, numbered, read_first
 from rivven.audit.trail import CHECKPOINT_LINES, PERIOD_SECONDS
-from rivven.log.files import File, Files
+from rivven.log.files import Files
 
-READ_BYTES: Final = 1 << 20
-LONGEST_LINE: Final = LINE_BYTES_MAX * 2
-"""No signed audit line is this long, so more bytes without a newline mean damage."""
 FINDINGS_MAX: Final = 100
 """Most findings in a report. One change in the middle is one finding, not one for each later line."""
 
@@ -54,6 +54,15 @@ class AuditFinding:
     reason: str
 
 
+class _Removal(NamedTuple):
+    """What a `retention` line says. Those of 0.5.0 and older have no `rule`."""
+
+    below: int
+    last_hash: str
+    rule: str
+    at: str
+
+
 @dataclass(slots=True)
 class AuditReport:
     """A verification's result. `head` is the last line's, and lines from `signed_below` on are unsigned."""
@@ -66,6 +75,8 @@ class AuditReport:
     signed_below: int = 0
     recovered: int = 0
     dropped_events: int = 0
+    removed: str = ""
+    """What a signed line says about the removal of the lines before the first; empty if none does."""
     findings: list[AuditFinding] = field(default_factory=list)
     hashes: dict[str, int] = field(default_factory=dict, repr=False)
     """Sequence numbers by hash, of the heads that were asked for."""
@@ -92,9 +103,10 @@ class Verifier:
         self._heads = list(heads)
         self._report = AuditReport()
         self._expected: Head | None = None
-        self._removed: list[tuple[int, str]] = []
+        self._removed: list[_Removal] = []
         self._unsigned_since: datetime | None = None
         self._first_previous = ""
+        self._first_time = ""
 
     def verify(self, paths: Sequence[str], *, whole: bool = True) -> AuditReport:
         """Check the files in the order of their first lines; raises OSError. Unless they are the `whole`
@@ -103,6 +115,10 @@ class Verifier:
         for path in self._ordered(paths):
             report.files += 1
             self._check_file(path)
+        for removal in self._removed:
+            if (removal.below, removal.last_hash) == (report.first_sequence, self._first_previous):
+                lines = f"the {removal.below} lines before {self._first_time}"
+                report.removed = f"{lines}, by {removal.rule}, as stated at {removal.at}"
         if report.first_sequence and whole:
             self._check_beginning(report.first_sequence)
         elif self._keys and report.lines and not report.signed_below and not report.findings:
@@ -118,19 +134,29 @@ class Verifier:
         """Sort the files by their first sequence number. Files without one come last."""
         keyed: list[tuple[int, int, str]] = []
         for place, path in enumerate(paths):
-            first = read_first(self._files.open(path, "read"))
-            keyed.append((first.sequence if first is not None else 1 << 62, place, path))
+            try:
+                first = read_first(open_lines(self._files, path))
+                sequence = None if first is None else first.sequence
+            except DamagedFile:
+                sequence = first_sequence(path)  # `_check_file` reports the damage.
+            keyed.append((1 << 62 if sequence is None else sequence, place, path))
         return [path for _, _, path in sorted(keyed)]
 
     # -- one file --------------------------------------------------------------------------------------------
 
     def _check_file(self, path: str) -> None:
         number = 0
-        for number, (data, whole) in enumerate(lines_of(self._files.open(path, "read")), 1):
-            if not whole:
-                self._find(path, number, UNFINISHED)
-                return
-            self.check_line(path, number, data)
+        file = open_lines(self._files, path)
+        try:
+            for number, (data, whole) in enumerate(lines_of(file), 1):
+                if not whole:
+                    self._find(path, number, UNFINISHED)
+                    return
+                self.check_line(path, number, data)
+            if isinstance(file, CompressedFile):
+                file.check_index()
+        except DamagedFile as error:
+            self._find(path, number + 1, str(error.strerror))
 
     def check_line(self, path: str, number: int, data: bytes) -> None:
         """Check the next line. For lines that are in no file, `verify` without paths gives the report."""
@@ -147,6 +173,7 @@ class Verifier:
                 self._find(path, number, "the first line names a line before it")
             self._expected = Head(line.sequence, line.previous)
             self._first_previous = line.previous
+            self._first_time = line.timestamp
         expected = self._expected
         if expected is not None:
             if line.sequence != expected.next_sequence:
@@ -181,7 +208,8 @@ class Verifier:
         elif action == RETENTION and self._keys and self._report.signed_below != sequence + 1:
             self._find(path, number, "the record of a removal is not signed")
         elif action == RETENTION:
-            self._removed.append((_number(details, "removed_below"), str(details.get("last_hash", ""))))
+            last_hash, rule = str(details.get("last_hash", "")), str(details.get("rule", "retention"))
+            self._removed.append(_Removal(_number(details, "removed_below"), last_hash, rule, line.timestamp))
         elif action == "recovered":
             self._report.recovered += 1
         elif action == "gap":
@@ -224,13 +252,13 @@ class Verifier:
 
     def _check_beginning(self, first: int) -> None:
         """Check that a retention record explains why the chain does not begin at sequence 0."""
-        known = [(below, digest) for below, digest in self._removed if below == first]
+        known = [removal for removal in self._removed if removal.below == first]
         if not known:
-            if not any(below > first for below, _ in self._removed):  # recorded, not yet carried out
+            if not any(removal.below > first for removal in self._removed):  # recorded, not yet carried out
                 self._find(
                     "", 0, f"the lines below {first} are missing, and no record says that they were removed"
                 )
-        elif known[0][1] != self._first_previous:
+        elif known[0].last_hash != self._first_previous:
             self._find("", 0, f"the lines below {first} are not those that the record of their removal names")
 
     def _find(self, path: str, line: int, reason: str) -> None:
@@ -263,30 +291,3 @@ def _load_key(pem: bytes) -> Any:
     if not isinstance(key, Ed25519PublicKey):
         raise ValueError("not an Ed25519 public key")
     return key
-
-
-def lines_of(file: File) -> Iterator[tuple[bytes, bool]]:
-    """(line without newline, whether it had one) for every line of a file; raises OSError."""
-    position, rest = 0, b""
-    while chunk := file.read(READ_BYTES, position):
-        position += len(chunk)
-        *whole, rest = (rest + chunk).split(b"\n")
-        for line in whole:
-            yield line, True
-        if len(rest) > LONGEST_LINE:
-            yield rest[:LONGEST_LINE], False
-            return
-    if rest:
-        yield rest, False
-
-
-def chain_files(files: Files, path: str) -> list[str]:
-    """The files of the chain whose current file is `path`, oldest first: rotated ones, then itself."""
-    directory, _, name = path.rpartition("/")
-    prefix = f"{name}."
-    rotated = sorted(
-        found
-        for found in files.list(directory or ".")
-        if found.startswith(prefix) and len(found) == len(prefix) + DIGITS and found[-DIGITS:].isdigit()
-    )
-    return [*(f"{directory or '.'}/{found}" for found in rotated), path]

@@ -7,6 +7,7 @@ from typing import Literal
 
 from pydantic import Field, field_validator, model_validator
 
+from rivven.config.amounts import plain_amount
 from rivven.config.secrets import SecretReference
 from rivven.config.values import FilePath, HostPort, Strict
 from rivven.types import AUDITED_CHANGES
@@ -44,6 +45,8 @@ _FIELDS: dict[str, frozenset[str]] = {
 """The keys that each built-in output type accepts besides `type` and `required`."""
 
 AUDIT_TOPIC = "__rivven_audit"
+
+TRAIL_BYTES_MIN = 16 << 20
 
 
 class AuditOutput(Strict):
@@ -103,6 +106,11 @@ class AuditRotation(Strict):
 
     max_bytes: int = Field(default=104_857_600, ge=65_536, description="Size at which the log rotates.")
     max_age_hours: float = Field(default=24.0, gt=0, le=8_760, description="Age at which the log rotates.")
+    compress: bool | None = Field(
+        default=None,
+        description="Whether closed files are compressed, which 0.5.0 cannot read. By default they are, "
+        "except on a single node whose trail 0.5.0 or older began. A cluster waits for level 10.",
+    )
 
 
 class AuditRetention(Strict):
@@ -112,6 +120,21 @@ class AuditRetention(Strict):
     max_age_days: float | None = Field(
         default=365.0, gt=0, le=36_500, description="Retention from a file's last line; null: no limit."
     )
+    max_bytes: int | Literal["auto"] | None = Field(
+        default="auto",
+        description="Size of all files, at least 16MiB; null: no limit. auto is a tenth of the data volume, "
+        "or half of another volume; and no limit for a trail that 0.5.0 or older began.",
+    )
+
+    @field_validator("max_bytes", mode="before")
+    @classmethod
+    def _size_or_auto(cls, given: object) -> object:
+        size = plain_amount("max_bytes", given, any_case=True) if isinstance(given, str) else given
+        if size is None or size == "auto":
+            return size
+        if not str(size).isdecimal() or int(str(size)) < TRAIL_BYTES_MIN:
+            raise ValueError("must be a size of at least 16MiB, auto or null")
+        return int(str(size))
 
 
 class AuditConfig(Strict):
@@ -129,7 +152,7 @@ class AuditConfig(Strict):
     )
     allowed: Literal["counts", "each"] = Field(
         default="counts",
-        description="How allowed requests are audited: first use plus counts per minute, or individually.",
+        description="How allowed requests are audited: first use plus later counts, or individually.",
     )
     overflow: Literal["block", "count"] = Field(
         default="count",

@@ -110,6 +110,19 @@ class SecurityMetrics(Registry):
             self._audit_missed.labelled(name).source = missed
             self._audit_healthy.labelled(name).source = healthy
 
+    def watch_audit_space(
+        self,
+        stored: Callable[[], float],
+        bound: Callable[[], float],
+        warning: Callable[[], float],
+        coarse: Callable[[], float],
+    ) -> None:
+        """Set the sources for the size of the audit files, its bound, the warning, and floods."""
+        self._audit_bytes.source = stored
+        self._audit_bound.source = bound
+        self._audit_space_low.source = warning
+        self._audit_coarse.source = coarse
+
     # --- definitions ----------------------------------------------------------------------------------------
 
     def _define_logins(self) -> None:
@@ -191,6 +204,18 @@ class SecurityMetrics(Registry):
         ).labelled()
         self._audit_backlog = self._gauge(
             "rivven_audit_backlog", "Audit events that a required output has not taken yet."
+        ).labelled()
+        self._audit_bytes = self._gauge("rivven_audit_bytes", "Size of the audit files.").labelled()
+        self._audit_bound = self._gauge(
+            "rivven_audit_limit_bytes", "Bound on the size of the audit files; 0 without one."
+        ).labelled()
+        self._audit_space_low = self._gauge(
+            "rivven_audit_space_low",
+            "1 if the audit files would fill their volume within 90 days, or take a quarter of the data "
+            "volume without a bound.",
+        ).labelled()
+        self._audit_coarse = self._total(
+            "rivven_audit_coarse_total", "Audit events of a flood that were counted by the hour."
         ).labelled()
         self._audit_failures = self._total(
             "rivven_audit_output_failures_total", "Failed attempts to write to an audit output.", ("output",)

@@ -81,6 +81,7 @@ PURE = (
     "rivven.audit.aggregation",
     "rivven.audit.chain",
     "rivven.audit.events",
+    "rivven.audit.flood",
     "rivven.config.broker_settings",
     "rivven.config.name_prefixes",
     "rivven.config.settings",

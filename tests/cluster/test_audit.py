@@ -1,14 +1,20 @@
 """The audit trails of several nodes."""
 
+import json
 import shutil
 
 import pytest
 
 from rivven.config.audit import AUDIT_TOPIC
-from tests.conformance.client import read_all
+from tests.conformance.client import Client, read_all
 from tests.conformance.keys_commands import KeysCommand
+from tests.golden.released.sites import initialise
 from tests.shipped import trail
+from tests.shipped.broker import ADMIN, RIVVEN
 from tests.shipped.cluster import ShippedCluster
+from tests.shipped.connection import Account
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.tenants import api_of, rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -72,3 +78,38 @@ def test_a_cut_trail_is_reported_and_a_replaced_node_is_not(tmp_path):
         assert KeysCommand(cluster[1]).run("cluster", "replace", 2, "--yes").returncode == 0
         cluster.add(2).start().stop()
         assert "truncated" not in actions(cluster[2])
+
+
+@pytest.mark.nightly
+def test_upgraded_cluster_compresses_its_trails_only_at_level_10_and_sets_no_bound(tmp_path):
+    cluster = ShippedCluster(
+        tmp_path, 2, extra={"audit": {"allowed": "each", "rotation": {"max_bytes": 65_536}}}
+    )
+    nodes, released = list(cluster.nodes.values()), program_of(RELEASED, tmp_path)
+    for directory in nodes[0].directory.glob("broker-data*"):
+        shutil.rmtree(directory)
+    admin = Account(ADMIN, initialise(nodes[0], released))
+    for node in nodes:
+        node.admin, node.program = admin, released
+
+    def suffixes_after_load(node):
+        with Client(node.connection()) as client:
+            for _ in range(150):
+                client.fetch("nowhere", 0)
+        return {path.suffix for path in node.data.glob("audit/audit.log.0*")}
+
+    with cluster:
+        for node in nodes:
+            node.program = RIVVEN
+            node.restart()
+            cluster.wait_whole()
+        for node in nodes:
+            node.until(lambda node=node: len(suffixes_after_load(node)) > 2)
+            assert ".gz" not in suffixes_after_load(node)
+        assert KeysCommand(nodes[0]).run("cluster", "upgrade", "--yes").returncode == 0
+        for node in nodes:
+            node.until(lambda node=node: ".gz" in suffixes_after_load(node))
+            assert api_of(node).get("/v1/audit/head")["space"]["bound_bytes"] is None
+        words = "audit", "search", "--remote", "--since", "1h", "--action", "start", "-o", "json"
+        starts = rivven_as(nodes[0], None, *words, check=True).stdout.splitlines()
+        assert sorted(json.loads(line)["node"] for line in starts) == [1, 1, 2, 2]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gzip
 import json
 import os
 import re
@@ -25,6 +26,7 @@ from tests.shipped.trail import events, log_of, rivven_audit, wait_for
 pytestmark = pytest.mark.slow
 
 SMALL = {"allowed": "each", "rotation": {"max_bytes": 65_536}}
+SMALL_AND_PLAIN = {"allowed": "each", "rotation": {"max_bytes": 65_536, "compress": False}}
 
 
 def load(broker: ShippedBroker, produces: int) -> None:
@@ -36,7 +38,9 @@ def load(broker: ShippedBroker, produces: int) -> None:
 
 
 def rotated(broker: ShippedBroker) -> list[Path]:
-    return sorted(path for path in log_of(broker).parent.iterdir() if re.search(r"\.\d{20}$", path.name))
+    return sorted(
+        path for path in log_of(broker).parent.iterdir() if re.search(r"\.\d{20}(\.indexed\.gz)?$", path.name)
+    )
 
 
 def report_of(directory: Path, code: int = 0) -> dict[str, Any]:
@@ -146,13 +150,16 @@ def _until_it_dies(broker: ShippedBroker) -> None:
 
 def events_of_all(broker: ShippedBroker) -> list[dict[str, Any]]:
     paths = [*rotated(broker), log_of(broker)]
-    return [json.loads(line) for path in paths for line in path.read_bytes().splitlines()]
+    contents = (
+        gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes() for path in paths
+    )
+    return [json.loads(line) for content in contents for line in content.splitlines()]
 
 
 @pytest.mark.nightly
 def test_a_forged_record_of_a_removal_excuses_no_missing_file(own_directory: Path) -> None:
     """The broker is stopped; somebody with the files but without the key removes the oldest one."""
-    with ShippedBroker(own_directory, extra={"audit": SMALL}) as broker:
+    with ShippedBroker(own_directory, extra={"audit": SMALL_AND_PLAIN}) as broker:
         load(broker, 300)
         assert broker.stop() == 0
     directory = log_of(broker).parent
@@ -279,7 +286,7 @@ def test_when_a_required_output_falls_behind_the_policy_holds(own_directory: Pat
         while (values := metrics_of(broker))['rivven_audit_output_healthy{output="stream"}']:
             assert time.monotonic() < deadline
             thread.join(0.2)
-        assert values["rivven_audit_backlog"] >= 100
+        assert values["rivven_audit_backlog"] >= 90, "one user may fill nine tenths of the queue"
         if overflow == "count":
             assert len(done) == 300
             assert values["rivven_audit_dropped_total"] > 0

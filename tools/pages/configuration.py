@@ -100,6 +100,10 @@ which free space, may use that reserve:
 - `rivven topic alter NAME --set retention.ms=3600000`, or a smaller `retention.bytes`: retention then runs
   every two seconds, and deletes files without waiting for `file.delete.delay.ms`.
 
+If the audit trail has filled the disk, set [`audit.retention.max_bytes`](audit-size.md#the-bound) and
+restart. The broker records the removal, and removes the oldest files without compressing them first. To keep
+them, copy the files `audit.log.0*` elsewhere beforehand.
+
 On a completely full disk, consumers can still fetch, but new topics, new partitions and offset commits are
 refused. The audit log records the first 500 logins and authorisation decisions, and only counts later ones.
 With `audit.overflow: block` it records all of them, until the space in `disk-reserve` is used up.

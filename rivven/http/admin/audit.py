@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.rules import Permission, Reach
-from rivven.audit.event_reader import EventFilter
+from rivven.audit.event_reader import EventFilter, SearchPage
 from rivven.config.moments import moment_in, moment_text
-from rivven.errors import InvalidRequest
+from rivven.errors import InvalidRequest, StorageFailed
 from rivven.http.admin.exposed_tokens import ExposedQuery, ExposedTokens, in_own_trail, in_tenant_trail
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Route
@@ -25,6 +27,12 @@ LIMIT_MAX = 1_000
 
 PATTERN_LENGTH_MAX = 300
 
+NEWEST = "newest"
+"""The cursor of a search's first page."""
+
+UNPAGED_SECONDS = 8.0
+"""How long a search without a cursor may go back towards `since`. Clients wait ten seconds or more."""
+
 
 class OutputInfo(BaseModel):
     """One place lines go to."""
@@ -36,6 +44,16 @@ class OutputInfo(BaseModel):
     missed: int = Field(description="Lines it will never get, since start.")
 
 
+class SpaceInfo(BaseModel):
+    """What the audit files take, as measured within the last minute."""
+
+    stored_bytes: int
+    bound_bytes: int | None
+    daily_bytes: int = Field(description="The estimated growth in a day.")
+    compressed: bool
+    warning: str = Field(description="Empty unless the files threaten to fill their volume.")
+
+
 class HeadInfo(BaseModel):
     """Where the chain stands. Keep `hash` elsewhere: `rivven audit verify --head` finds what was cut off."""
 
@@ -43,6 +61,7 @@ class HeadInfo(BaseModel):
     hash: str = Field(description="SHA-256 of the last line.")
     dropped_events: int = Field(description="Events counted instead of recorded, since start.")
     outputs: list[OutputInfo]
+    space: SpaceInfo | None = Field(default=None, description="Null without an audit file.")
 
 
 class SearchQuery(BaseModel):
@@ -65,6 +84,12 @@ class SearchQuery(BaseModel):
         description="Only events with a greater number, or in a tenant a greater offset.",
     )
     limit: int = Field(default=100, ge=1, le=LIMIT_MAX, description="The newest events, at most.")
+    cursor: str = Field(
+        default="",
+        pattern=rf"^({NEWEST}|[0-9]{{1,18}}-[0-9]{{1,18}})?$",
+        description=f"`{NEWEST}`, and then the last `next`. Without a cursor, a search that cannot reach "
+        "`since` in one request fails.",
+    )
 
 
 class NameQuery(BaseModel):
@@ -85,6 +110,11 @@ class Events(BaseModel):
     """Events, the oldest first."""
 
     items: list[dict[str, Any]]
+    next: str | None = Field(default=None, description="The cursor for older events; null if there are none.")
+    searched_to: str = Field(default="", description="With `next`: the time of the last line searched.")
+    newest: int = Field(
+        default=-1, description="For `newest`: the last line's number, or a tenant's last offset."
+    )
 
 
 class FindingInfo(BaseModel):
@@ -106,6 +136,9 @@ class Verification(BaseModel):
     lines: int = 0
     checkpoints: int = 0
     dropped_events: int = 0
+    removed: str = Field(
+        default="", description="What the trail states about lines that retention has removed."
+    )
     head: str = Field(default="", description="SHA-256 of the last line.")
 
 
@@ -115,6 +148,7 @@ class LinesQuery(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     offset: int = Field(default=0, ge=0, le=2**53)
+    since: str = Field(default="", max_length=40, description="Most lines before this time are left out.")
 
 
 class TrailLine(BaseModel):
@@ -163,6 +197,7 @@ def root_only(call: AdminRequest) -> bool:
 async def _head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
     trail = services.trail
     stored = await trail.stored_head()
+    space = services.space()
     outputs = [
         OutputInfo(
             name=queue.name,
@@ -178,6 +213,7 @@ async def _head(services: AuditServices, _call: AdminRequest) -> HeadInfo:
         hash=stored.hash,
         dropped_events=trail.dropped,
         outputs=outputs,
+        space=None if space is None else SpaceInfo(**space._asdict()),
     )
 
 
@@ -207,6 +243,56 @@ def _wanted(call: AdminRequest) -> EventFilter:
     )
 
 
+async def _search(
+    services: AuditServices, trails: Callable[[], TenantTrailAccess], call: AdminRequest
+) -> Events:
+    query, wanted = call.query, _wanted(call)
+    tenant = "" if call.realm is None else managed_tenant(call)
+
+    async def page_before(cursor: str, limit: int) -> SearchPage:
+        if tenant:
+            before = int(cursor.partition("-")[2]) if cursor else None
+            return SearchPage(**await trails().search(tenant, wanted, limit, "", before))
+        if services.search is None:
+            raise not_found("this broker keeps no audit file; see audit.output")
+        try:
+            return await services.search(wanted, limit, cursor)
+        except OSError as error:
+            raise StorageFailed(f"the audit trail cannot be searched: {error}") from None
+
+    newest = -1
+    if query.cursor == NEWEST:
+        # It is taken first, so that the search covers at least the lines up to it.
+        last = await _last_event(services, trails, tenant)
+        newest = -1 if last is None else last["offset" if tenant else "sequence"]
+    page = await page_before("" if query.cursor == NEWEST else query.cursor, query.limit)
+    items = page.items
+    # A client without a cursor, such as that of 0.5.0, takes the answer for all since that time.
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + UNPAGED_SECONDS
+    while not query.cursor and wanted.since and page.next and len(items) < query.limit:
+        if loop.time() > deadline:
+            raise InvalidRequest(
+                f"the search has looked only back to {page.searched_to}: name a later time, search the audit "
+                "files, or use a client of 0.6.0 or later, which follows the cursor"
+            )
+        page = await page_before(page.next, query.limit - len(items))
+        items = items + page.items
+    return Events(items=items[::-1], next=page.next, searched_to=page.searched_to, newest=newest)
+
+
+async def _last_event(
+    services: AuditServices, trails: Callable[[], TenantTrailAccess], tenant: str
+) -> dict[str, Any] | None:
+    items: list[dict[str, Any]] = []
+    if tenant:
+        items = (await trails().search(tenant, EventFilter(), 1))["items"]
+    elif services.search is not None:
+        with suppress(OSError):  # The search itself reports it.
+            items = (await services.search(EventFilter(), 1, "")).items
+    return items[0] if items else None
+
+
 async def _name_digest(services: AuditServices, call: AdminRequest) -> NameDigest:
     """Only administrators get a digest, because it tests a guess at a password typed as a name."""
     name = without_namespace(call.query.name)
@@ -228,14 +314,6 @@ async def _exposed(
 
 def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> list[Route]:
 
-    async def search(call: AdminRequest) -> Events:
-        if call.realm is not None:
-            found = await trails().search(managed_tenant(call), _wanted(call), call.query.limit)
-            return Events(items=found["items"][::-1])
-        if services.search is None:
-            raise not_found("this broker keeps no audit file; see audit.output")
-        return Events(items=await services.search(_wanted(call), call.query.limit))
-
     async def verify(call: AdminRequest) -> Verification:
         if call.realm is not None:
             return Verification(**await trails().verify(managed_tenant(call)))
@@ -243,7 +321,9 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
 
     async def lines(call: AdminRequest) -> TrailLines:
         tenant = managed_tenant(call)
-        return TrailLines(**await trails().lines(tenant, call.query.offset))
+        return TrailLines(
+            **await trails().lines(tenant, call.query.offset, _bound(call.query.since, call.now_ms))
+        )
 
     async def keys(call: AdminRequest) -> TrailKeys:
         managed_tenant(call)
@@ -288,8 +368,8 @@ def routes(services: AuditServices, trails: Callable[[], TenantTrailAccess]) -> 
         ),
         of_any_trail(
             "/v1/audit/events",
-            search,
-            "The newest audit events of this node or of a tenant; all of them: rivven audit search",
+            partial(_search, services, trails),
+            "The newest audit events of this node or of a tenant, page by page",
             Events,
             query=SearchQuery,
         ),

@@ -27,7 +27,8 @@ from rivven.transactions.service import Transactions
 
 if TYPE_CHECKING:
     from rivven.api.names import Names
-    from rivven.audit.event_reader import EventFilter
+    from rivven.audit.event_reader import EventFilter, SearchPage
+    from rivven.audit.space import TrailSpace
     from rivven.cluster.change_feed import ChangeFeed
     from rivven.cluster.links import Membership
     from rivven.cluster.metadata.audit_heads import AuditKey
@@ -72,27 +73,28 @@ class BrokerView(Struct, frozen=True):
 
 
 class AuditServices(Struct, frozen=True):
-    """The trail, and a search of the newest part of its file (None: there is no file)."""
+    """The trail, and a search of one page of its files (None: there is no file)."""
 
     trail: AuditTrail
-    search: Callable[[EventFilter, int], Awaitable[list[dict[str, Any]]]] | None
+    search: Callable[[EventFilter, int, str], Awaitable[SearchPage]] | None
     verify: Callable[[], Awaitable[dict[str, Any]]]
     """Checks this node's files in a worker process. Raises RivvenError."""
     authentication: AuthenticationServices
     metadata: MetadataService
     nodes: Callable[[], NodeRelay]
+    space: Callable[[], TrailSpace | None]
 
 
 class TenantTrailAccess(Protocol):
     """Reads tenants' audit trails. Methods return the routes' response bodies, and raise RivvenError."""
 
     def keys(self) -> list[AuditKey]: ...
-    async def lines(self, tenant: str, offset: int) -> dict[str, Any]: ...
+    async def lines(self, tenant: str, offset: int, since: str = "") -> dict[str, Any]: ...
     async def verify(self, tenant: str) -> dict[str, Any]: ...
     async def search(
         self, tenant: str, wanted: EventFilter, limit: int, text: str = "", before: int | None = None
     ) -> dict[str, Any]:
-        """The newest events below the offset `before`, the newest first, and the cursor `next`."""
+        """The newest events below the offset `before`, in the fields of a `SearchPage`."""
         ...
 
 

@@ -60,7 +60,8 @@ async def _search(nodes: NodeRelay, trails: Callable[[], TenantTrailAccess], cal
     )
     if call.realm is not None:
         tenant, before = managed_tenant(call), int(query.after.partition("-")[2]) if query.after else None
-        return answer(**await trails().search(tenant, wanted, query.limit, query.text, before))
+        page = await trails().search(tenant, wanted, query.limit, query.text, before)
+        return answer(items=page["items"], next=page["next"])
     found = await nodes.ask(query.node, SearchAudit(wanted, query.text, query.limit, query.after))
     if query.notable:  # A node of an older version ignores this condition.
         found["items"] = list(filter(is_notable, found["items"]))

@@ -148,7 +148,9 @@ async def test_the_newest_events_can_be_searched(tmp_path: Path) -> None:
     await trail.trail.settled()
     search = trail.search
     assert search is not None
-    found = await search(EventFilter(principal="user:u[1-3]"), 2)
-    assert [event["principal"] for event in found] == ["user:u2", "user:u3"]
+    found = await search(EventFilter(principal="user:u[1-3]"), 2, "")
+    assert [event["principal"] for event in found.items] == ["user:u3", "user:u2"]
+    older = await search(EventFilter(principal="user:u[1-3]"), 2, found.next)
+    assert ([event["principal"] for event in older.items], older.next) == (["user:u1"], None)
     await trail.close()
     await asyncio.sleep(0)

@@ -112,6 +112,7 @@ def test_what_components_report_ends_up_under_its_name() -> None:
     metrics.watch_passwords(lambda: 7.0, lambda: 8.0, lambda: 9.0)
     output = (lambda: 13.0, lambda: 14.0, lambda: 1.0)
     metrics.watch_audit(lambda: 10.0, lambda: 11.0, lambda: 12.0, {"file": output})
+    metrics.watch_audit_space(lambda: 15.0, lambda: 16.0, lambda: 1.0, lambda: 17.0)
     metrics.keys_fetched("https://id.example", True)
     metrics.throttled("producer_byte_rate", 0.5)
     metrics.throttled("producer_byte_rate", 1.0)
@@ -146,6 +147,10 @@ def test_what_components_report_ends_up_under_its_name() -> None:
         "rivven_audit_lines_total": {(): 10},
         "rivven_audit_dropped_total": {(): 11},
         "rivven_audit_backlog": {(): 12},
+        "rivven_audit_bytes": {(): 15},
+        "rivven_audit_limit_bytes": {(): 16},
+        "rivven_audit_space_low": {(): 1},
+        "rivven_audit_coarse_total": {(): 17},
         "rivven_audit_output_failures_total": {("file",): 13},
         "rivven_audit_output_missed_total": {("file",): 14},
         "rivven_audit_output_healthy": {("file",): 1},

@@ -6,6 +6,8 @@ from dataclasses import asdict
 from typing import Any
 
 from rivven.audit.event_reader import EventFilter, parse
+from rivven.audit.spans import seconds_of
+from rivven.audit.tail import timestamp_of
 from rivven.audit.tenant_verify import TenantVerifier
 from rivven.cluster.metadata.audit_heads import AuditHeads, AuditKey
 from rivven.cluster.metadata.service import MetadataService
@@ -17,7 +19,7 @@ from rivven.features.tenants.audit.topics import TenantAuditTopics
 SEARCH_LINES_MAX = 20_000
 """The most audit lines that one search scans. The returned cursor continues with older lines.
 
-Limit (Admin API): lines of a tenant's audit trail in one search. Refusal: older lines are left out.
+Limit (Admin API): lines of a tenant's audit trail in one search. Refusal: the answer has a cursor.
 """
 
 VERIFY_LINES_MAX = 100_000
@@ -37,8 +39,9 @@ class TenantTrailReader:
     def keys(self) -> list[AuditKey]:
         return self._metadata.image.of(AuditHeads).keys
 
-    async def lines(self, tenant: str, offset: int) -> dict[str, Any]:
-        page = await self._topics.read(self._topic(tenant), offset)
+    async def lines(self, tenant: str, offset: int, since: str = "") -> dict[str, Any]:
+        topic = self._topic(tenant)
+        page = await self._topics.read(topic, max(offset, await self._offset_since(topic, since)))
         items = [
             {"offset": each.offset, "node": each.node, "line": each.data.decode()} for each in page.lines
         ]
@@ -49,18 +52,23 @@ class TenantTrailReader:
     ) -> dict[str, Any]:
         items: list[dict[str, Any]] = []
         needle, searched, turn = text.encode().lower(), 0, this_turn()
-        async for line in self._topics.backwards(self._topic(tenant), before):
-            if line.offset <= wanted.after:
+        topic = self._topic(tenant)
+        after = max(wanted.after, await self._offset_since(topic, wanted.since) - 1)
+        async for line in self._topics.backwards(topic, before):
+            if line.offset <= after:
                 break
             event = parse(line.data) if needle in line.data.lower() else None
             if event is not None and wanted.matches({**event, "sequence": line.offset}):
                 items.append({**event, "node": line.node, "offset": line.offset})
             searched += 1
             if len(items) == limit or searched == SEARCH_LINES_MAX:
-                return {"items": items, "next": f"0-{line.offset}"}
+                return {"items": items, "next": f"0-{line.offset}", "searched_to": timestamp_of(line.data)}
             if turn.over():
                 await turn.next()
-        return {"items": items, "next": None}
+        return {"items": items, "next": None, "searched_to": ""}
+
+    async def _offset_since(self, topic: str, since: str) -> int:
+        return await self._topics.offset_since(topic, int((seconds_of(since) or 0) * 1000)) if since else 0
 
     async def verify(self, tenant: str) -> dict[str, Any]:
         topic, turn = self._topic(tenant), this_turn()
@@ -79,6 +87,7 @@ class TenantTrailReader:
             "lines": sum(report.lines for report in reports),
             "checkpoints": sum(report.checkpoints for report in reports),
             "dropped_events": sum(report.dropped_events for report in reports),
+            "removed": "; ".join(report.removed for report in reports if report.removed),
             "head": verifier.head,
         }
 

@@ -25,6 +25,8 @@ from rivven.records.batch import iterate_batches, read_records
 T = TypeVar("T")
 
 CALL_SECONDS = 8.0
+CLOCKS_APART_MS = 300_000
+"""How far the clock of a line's writer may be ahead of the leader's, which dates the line's batch."""
 PAGE_BYTES = 256 << 10
 WINDOW_LINES = 400
 """The number of lines that `backwards` reads in one step."""
@@ -42,6 +44,10 @@ class LinesPage(Struct, frozen=True, array_like=True):
     lines: list[StoredLine]
     start: int
     end: int
+    stored_bytes: int = 0
+    """The size of the topic. A leader of 0.5.0 or older sends neither this nor `since_offset`."""
+    since_offset: int = 0
+    """No line before this offset was appended at `ReadLines.since_ms` or later."""
 
 
 class AppendLines(Struct, frozen=True, tag="append"):
@@ -54,6 +60,7 @@ class ReadLines(Struct, frozen=True, tag="read"):
 
     topic: str
     offset: int | None
+    since_ms: int = 0
 
 
 class TenantAuditTopics:
@@ -77,6 +84,12 @@ class TenantAuditTopics:
         if topic not in self._metadata.image.topics:
             return LinesPage([], 0, 0)
         return await self._ask(ReadLines(topic, offset), LinesPage)
+
+    async def offset_since(self, topic: str, since_ms: int) -> int:
+        """An offset before which no line has a time from `since_ms` on. It may be lower than need be."""
+        if since_ms <= CLOCKS_APART_MS or topic not in self._metadata.image.topics:
+            return 0
+        return (await self._ask(ReadLines(topic, None, since_ms - CLOCKS_APART_MS), LinesPage)).since_offset
 
     async def forwards(self, topic: str, offset: int, end: int) -> AsyncIterator[StoredLine]:
         while offset < end and (lines := (await self.read(topic, offset)).lines):
@@ -126,6 +139,7 @@ class TenantAuditTopics:
             return True
         if request.offset is None:
             await _all_committed(partition)
+            return await _bounds(partition, request.since_ms)
         return await _page(partition, request.offset)
 
 
@@ -138,9 +152,18 @@ async def _all_committed(partition: Partition) -> None:
         raise RivvenError("the audit topic's followers do not answer", ErrorCode.REQUEST_TIMED_OUT) from None
 
 
-async def _page(partition: Partition, offset: int | None) -> LinesPage:
+async def _bounds(partition: Partition, since_ms: int) -> LinesPage:
     start, end = partition.local_start_offset, partition.high_watermark
-    if offset is None or max(offset, start) >= end:
+    since_offset = 0
+    if since_ms:
+        found = await partition.log.reader.offset_for_timestamp(since_ms, end)
+        since_offset = end if found is None else found[0]
+    return LinesPage([], start, end, partition.log.size_bytes, since_offset)
+
+
+async def _page(partition: Partition, offset: int) -> LinesPage:
+    start, end = partition.local_start_offset, partition.high_watermark
+    if max(offset, start) >= end:
         return LinesPage([], start, end)
     buffer = b"".join((await partition.read_from(max(offset, start), PAGE_BYTES)).buffers)
     lines = [

@@ -3,6 +3,9 @@
 Auditing here never fails a request. An administrative change waits briefly for its lines, unless the tenant's
 trail is failing. Events beyond the queue limits are dropped and counted, and a later line reports the count.
 
+Each tenant's trail has its own guard against floods, and this node gets an equal part of the trail's size.
+The topic's retention removes old lines, which a later line states.
+
 A tenant's trail does not depend on the operator's topic output.
 """
 
@@ -11,15 +14,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from rivven.app.services import Services, Stage
-from rivven.audit.aggregation import Decisions
+from rivven.audit.aggregation import HOUR_MS, LINE_BYTES, MINUTE_MS, Decisions
 from rivven.audit.events import LIFECYCLE, Asked, Asking, AuditEvent, Decided
+from rivven.audit.flood import FloodGuard, TrailBudget
 from rivven.audit.requests import current_request_id
 from rivven.audit.signing import Signer
+from rivven.audit.space import DAY_MS
 from rivven.audit.tenant_chain import STOP, TenantChain
-from rivven.audit.trail import PERIOD_SECONDS
+from rivven.audit.trail import seconds_to_next_period
 from rivven.cluster.metadata.audit_heads import AuditHeads, AuditKey, KeepAuditKey
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.cluster.metadata.tenants.realms import Tenant
@@ -51,6 +56,9 @@ OPERATOR_EVENTS_MAX = 100
 LINGER_SECONDS = 0.2
 """How long events that nobody waits for are batched, to share one write and one signature."""
 
+OLDEST_LINES_SEARCHED = 20_000
+"""How far a node looks for its oldest line. One that writes less often leaves the statement to the others."""
+
 CHANGE_SECONDS_MAX = 0.5
 STOP_SECONDS_MAX = 2.0
 CATCH_UP_SECONDS_MAX = 5.0
@@ -58,8 +66,12 @@ RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.05, 5.0
 
 
 class _Outbox(TenantChain):
-    def __init__(self, tenant: str, node_id: int) -> None:
+    def __init__(self, tenant: str, node_id: int, guard: FloodGuard) -> None:
         super().__init__(tenant, node_id)
+        self.guard = guard
+        self.measured_ms: int | None = None
+        """When the topic's size and first offset were last asked for."""
+        self.first_offset = 0
         self.sending: asyncio.Task[None] | None = None
         self.hurry: asyncio.Event | None = None
         self.failure = ""
@@ -76,7 +88,9 @@ class TenantTrails:
         self._outboxes: dict[str, _Outbox] = {}
         """Queues by stored topic name, which differs for a recreated tenant of the same name."""
         self._waiting = 0
-        self._decisions = Decisions(each=s.config.audit.allowed == "each")
+        self._decisions = self._new_decisions()
+        self._complete_ms = s.clock.now_ms()
+        """When the counts of all tenants were last recorded."""
         self._announcing = asyncio.Lock()
         self._recording: set[asyncio.Task[None]] = set()
         s.trail.tenants = self
@@ -101,20 +115,51 @@ class TenantTrails:
 
     async def changed(self, events: Sequence[AuditEvent]) -> None:
         image = self._s.metadata.image
-        taken = {self._take(event, audit_topic_of(image, event.tenant)) for event in events if event.tenant}
-        for outbox in filter(None, taken):
+        taken: set[_Outbox] = set()
+        for event in events:
+            if event.tenant and (topic := audit_topic_of(image, event.tenant)) is not None:
+                outbox = self._outbox(event.tenant, topic)
+                outbox.guard.charge_change(event)
+                self._queue(event, topic, outbox)
+                taken.add(outbox)
+        for outbox in taken:
             if outbox.sending is not None and outbox.hurry is not None:
                 outbox.hurry.set()
                 if not outbox.slow:
                     stored, _ = await asyncio.wait([outbox.sending], timeout=CHANGE_SECONDS_MAX)
                     outbox.slow = not stored and outbox.sending is not None
 
+    def must_wait(self, change: AuditEvent) -> bool:
+        if not change.tenant or "operator" in change.details:
+            return False  # The operator must be able to raise the bound.
+        outbox = self._outboxes.get(audit_topic_of(self._s.metadata.image, change.tenant) or "")
+        return outbox is not None and outbox.guard.must_wait(change)
+
+    def _outbox(self, tenant: str, topic: str) -> _Outbox:
+        outbox = self._outboxes.get(topic)
+        if outbox is None:
+            guard = FloodGuard(self._s.clock.now_ms, self._s.trail.note_coarse)
+            guard.measured(self._budget(tenant, 0))
+            outbox = self._outboxes[topic] = _Outbox(tenant, self._s.metadata.node_id, guard)
+        return outbox
+
+    def _limits(self, tenant: str) -> Tenant:
+        return self._s.metadata.image.realms.tenants.get(tenant) or Tenant("")
+
+    def _budget(self, tenant: str, stored_bytes: int) -> TrailBudget:
+        limits = self._limits(tenant)
+        writers = max(1, len(self._s.metadata.image.nodes.by_id))
+        return TrailBudget(limits.audit_bytes // writers, stored_bytes // writers, limits.audit_days * DAY_MS)
+
     def _take(self, event: AuditEvent, topic: str | None) -> _Outbox | None:
         if topic is None:
             return None
-        outbox = self._outboxes.get(topic)
-        if outbox is None:
-            outbox = self._outboxes[topic] = _Outbox(event.tenant, self._s.metadata.node_id)
+        outbox = self._outbox(event.tenant, topic)
+        if (admitted := outbox.guard.admit(event)) is not None:
+            self._queue(admitted, topic, outbox)
+        return outbox
+
+    def _queue(self, event: AuditEvent, topic: str, outbox: _Outbox) -> None:
         held = len(outbox.waiting)
         if event is STOP or "operator" in event.details:
             fits = held < TENANT_EVENTS_MAX + OPERATOR_EVENTS_MAX
@@ -129,21 +174,44 @@ class TenantTrails:
         if outbox.sending is None:
             outbox.hurry = asyncio.Event()
             outbox.sending = self._s.tasks.spawn(self._send(topic, outbox), "a tenant's audit lines")
-        return outbox
 
     # -- counts ----------------------------------------------------------------------------------------------
 
+    def _new_decisions(self) -> Decisions:
+        return Decisions(each=self._s.config.audit.allowed == "each", now_ms=self._s.clock.now_ms)
+
     async def _count_forever(self) -> None:
+        clock = self._s.clock
+        hour = clock.now_ms() // HOUR_MS
         while True:
-            await asyncio.sleep(PERIOD_SECONDS)
+            await asyncio.sleep(seconds_to_next_period(clock.now_ms()))
             self._decisions.renew()
-            self._end_period()
+            if clock.now_ms() // HOUR_MS == hour:
+                self._end_period()
+            else:
+                hour = clock.now_ms() // HOUR_MS
+                self._end_hour()
 
     def _end_period(self) -> asyncio.Task[None]:
         return self._record(self._decisions.counts())
 
-    def _record(self, counts: Iterator[AuditEvent]) -> asyncio.Task[None]:
-        """Audits counts of decisions, to the current tenants and never to recreated ones."""
+    def _end_hour(self) -> asyncio.Task[None]:
+        self._complete_ms = self._s.clock.now_ms()
+        coarse = [(topic, outbox.guard.end_hour()) for topic, outbox in self._outboxes.items()]
+        return self._record(self._decisions.end_hour(), coarse)
+
+    async def record_hourly_counts(self) -> None:
+        tenants = {outbox.tenant for outbox in self._outboxes.values() if outbox.guard.reports_may_fetch}
+        counts = self._decisions.early_hourly_counts(tenants, self._s.clock.now_ms())
+        await asyncio.wait({self._record(counts), *self._recording})
+
+    def _record(
+        self, counts: Iterator[AuditEvent], coarse: Iterable[tuple[str, Iterator[AuditEvent]]] = ()
+    ) -> asyncio.Task[None]:
+        """Audits counts of decisions, to the current tenants and never to recreated ones.
+
+        `coarse` has the counts of guards by topic. They come last, since they may include the others.
+        """
         image = self._s.metadata.image
         topics = {tenant: audit_topic_of(image, tenant) for tenant in image.realms.tenants}
 
@@ -151,6 +219,10 @@ class TenantTrails:
             async for event in pausing(counts):
                 self._take(event, topics.get(event.tenant))
                 self._s.trail.record(event)
+            async for topic, events in pausing(coarse):
+                async for event in pausing(events):
+                    if (outbox := self._outboxes.get(topic)) is not None:
+                        self._queue(event, topic, outbox)
 
         task = self._s.tasks.spawn(record(), "counts of tenants' decisions")
         self._recording.add(task)
@@ -160,9 +232,8 @@ class TenantTrails:
     async def catch_up(self, tenant: str) -> tuple[int, dict[str, int]]:
         """Stores a tenant's events so far. Returns up to when, and who is connected. Raises RivvenError."""
         present = connected(self._s.sessions, tenant)
-        counts, complete_ms = self._decisions.early_counts(tenant, self._s.clock.now_ms())
-        await asyncio.wait({self._record(counts), *self._recording})
         topic = audit_topic_of(self._s.metadata.image, tenant)
+        complete_ms = await self._record_early(tenant, topic or "")
         # Only with its first line after a start does a node notice that a crash may have lost events.
         resume = AuditEvent(LIFECYCLE, "resume", "broker", tenant=tenant)
         outbox = self._outboxes.get(topic or "") or self._take(resume, topic)
@@ -172,10 +243,21 @@ class TenantTrails:
                 raise RivvenError("the tenant's trail is behind", ErrorCode.REQUEST_TIMED_OUT)
         return complete_ms, present
 
+    async def _record_early(self, tenant: str, topic: str) -> int:
+        """Records a tenant's open counts for its report. Returns the time up to which all are recorded."""
+        outbox = self._outboxes.get(topic)
+        complete_ms = self._complete_ms
+        if outbox is None or outbox.guard.reports_may_fetch:
+            counts, complete_ms = self._decisions.early_counts(tenant, self._s.clock.now_ms())
+            self._record(counts, [] if outbox is None else [(topic, outbox.guard.early_counts())])
+        if self._recording:
+            await asyncio.wait(self._recording)
+        return complete_ms
+
     def forget_ended(self) -> None:
         """Drops the state of deleted tenants, so a recreated tenant inherits no counts or first uses."""
-        self._end_period()
-        self._decisions = Decisions(each=self._s.config.audit.allowed == "each")
+        self._record(self._decisions.end_hour())
+        self._decisions = self._new_decisions()
         for topic, outbox in list(self._outboxes.items()):
             if audit_topic_of(self._s.metadata.image, outbox.tenant) != topic:
                 del self._outboxes[topic]
@@ -213,11 +295,30 @@ class TenantTrails:
             await self._s.metadata.create_internal_topic(topic, 1, TOPIC_CONFIGS)
             own = (line.data async for line in self.topics.backwards(topic) if line.node == outbox.node_id)
             outbox.resume(await anext(own, b""))
+        await self._measure(topic, outbox)
         signer = await self._announced_signer()
         before = len(outbox.waiting)
         lines = outbox.next_lines(signer, self._s.clock.now_ms())
         self._waiting -= before - len(outbox.waiting)
         return lines
+
+    async def _measure(self, topic: str, outbox: _Outbox) -> None:
+        """Once a minute, tells the guard the trail's size, and states what retention has removed."""
+        now_ms = self._s.clock.now_ms()
+        if outbox.measured_ms is not None and abs(now_ms - outbox.measured_ms) < MINUTE_MS:
+            return
+        span = await self.topics.read(topic, None)
+        stored_bytes = span.stored_bytes or (span.end - span.start) * LINE_BYTES
+        outbox.guard.measured(self._budget(outbox.tenant, stored_bytes))
+        if span.start > outbox.first_offset:
+            oldest = self.topics.forwards(
+                topic, span.start, min(span.end, span.start + OLDEST_LINES_SEARCHED)
+            )
+            first = await anext((line.data async for line in oldest if line.node == outbox.node_id), b"")
+            by_size = stored_bytes >= self._limits(outbox.tenant).audit_bytes
+            outbox.state_removal(first, "audit_bytes" if by_size else "audit_days")
+        outbox.measured_ms = now_ms
+        outbox.first_offset = span.start
 
     async def _announced_signer(self) -> Signer:
         """Returns this node's signer once its public key is in the metadata. Raises RivvenError."""
@@ -230,9 +331,9 @@ class TenantTrails:
         return signer
 
     async def _close(self) -> None:
-        await self._end_period()
-        for topic in list(self._outboxes):
-            self._take(STOP, topic)
+        await self._end_hour()
+        for topic, outbox in list(self._outboxes.items()):
+            self._queue(STOP, topic, outbox)
         for outbox in self._outboxes.values():
             if outbox.hurry is not None:
                 outbox.hurry.set()

@@ -23,6 +23,7 @@ async function verification(node, ofTenant) {
       ` Checked: ${counted(report.lines, "line")} and ${counted(report.checkpoints, "signed checkpoint")} in ${counted(report.files, ofTenant ? "chain" : "file")}.`,
       !report.whole && [" Check the older ones with ", code("rivven audit verify"), "."],
       detail(["Head: ", code(report.head)])),
+    report.removed && notice("good", `Removed: ${report.removed}.`),
     report.dropped_events > 0 && notice("warn", `The trail says that it dropped ${counted(report.dropped_events, "event")}.`),
   ];
 }

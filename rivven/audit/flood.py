@@ -1,0 +1,404 @@
+"""Keeps a flood of events from pushing older evidence out of a trail whose size has a bound.
+
+Pure. A chain can only lose its oldest lines, so a flood cannot be taken out afterwards. Instead it is not let
+in: whoever causes more than a fair part of the trail is counted coarsely.
+
+Terms:
+
+- An *account* is one user's events of one kind, such as its denials, its logins, or its reads and writes. So
+  a flood of one kind does not blur the others. For those who have not logged in, the address is the user.
+- A *group* is the accounts of one tenant or of the root. Strangers, anonymous users, the operator and changes
+  each form a group of their own, so that many of one sort cannot crowd out the rest.
+- An account *holds* the estimated bytes of its lines. Every hour some are *repaid*, in equal parts for each
+  group and then for each account: half of the bound in all, during the time that the trail should keep.
+- The *room* is what the trail lacks of three quarters of its bound.
+
+An account's limit is half of what its group has left of half the room. Each line shrinks the room, so however
+many accounts flood, and however often the broker restarts, they approach three quarters of the bound and
+remove nothing. Beyond that, an account has a small floor, and what is repaid.
+
+| with the event, an account holds | its events are |
+|---|---|
+| less than half its limit | written as they are |
+| less than its limit | written once an hour for each resource; repeats are counted, without client ids |
+| more | counted by the hour and the action, without names; a line says at once that this has begun |
+
+Changes are never counted. Once the room is gone, a user whose changes hold much of it must wait instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from typing import Final, NamedTuple, TypeVar
+
+from rivven.audit.aggregation import COUNTED_SINCE, COUNTED_UNTIL, HOUR_MS, LINE_BYTES, MINUTE_MS, text_bytes
+from rivven.audit.events import (
+    AUDIT,
+    CHANGES,
+    LIFECYCLE,
+    LIST_ITEMS_MAX,
+    USAGE,
+    AuditEvent,
+    Fact,
+    principal_text,
+    timestamp,
+)
+from rivven.types import ANONYMOUS, WILDCARD
+
+Key = TypeVar("Key", bound=Hashable)
+
+TOGETHER: Final = "counted together: more events than this trail has room for"
+"""The reason of a count without names. Reports of 0.5.0 know such a line by its first two words."""
+
+COMPRESSED_LINE_BYTES: Final = 64
+"""What a line takes in a compressed file, besides the names that clients choose. Half of it is the hash."""
+
+ACCOUNTS_MAX: Final = 2_000
+"""The most accounts in a group. Further users share one for each kind of event."""
+
+COUNTS_MAX: Final = 1_000
+"""The most counts of a group in an hour, of those with names and of those without."""
+
+_ANONYMOUS: Final = principal_text(ANONYMOUS)
+_OWN_TYPES: Final = frozenset({AUDIT, LIFECYCLE, USAGE})
+_DATA_ACTIONS: Final = frozenset({"produce", "consume"})
+_VARYING: Final = frozenset(
+    {"count", "first_use", "client_id", "client_software", "connected_at_ms", COUNTED_SINCE, COUNTED_UNTIL}
+)
+"""The details that may differ among the events of one count."""
+
+
+class TrailBudget(NamedTuple):
+    """What one node may write into one trail."""
+
+    bound_bytes: int
+    used_bytes: int
+    keep_ms: int
+    compressed: bool = False
+    removes: bool = True
+    """Whether lines are removed at the bound. Otherwise it only shares out the disk."""
+
+    @property
+    def hourly_bytes(self) -> int:
+        """What is repaid in an hour."""
+        return max(1, self.bound_bytes // 2 * HOUR_MS // self.keep_ms)
+
+
+class _Sort(Enum):
+    USERS = "users"
+    ANONYMOUS = "anonymous users"
+    STRANGERS = "those who have not logged in"
+    OPERATOR = "the operator, acting on a tenant"
+    CHANGES = "changes"
+    REPORTS = "counts that reports have fetched before their time"
+
+
+@dataclass(slots=True)
+class _CoarseCount:
+    """Events that share one line. `event` is that line without its number and times."""
+
+    event: AuditEvent
+    number: int = 0
+    since: str = ""
+    until: str = ""
+    connected_at_ms: int | None = None
+
+    def add(self, event: AuditEvent, now_ms: int) -> None:
+        details = event.details
+        number = details.get("count")
+        of_a_minute = number is not None and not event.request_id and not details.get("first_use")
+        since = str(details.get(COUNTED_SINCE) or timestamp(now_ms - MINUTE_MS if of_a_minute else now_ms))
+        self.number += number if isinstance(number, int) else 1
+        self.since = min(self.since or since, since)
+        self.until = max(self.until, str(details.get(COUNTED_UNTIL) or timestamp(now_ms)))
+        # A report takes an open session for a possible use, so the oldest one matters.
+        if isinstance(connected := details.get("connected_at_ms"), int):
+            self.connected_at_ms = min(connected, self.connected_at_ms or connected)
+
+    def take(self) -> AuditEvent:
+        """The line of what was added since the last one."""
+        counted: dict[str, Fact] = {
+            "count": self.number,
+            COUNTED_SINCE: self.since,
+            COUNTED_UNTIL: self.until,
+        }
+        if self.connected_at_ms is not None:
+            counted["connected_at_ms"] = self.connected_at_ms
+        self.number, self.since, self.until, self.connected_at_ms = 0, "", "", None
+        return replace(self.event, details={**self.event.details, **counted}, coarse=True)
+
+
+@dataclass(slots=True)
+class _Group:
+    held: dict[Hashable, int] = field(default_factory=dict)
+    """By account."""
+    total: int = 0
+    named: dict[Hashable, _CoarseCount] = field(default_factory=dict)
+    unnamed: dict[Hashable, _CoarseCount] = field(default_factory=dict)
+    announced: frozenset[Hashable] = frozenset()
+    """The keys of the last hour's counts without names, which need no new first line."""
+
+
+class FloodGuard:
+    """Decides how finely events are recorded in one trail. Without a budget, all are written as they are."""
+
+    def __init__(self, now_ms: Callable[[], int], counted: Callable[[], None] = lambda: None) -> None:
+        self._now_ms = now_ms
+        self._counted = counted
+        """Called for each event that is counted instead of written."""
+        self._budget: TrailBudget | None = None
+        self._charged = 0
+        """The bytes charged since the trail was last measured."""
+        self._groups: dict[tuple[str, _Sort], _Group] = {}
+
+    def measured(self, budget: TrailBudget) -> None:
+        """Takes the trail's present bound and size."""
+        self._budget = budget
+        self._charged = 0
+
+    def admit(self, event: AuditEvent) -> AuditEvent | None:
+        """The event to write now, which may be a coarser one, or None if it has only been counted."""
+        if self._budget is None or event.coarse or event.event_type in _OWN_TYPES:
+            return event
+        if not (event.principal or event.client_ip):
+            return event  # The broker itself has caused it.
+        group, account = self._account_of(event)
+        held = group.held.get(account, 0) + self._size_of(event)
+        limit = self._limit(group)
+        if held < limit // 2 or event.event_type in CHANGES:
+            if event.for_report:
+                self._charge_reports(event)
+            else:
+                self._charge(group, account, event)
+            return event
+        key = _named_key(event)
+        if (count := group.named.get(key)) is not None:
+            if not count.number:
+                self._charge(group, account, count.event)
+            count.add(event, self._now_ms())
+            self._counted()
+            return None
+        if held < limit:
+            if len(group.named) < COUNTS_MAX:
+                group.named[key] = _CoarseCount(_with_resource_only(event))
+            self._charge(group, account, event)
+            return event
+        return self._count_unnamed(group, account, event)
+
+    def charge_change(self, event: AuditEvent) -> None:
+        """Charges an event that is written whatever its account holds."""
+        if self._budget is not None and event.principal:
+            self._charge(*self._account_of(event), event)
+
+    def must_wait(self, change: AuditEvent) -> bool:
+        """Whether this user's changes have filled the trail so far that more would push out older lines."""
+        budget = self._budget
+        if budget is None or not budget.removes or not change.principal or self._room() > 0:
+            return False
+        group, account = self._account_of(change)
+        limit = max(budget.bound_bytes // 128, budget.bound_bytes // 4 - group.total)
+        return group.held.get(account, 0) >= limit
+
+    @property
+    def reports_may_fetch(self) -> bool:
+        """Whether a report may have the open counts written now. Otherwise reports could flood the trail."""
+        if self._budget is None:
+            return True
+        group = self._group("", _Sort.REPORTS)
+        return group.total < self._limit(group)
+
+    def early_counts(self) -> Iterator[AuditEvent]:
+        """The counts so far, for a report."""
+        for group in list(self._groups.values()):
+            for count in [*group.named.values(), *group.unnamed.values()]:
+                if count.number:
+                    self._charge_reports(count.event)
+                    yield count.take()
+
+    def end_hour(self) -> Iterator[AuditEvent]:
+        """Repays the accounts and yields the hour's counts. Nothing happens before the first is asked for."""
+        ended: list[_CoarseCount] = []
+        for group in self._groups.values():
+            ended += [*group.named.values(), *group.unnamed.values()]
+            group.announced = frozenset(group.unnamed)
+            group.named, group.unnamed = {}, {}
+        self._repay()
+        for count in ended:
+            if count.number:
+                yield count.take()
+
+    # -- accounts --------------------------------------------------------------------------------------------
+
+    def _group(self, tenant: str, sort: _Sort) -> _Group:
+        group = self._groups.get((tenant, sort))
+        if group is None:
+            group = self._groups[tenant, sort] = _Group()
+        return group
+
+    def _account_of(self, event: AuditEvent) -> tuple[_Group, Hashable]:
+        sort = _sort_of(event)
+        # A stranger chooses the tenant that it tries, so all strangers are one group.
+        group = self._group("" if sort is _Sort.STRANGERS else event.tenant, sort)
+        kind = (
+            () if sort is _Sort.CHANGES else (event.event_type, event.result, event.action in _DATA_ACTIONS)
+        )
+        account = (_user_of(event), *kind)
+        if account not in group.held and len(group.held) >= ACCOUNTS_MAX:
+            return group, (WILDCARD, *kind)
+        return group, account
+
+    def _room(self) -> int:
+        assert self._budget is not None
+        return self._budget.bound_bytes * 3 // 4 - self._budget.used_bytes - self._charged
+
+    def _limit(self, group: _Group) -> int:
+        assert self._budget is not None
+        bound = self._budget.bound_bytes
+        # The floor shrinks with the number of accounts, so that all floors together fit the last quarter.
+        floor = min(bound // 128, bound // 32 // (len(self._groups) * (len(group.held) + 1)))
+        return max(floor, (self._room() // 2 - group.total) // 2)
+
+    def _charge(self, group: _Group, account: Hashable, event: AuditEvent) -> None:
+        size = self._size_of(event)
+        group.held[account] = group.held.get(account, 0) + size
+        group.total += size
+        self._charged += size
+
+    def _charge_reports(self, event: AuditEvent) -> None:
+        self._charge(self._group("", _Sort.REPORTS), WILDCARD, event)
+
+    def _size_of(self, event: AuditEvent) -> int:
+        return self._line_bytes() + _chosen_bytes(event)
+
+    def _line_bytes(self) -> int:
+        assert self._budget is not None
+        return COMPRESSED_LINE_BYTES if self._budget.compressed else LINE_BYTES
+
+    def _repay(self) -> None:
+        if self._budget is None:
+            return
+        totals = {key: group.total for key, group in self._groups.items()}
+        for key, total in _after_repaying(totals, self._budget.hourly_bytes).items():
+            group = self._groups[key]
+            left = _after_repaying(group.held, group.total - total)
+            group.held = {account: held for account, held in left.items() if held}
+            group.total = sum(group.held.values())
+            if not group.held and not group.announced:
+                del self._groups[key]
+
+    def _count_unnamed(self, group: _Group, account: Hashable, event: AuditEvent) -> AuditEvent | None:
+        assert self._budget is not None
+        self._counted()
+        if _sort_of(event) is _Sort.STRANGERS:
+            event = replace(event, tenant="", namespace="")  # These are names that it has chosen too.
+        resource_type = event.resource.partition(":")[0]
+        place = event.tenant, event.namespace, event.event_type, event.result
+        key: Hashable = (*place, _user_of(event), event.action, resource_type)
+        # These lines are written whatever the account holds, so their number must fit what is repaid.
+        counts_max = min(COUNTS_MAX, max(16, self._budget.hourly_bytes // self._line_bytes() // 2))
+        crowded = key not in group.unnamed and len(group.unnamed) >= counts_max
+        if crowded:
+            key = event.tenant, event.event_type, event.result
+        count = group.unnamed.get(key)
+        if count is not None:
+            count.add(event, self._now_ms())
+            return None
+        count = group.unnamed[key] = _CoarseCount(_without_user(event) if crowded else _without_names(event))
+        count.add(event, self._now_ms())
+        self._charge(group, account, count.event)
+        return None if key in group.announced else count.take()
+
+
+def _after_repaying(held: Mapping[Key, int], amount: int) -> dict[Key, int]:
+    """Repays equal parts. What one does not need goes to the others."""
+    left = {}
+    for place, key in enumerate(sorted(held, key=held.__getitem__)):
+        part = min(held[key], amount // (len(held) - place))
+        left[key] = held[key] - part
+        amount -= part
+    return left
+
+
+def _sort_of(event: AuditEvent) -> _Sort:
+    if "operator" in event.details:
+        return _Sort.OPERATOR
+    if event.event_type in CHANGES:
+        return _Sort.CHANGES
+    if event.principal == _ANONYMOUS:
+        return _Sort.ANONYMOUS
+    return _Sort.USERS if event.principal else _Sort.STRANGERS
+
+
+def _user_of(event: AuditEvent) -> str:
+    return event.client_ip if event.principal in ("", _ANONYMOUS) else event.principal
+
+
+def _chosen_bytes(event: AuditEvent) -> int:
+    """The bytes of the texts that a client may have chosen, perhaps so that they do not compress."""
+    if event.event_type in CHANGES:
+        facts = list(event.details.values())
+    else:
+        facts = [event.details.get("client_id"), event.details.get("client_software")]
+    texts = [event.resource, event.request_id]
+    if not event.principal:
+        texts += event.tenant, event.namespace, event.mechanism, event.reason
+    for fact in facts:
+        if isinstance(fact, str):
+            texts.append(fact)
+        elif isinstance(fact, list | tuple):
+            texts += fact[:LIST_ITEMS_MAX]
+    return sum(map(text_bytes, texts))
+
+
+def _lasting_resource(event: AuditEvent) -> str:
+    """Every session has a new id, which is no reason for a line of its own."""
+    return f"session:{WILDCARD}" if event.resource.startswith("session:") else event.resource
+
+
+def _lasting_details(event: AuditEvent) -> dict[str, Fact]:
+    return {name: fact for name, fact in event.details.items() if name not in _VARYING}
+
+
+def _named_key(event: AuditEvent) -> Hashable:
+    who = event.principal, event.client_ip, event.listener, event.mechanism, event.tenant, event.namespace
+    what = event.event_type, event.action, _lasting_resource(event), event.result, event.reason
+    return who, what, repr(_lasting_details(event))
+
+
+def _with_resource_only(event: AuditEvent) -> AuditEvent:
+    resource, details = _lasting_resource(event), _lasting_details(event)
+    return replace(event, resource=resource, details=details, request_id="", at_ms=None)
+
+
+def _without_names(event: AuditEvent) -> AuditEvent:
+    resource_type, colon, _ = event.resource.partition(":")
+    return AuditEvent(
+        event.event_type,
+        event.action,
+        f"{resource_type}:{WILDCARD}" if colon else resource_type,
+        event.result,
+        event.principal,
+        TOGETHER,
+        client_ip=event.client_ip if _user_of(event) == event.client_ip else "",
+        tenant=event.tenant,
+        namespace=event.namespace,
+        details=_marks_of(event),
+    )
+
+
+def _without_user(event: AuditEvent) -> AuditEvent:
+    return replace(
+        _without_names(event), action=WILDCARD, resource="", principal="", client_ip="", namespace=""
+    )
+
+
+def _marks_of(event: AuditEvent) -> dict[str, Fact]:
+    """The details that even a count without names needs."""
+    marks: dict[str, Fact] = {}
+    if "operator" in event.details:
+        marks["operator"] = True
+    if "token_id" in event.details:
+        marks["token_id"] = None  # A report takes a decision without this detail for one of 0.4.0.
+    return marks

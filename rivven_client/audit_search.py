@@ -1,0 +1,65 @@
+"""Searches the audit trail of one node or tenant through the Admin API, page by page."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import rivven_client.rest as rest
+from rivven_client.admin import AdminApi
+from rivven_client.calls import Item
+from rivven_client.failures import ClientFailed, FailureKind
+
+PAGE_EVENTS = 1_000
+"""The most events in one answer of the Admin API."""
+
+_OLD_REACH = "the newest 4 MiB of its current audit file, or the newest 20,000 lines of a tenant"
+
+
+class AuditSearch(NamedTuple):
+    """The result of a search. At most one of `unsearched` and `more` is set."""
+
+    events: list[Item]
+    """The oldest first."""
+    unsearched: str = ""
+    """Says how far the search has looked, if it gave up before it had enough events or had seen all."""
+    more: bool = False
+    """Whether older events may match too, but were beyond the wanted number."""
+    newest: int = -1
+    """The number or offset up to which the trail was searched, or -1 if the node does not say."""
+
+
+def search_trail(api: AdminApi, query: Mapping[str, str | int], count: float, seconds: float) -> AuditSearch:
+    """The newest `count` events that match. Raises ClientFailed.
+
+    A search with `since` or `after` goes back to there. One without either gives up after about `seconds`.
+    """
+    has_end = bool(query.get("since")) or int(query.get("after", -1)) >= 0
+    deadline = math.inf if has_end else time.monotonic() + seconds
+    limit = int(min(count, PAGE_EVENTS))
+    try:
+        page = rest.audit_events(api, query={**query, "limit": limit, "cursor": "newest"})
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.INVALID or "cursor" not in failure.reason:
+            raise
+        return _search_old_node(api, query, count)
+    events, newest = page["items"], page["newest"]
+    while page["next"] and len(events) < count:
+        if time.monotonic() > deadline:
+            return AuditSearch(events, f"it was searched only back to {page['searched_to']}", newest=newest)
+        limit = int(min(count - len(events), PAGE_EVENTS))
+        page = rest.audit_events(api, query={**query, "limit": limit, "cursor": page["next"]})
+        events = page["items"] + events
+    return AuditSearch(events, more=bool(page["next"]), newest=newest)
+
+
+def _search_old_node(api: AdminApi, query: Mapping[str, str | int], count: float) -> AuditSearch:
+    """Nodes of 0.5.0 and older have no cursor, and do not say where they have stopped."""
+    limit = int(min(count, PAGE_EVENTS))
+    events = rest.audit_events(api, query={**query, "limit": limit})["items"]
+    if len(events) == count:
+        return AuditSearch(events, more=True)
+    reach = f"its newest {limit:,} events that match" if len(events) == limit else _OLD_REACH
+    return AuditSearch(events, f"the node runs 0.5.0 or older, and searches only {reach}")

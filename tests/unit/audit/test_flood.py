@@ -1,0 +1,173 @@
+"""No flood fills a trail to its bound, its events are all counted, and others are recorded as ever."""
+
+import random
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from rivven.audit.aggregation import HOUR_MS
+from rivven.audit.events import AuditEvent, encode
+from rivven.audit.flood import TOGETHER, FloodGuard, TrailBudget
+from rivven.audit.sinks import AuditUnavailable
+from tests.unit.audit.world import ALICE, ALLOW, WRITE, MemorySink, memory_world
+
+BOUND = 1 << 20
+HOURS = 12
+"""How long the trails of these tests should keep their lines."""
+
+
+def decision(
+    who: str, resource: str, result: str = "allowed", action: str = "consume", **details
+) -> AuditEvent:
+    facts = {"count": 1, "first_use": True, "token_id": None, "client_id": "app", **details}
+    return AuditEvent("authorization", action, resource, result, who, client_ip="10.0.0.1", details=facts)
+
+
+def login(number: int, who: str = "", address: str = "10.0.0.1") -> AuditEvent:
+    result = "success" if who else "failure"
+    reason = "" if who else f"unknown user #{number:016x}"
+    return AuditEvent("authentication", "login", f"session:{number}", result, who, reason, address)
+
+
+FLOODS: dict[str, Callable[[int], AuditEvent]] = {
+    "allowed requests": lambda _: decision("user:eve", "topic:t", first_use=False),
+    "new names": lambda n: decision("user:eve", f"topic:{n}"),
+    "long names": lambda n: decision("user:eve", f"topic:{n}" + "\x01" * 1000, client_id="\x02" * 1000),
+    "new client ids": lambda n: decision("user:eve", "topic:t", client_id=f"c{n}"),
+    "denials": lambda n: decision("user:eve", f"topic:{n}", "denied"),
+    "logins": lambda n: login(n, "user:eve"),
+    "failed logins": login,
+    "failed logins from many addresses": lambda n: login(n, address=f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}"),
+    "failed logins to invented tenants": lambda n: replace(login(n), tenant=f"{n}" + "x" * 500),
+    "many users": lambda n: decision(f"user:eve{n}", "topic:t"),
+}
+
+
+class GuardedTrail:
+    """Adds up the lines that a guard lets through, at their real size."""
+
+    def __init__(self) -> None:
+        self.now_ms = 0
+        self.size = 0
+        self.written: list[AuditEvent] = []
+        self.restart()
+
+    def restart(self) -> None:
+        self.guard = FloodGuard(lambda: self.now_ms)
+        self.measure()
+
+    def measure(self) -> None:
+        self.guard.measured(TrailBudget(BOUND, self.size, HOURS * HOUR_MS))
+
+    def offer(self, event: AuditEvent) -> AuditEvent | None:
+        if (admitted := self.guard.admit(event)) is not None:
+            self._write(admitted)
+        return admitted
+
+    def end_hour(self) -> None:
+        self.now_ms += HOUR_MS
+        for event in self.guard.end_hour():
+            self._write(event)
+        self.measure()
+
+    def _write(self, event: AuditEvent) -> None:
+        self.written.append(event)
+        self.size += len(encode(event, self.now_ms, len(self.written), "0" * 64))
+
+
+@pytest.mark.parametrize("flood", FLOODS)
+def test_flood_for_the_whole_retention_stays_within_the_bound_and_is_counted(flood: str) -> None:
+    trail, events = GuardedTrail(), 400
+    assert HOURS * events * len(encode(FLOODS[flood](0), 0, 0, "0" * 64)) > BOUND, "unguarded, it is too much"
+    for hour in range(HOURS):
+        for number in range(hour * events, (hour + 1) * events):
+            trail.offer(FLOODS[flood](number))
+        trail.end_hour()
+    assert trail.size < BOUND
+    assert sum(event.details.get("count", 1) for event in trail.written) == HOURS * events
+
+
+@pytest.mark.parametrize("flood", sorted(FLOODS.keys() - {"many users"}))
+def test_during_a_flood_other_users_and_all_changes_are_written_as_they_are(flood: str) -> None:
+    trail = GuardedTrail()
+    for number in range(1_000):
+        trail.offer(FLOODS[flood](number))
+    assert trail.offer(FLOODS[flood](1_000)) is None
+    for event in (
+        decision("user:bob", "topic:salaries"),
+        decision("user:bob", "topic:secrets", "denied"),
+        login(1, "user:bob"),
+        AuditEvent("topic_delete", "delete", "topic:payments", principal="user:eve"),
+    ):
+        assert trail.offer(event) is event
+
+
+@pytest.mark.parametrize("flood", ["new client ids", "denials", "logins"])
+def test_flood_does_not_hide_which_topic_the_flooder_reads_next(flood: str) -> None:
+    trail = GuardedTrail()
+    for number in range(1_000):
+        trail.offer(FLOODS[flood](number))
+    read = decision("user:eve", "topic:salaries")
+    assert trail.offer(read) is read
+
+
+def test_coarse_counting_is_announced_at_once_and_ends_after_the_flood() -> None:
+    trail = GuardedTrail()
+    for number in range(1_000):
+        trail.offer(FLOODS["denials"](number))
+    last = trail.written[-1]
+    assert (last.principal, last.resource, last.result, last.reason) == (
+        "user:eve",
+        "topic:*",
+        "denied",
+        TOGETHER,
+    )
+    for _ in range(3):
+        trail.end_hour()
+    denial = FLOODS["denials"](0)
+    assert trail.offer(denial) is denial
+
+
+def test_restarts_give_a_flooder_no_new_share() -> None:
+    trail = GuardedTrail()
+    for _ in range(25):
+        for number in range(300):
+            trail.offer(FLOODS["new names"](number))
+        trail.restart()
+    assert trail.size < BOUND * 0.8
+
+
+def test_tenant_with_many_flooding_users_leaves_the_roots_users_alone() -> None:
+    trail, dice = GuardedTrail(), random.Random(1)
+    for number in range(3_000):
+        trail.offer(replace(decision(f"user:u{dice.randrange(50)}", f"topic:{number}"), tenant="acme"))
+    reads = [decision("user:bob", f"topic:{number}") for number in range(50)]
+    assert [trail.offer(read) for read in reads] == reads
+
+
+async def test_user_whose_changes_have_filled_the_trail_waits_and_others_do_not() -> None:
+    world = await memory_world((MemorySink(), True))
+    change = AuditEvent("config_change", "alter", "topic:t", "intent", "user:eve")
+    world.trail.guard.measured(TrailBudget(BOUND, 0, HOURS * HOUR_MS))
+    await world.done(world.trail.intent(*[change] * 400))
+    await world.done(world.trail.intent(change))  # There is room still.
+    world.trail.guard.measured(TrailBudget(BOUND, BOUND * 3 // 4, HOURS * HOUR_MS))
+    with pytest.raises(AuditUnavailable, match="used up their share"):
+        await world.done(world.trail.intent(change))
+    await world.done(world.trail.intent(replace(change, principal="user:admin")))
+
+
+async def test_reports_can_neither_flood_the_trail_nor_use_up_the_share_of_others() -> None:
+    sink = MemorySink()
+    world = await memory_world((sink, True))
+    world.trail.guard.measured(TrailBudget(BOUND // 8, 0, HOURS * HOUR_MS))
+    for _ in range(200):
+        world.clock.ms += 1_000
+        world.trail.decided(ALICE, WRITE, ALLOW)
+        complete_ms, _ = await world.done(world.trail.catch_up())
+    assert len(sink.lines) < 50
+    assert complete_ms < world.clock.ms - 100_000, "the report ends where the counts are complete"
+    world.trail.decided(ALICE, WRITE._replace(resource_name="other"), ALLOW)
+    await world.run()
+    assert sink.events[-1]["resource"] == "topic:other"

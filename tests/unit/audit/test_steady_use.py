@@ -1,0 +1,148 @@
+"""Steady use is counted by the hour, and reports made of such counts stay true."""
+
+import json
+
+import pytest
+
+from rivven.audit.aggregation import COUNT_SECONDS, HOUR_MS, MINUTE_MS
+from rivven.audit.events import EVENT_TYPES, AuditEvent, timestamp
+from rivven.audit.file_sink import FileRules, StoredFile
+from rivven.audit.flood import TrailBudget
+from rivven.audit.space import DAY_MS, Volume, default_bound, space_of
+from rivven_client.audit_report import ReportDraft
+from tests.unit.audit.world import ALICE, ALLOW, DENY, WRITE, MemorySink, World, memory_world
+
+NEXT_HOUR = 1_770_001_200_000
+"""Twenty minutes after a world's start."""
+GIB = 1 << 30
+
+
+async def started() -> World:
+    world = await memory_world((MemorySink(), True))
+    details = {"events": EVENT_TYPES, "after_pause": False, **COUNT_SECONDS}
+    world.trail.event(AuditEvent("lifecycle", "start", details=details))
+    return world
+
+
+async def run(world: World, minutes: int, uses: int = 10) -> None:
+    """Alice writes so often at the beginning of each minute."""
+    for _ in range(minutes):
+        for _ in range(uses):
+            world.trail.decided(ALICE, WRITE, ALLOW)
+        await world.run()
+        world.clock.ms += MINUTE_MS
+        world.threads.advance(60)
+        await world.run()
+
+
+def decisions(world: World) -> list[dict]:
+    return [event for event in world.sinks[0].events if event["event_type"] == "authorization"]
+
+
+def report(world: World, since_ms: int, until_ms: int) -> dict:
+    draft = ReportDraft(timestamp(since_ms), timestamp(until_ms))
+    chain = draft.chain("node 1")
+    for line in world.sinks[0].lines:
+        chain.feed(line.data)
+    chain.reaches(0, EVENT_TYPES)
+    draft.verdicts.append(chain.verdict(()))
+    return draft.finish({}, {})
+
+
+async def test_steady_use_gets_one_line_an_hour_and_a_stop_loses_no_count() -> None:
+    world = await started()
+    await run(world, 150)
+    await world.done(world.trail.close())
+    counts = [event["details"] for event in decisions(world)]
+    assert [each["count"] for each in counts] == [1, 9, 190, 600, 600, 100]
+    hour = counts[3]["counted_since"], counts[3]["counted_until"]
+    assert hour == (timestamp(NEXT_HOUR), timestamp(NEXT_HOUR + HOUR_MS))
+
+
+async def test_first_use_denial_and_use_after_a_pause_do_not_wait_for_the_hour() -> None:
+    world = await started()
+    await run(world, 5)
+    world.trail.decided(ALICE, WRITE._replace(resource_name="new"), ALLOW)
+    world.trail.decided(ALICE, WRITE, DENY)
+    await world.run()
+    newest = [(event["resource"], event["result"]) for event in decisions(world)[-2:]]
+    assert newest == [("topic:new", "allowed"), ("topic:orders", "denied")]
+    await run(world, 65, uses=0)
+    await run(world, 1, uses=3)
+    assert decisions(world)[-1]["details"]["count"] == 3
+
+
+async def test_report_of_whole_hours_is_exact_and_one_that_cuts_an_hour_says_so() -> None:
+    world = await started()
+    await run(world, 150)
+    (whole,) = report(world, NEXT_HOUR, NEXT_HOUR + HOUR_MS)["topics"]
+    assert (whole["wrote"], whole["note"]) == (pytest.approx(600, abs=1), "")
+    (cut,) = report(world, NEXT_HOUR + 10 * MINUTE_MS, NEXT_HOUR + 40 * MINUTE_MS)["topics"]
+    assert cut["wrote"] == pytest.approx(300, abs=1)
+    assert "estimates" in cut["note"]
+
+
+async def test_use_counts_in_its_own_period_and_not_in_that_of_its_line() -> None:
+    world = await started()
+    await run(world, 25)
+    await run(world, 60, uses=0)
+    (row,) = report(world, NEXT_HOUR + 2 * MINUTE_MS, NEXT_HOUR + 20 * MINUTE_MS)["topics"]
+    assert row["until"] <= timestamp(NEXT_HOUR + 5 * MINUTE_MS)
+    assert report(world, NEXT_HOUR + 20 * MINUTE_MS, world.clock.ms)["topics"] == []
+
+
+async def test_report_fetches_the_open_count_of_the_hour() -> None:
+    world = await started()
+    await run(world, 10)
+    await world.done(world.trail.catch_up())
+    await run(world, 15)
+    await world.done(world.trail.catch_up())
+    assert sum(event["details"]["count"] for event in decisions(world)) == 250
+
+
+async def test_gap_of_a_crash_reaches_back_to_the_hour_whose_counts_were_open() -> None:
+    world = await started()
+    await run(world, 50)
+    world.trail.decided(ALICE, WRITE, DENY)
+    await run(world, 1)
+    world.trail.event(AuditEvent("lifecycle", "start", details={"after_pause": False}))  # without a stop
+    await world.run()
+    (gap,) = report(world, NEXT_HOUR - 10 * MINUTE_MS, world.clock.ms)["gaps"]
+    assert (gap["since"], gap["reason"]) == (timestamp(NEXT_HOUR), "the node did not stop in order")
+
+
+async def test_report_states_the_time_in_which_a_flood_was_counted_without_names() -> None:
+    world = await started()
+    world.trail.guard.measured(TrailBudget(1 << 20, 0, DAY_MS))
+    for number in range(500):
+        world.trail.decided(ALICE, WRITE._replace(resource_name=f"t{number}"), ALLOW)
+    await run(world, 25, uses=0)
+    assert (
+        sum(json.loads(line.data).get("details", {}).get("count", 0) for line in world.sinks[0].lines) == 500
+    )
+    found = report(world, NEXT_HOUR - 20 * MINUTE_MS, NEXT_HOUR - 10 * MINUTE_MS)
+    assert ["user:alice were counted together" in gap["reason"] for gap in found["gaps"]] == [True]
+
+
+def test_default_bound_follows_the_volume_and_is_shared_by_processes() -> None:
+    assert default_bound(Volume(20 * GIB, GIB, shared=True), 1) == 2 * GIB
+    assert default_bound(Volume(20 * GIB, GIB, shared=True), 4) == GIB // 2
+    assert default_bound(Volume(20 * GIB, GIB, shared=False), 1) == 10 * GIB
+
+
+@pytest.mark.parametrize(
+    ("days", "rules", "warning"),
+    [
+        (2, FileRules(keep_ms_max=365 * DAY_MS), "would fill its volume in 51 days"),
+        (2, FileRules(keep_ms_max=7 * DAY_MS), ""),
+        (2, FileRules(keep_bytes_max=2 * GIB), ""),
+        (2, FileRules(keep_files_max=10), ""),
+        (30, FileRules(keep_ms_max=30 * DAY_MS), "over a quarter of the data volume"),
+    ],
+)
+def test_warning_comes_months_ahead_unless_retention_stops_the_growth(
+    days: int, rules: FileRules, warning: str
+) -> None:
+    files = [StoredFile(200 << 20, (day + 1) * DAY_MS, compressed=False) for day in range(days)]
+    found = space_of(files, rules, Volume(20 * GIB, 10 * GIB, shared=True), (days + 1) * DAY_MS).warning
+    assert warning in found and bool(found) == bool(warning)
