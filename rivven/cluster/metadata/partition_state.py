@@ -130,6 +130,7 @@ class LogEnd(Struct, frozen=True, array_like=True, gc=False):
     """The offset at which `last_epoch` begins."""
     epoch_before: int
     """The leader epoch of the record before that offset."""
+    log_start: int
 
     @property
     def length(self) -> tuple[int, int]:
@@ -140,6 +141,8 @@ class LogEnd(Struct, frozen=True, array_like=True, gc=False):
         """Whether this log certainly has all of the other, and more. An epoch has only one writer."""
         if self.end <= other.end:
             return False
+        if self.log_start < other.log_start:
+            return False  # It has missed a deletion, and would bring those records back.
         if other.end == 0 or self.last_epoch == other.last_epoch:
             return True
         return self.epoch_before == other.last_epoch and other.end <= self.epoch_start
@@ -285,18 +288,20 @@ def restarted(
 
     `doubts` is False below the cluster level at which all nodes know them.
     """
+    # An only replica has none to compare with.
+    if doubts and rules.durable and not clean and node in row.synced and without(row.comparable, (node,)):
+        # It keeps its place in `synced`: the members that seem to run may have crashed too.
+        row = changed(row, doubted=(*row.doubted, node), failed=without(row.failed, (node,)))
+        return settled(row, rules)
     row = settled(row, replace(rules, alive=rules.alive - {node}, unclean=False))
     if node in row.failed:
         row = changed(row, failed=without(row.failed, (node,)))
-    if not clean and node in row.synced:
-        if not rules.durable:
-            # With relaxed flushing, the crash may have lost committed records of this replica.
-            if others := without(row.synced, (node,)):
-                row = changed(row, synced=others)
-            else:
-                row = changed(row, unclean_epoch=row.leader_epoch + 1)
-        elif doubts and without(row.comparable, (node,)):  # An only replica has none to compare with.
-            row = changed(row, doubted=(*row.doubted, node))
+    if not clean and not rules.durable and node in row.synced:
+        # With relaxed flushing, the crash may have lost committed records of this replica.
+        if others := without(row.synced, (node,)):
+            row = changed(row, synced=others)
+        else:
+            row = changed(row, unclean_epoch=row.leader_epoch + 1)
     return settled(row, rules)
 
 

@@ -8,10 +8,8 @@ Otherwise the partition has no leader, and its logs stand still. Each member in 
 replicas where their logs end, and passes the answers to the controller, which lets the longest log lead. It
 does not matter who is first: the controller ignores answers from before an election or a restart.
 
-| who                                      | is waited for                                               |
-|------------------------------------------|-------------------------------------------------------------|
-| a live ISR member                        | always, so that no election makes it cut off a record       |
-| a replica that is down, or outside the ISR | for ABSENT_SECONDS, because machines boot at different speeds |
+A live member of the ISR is waited for however long it takes, so that no election makes it cut off a record.
+Any other replica is waited for only for ABSENT_SECONDS: machines boot at different speeds, or not at all.
 """
 
 from __future__ import annotations
@@ -152,13 +150,13 @@ class Doubts:
             if without(row.comparable if patient else row.in_doubt(alive), heard):
                 continue
             complete.append(ComparedLogs(replica.log.key, row.leader_epoch, tuple(ends[replica])))
-            if len(heard) == 1 and without(row.synced, heard):
+            if len(heard) == 1 and without(row.comparable, heard):
                 without_all.append(replica)
         if complete:
             await self._metadata.submit(ElectLongestLogs(tuple(complete)))
         if without_all:
             _log.warning(
-                "%s: after its crash this node leads without a comparison, because no other replica is up."
+                "%s: after its crash this node leads without a comparison, because no other replica answers."
                 " If its disk has damaged the records of the last second, they are lost",
                 named(without_all),
             )
@@ -193,5 +191,12 @@ class Doubts:
         end = log.log_end_offset
         last_epoch = epochs.epoch_for(end - 1)
         start = dict(epochs.entries)[last_epoch]
-        node_id = self._membership.node_id
-        return LogEnd(node_id, replica.node_epoch, last_epoch, end, start, epochs.epoch_for(start - 1))
+        return LogEnd(
+            node_id=self._membership.node_id,
+            node_epoch=replica.node_epoch,
+            last_epoch=last_epoch,
+            end=end,
+            epoch_start=start,
+            epoch_before=epochs.epoch_for(start - 1),
+            log_start=log.log_start_offset,
+        )

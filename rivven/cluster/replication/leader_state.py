@@ -214,7 +214,7 @@ class Leadership:
             if follower.lagging:
                 if node in synced:
                     leaving.append(node)
-            elif self.row.is_trusted(node) or node in full:
+            elif self.row.is_trusted(node) or (node in full and node not in synced):
                 continue
             elif self.has_caught_up(follower, high_watermark):  # For a member, joining ends the doubt.
                 known = nodes.get(node)

@@ -17,6 +17,7 @@ from rivven.cluster.metadata.placement import SettleRows
 from rivven.cluster.replication import doubts
 from rivven.cluster.replication.doubts import ABSENT_SECONDS
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
+from rivven.log.retention import delete_records_before
 from tests.seeds import seeds
 from tests.simulation.replication.nodes import World
 
@@ -177,12 +178,14 @@ def test_the_only_node_that_returns_leads_after_a_wait_and_warns(caplog):
     Doubting().run(scenario)
 
 
-def test_a_live_member_that_cannot_be_asked_is_waited_for_however_long():
+@pytest.mark.parametrize("minimum", [1, 2])
+def test_a_live_member_that_cannot_be_asked_is_waited_for_however_long(minimum):
     async def scenario(world):
-        await world.begin((1, 2))
-        await world.lose_power([1, 2], damaged=[1])
+        await world.begin((1, 2), min_insync_replicas=minimum)
+        await world.lose_power([1, 2], damaged=[2])
         world.cut = {(1, 2), (2, 1)}
-        await world.start(1, 2)
+        await world.start(1)
+        await world.start(2)
         await asyncio.sleep(3 * ABSENT_SECONDS)
         assert world.row().leader == NO_LEADER
         world.cut = set()
@@ -201,5 +204,49 @@ def test_a_member_whose_replica_is_offline_is_not_waited_for():
         await world.start(1, 2)
         await world.until(lambda: world.row().leader == 2, ABSENT_SECONDS / 2)
         await world.check()
+
+    Doubting().run(scenario)
+
+
+def test_a_longer_replica_that_has_missed_a_deletion_does_not_lead():
+    async def scenario(world):
+        await world.begin((1, 2, 3))
+        await world.write()
+        world.cut = {(2, 1), (3, 1)}
+        world.up[1].handlers = {}
+        await asyncio.sleep(1)
+        world.append(world.copy(1), (b"key", b"never committed"))
+        await world.copy(1).log.writer.flush()
+        for node in world.ids:
+            world.kill(node)
+        world.cut = set()
+        await world.start(2, 3)
+        world.fence(1)
+        await world.until(
+            lambda: world.row().leader == 2 and world.row().synced == (2, 3), 2 * ABSENT_SECONDS
+        )
+        await world.whole()
+        await delete_records_before(world.copy(2).log, 2)
+        await world.whole()
+        await asyncio.sleep(1)
+        for node in (2, 3):
+            world.kill(node)
+        await world.start(2, 3)
+        await world.start(1)
+        await world.settled()
+        assert not await world.read(world.copy(world.row().leader))
+
+    Doubting().run(scenario)
+
+
+def test_a_member_with_a_full_disk_is_trusted_again_once_it_has_caught_up():
+    async def scenario(world):
+        await world.begin((1, 2))
+        world.kill(2)
+        world.spawn(2)
+        world.up[2].directory.context.accepting = False
+        await world.until(lambda: world.up[2].epoch)
+        await world.check()
+        assert not world.up[2].directory.accepting
 
     Doubting().run(scenario)

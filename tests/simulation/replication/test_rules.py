@@ -80,7 +80,11 @@ RULES = {
     "who joins has not started again": (placement._alter_synced, "(node, epoch) in lives", "True"),
     "a request names its row": (placement._alter_synced, "change.partition_epoch", "row.partition_epoch"),
     "a start begins a leader epoch": (partition_state.restarted, " - {node}", ""),
-    "a crash costs a relaxed copy its place": (partition_state.restarted, "not clean", "False"),
+    "a crash costs a relaxed copy its place": (
+        partition_state.restarted,
+        "not clean and not",
+        "False and not",
+    ),
     "a failure begins a leader epoch": (partition_state.failed, ", leader=row.leader", ""),
     "a lost disk leaves the set": (partition_state.lost, "(node,)", "()"),
     "a cancelled move begins a leader epoch": (partition_state.reassigned, ", **epoch", ""),
