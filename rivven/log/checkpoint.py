@@ -14,9 +14,10 @@ A member of a cluster writes version 2 with REPLICATED_FLAG, and 16 bytes more::
 `durable-ends` tells recovery what it must never lose. It is written in every commit round before anything is
 acknowledged, and synced every SYNC_SECONDS. An older entry is still true, because an end only grows; a
 truncation syncs the lower end before it cuts. Version 2 says that a write-ahead log has newer ends, and must
-be replayed. It names that log, unless release 0.5.0 wrote it::
+be replayed. It names that log and says how far it has come (`MarkedLog`), unless release 0.5.0 wrote it::
 
-    "RVDE" | version u16 | log id 16 | zeros to 64, then per partition:
+    "RVDE" | version u16 | log id 16 | synced u64 | needless u64 | CRC-32C of the three u32 | zeros to 64
+    then per partition:
     topic id 16 | partition i32 | durable end i64 | bytes kept aside i64 | zeros 24 | CRC-32C of these u32
 """
 
@@ -315,13 +316,27 @@ as durable.
 UNNAMED_LOG = bytes(16)
 """Stands for the id of a write-ahead log that has none, or whose id was lost with `durable-ends`."""
 
-_head = Struct(">4sH16s42x")
+_marked = Struct(">16sQQ")
+_head = Struct(f">4sH{_marked.size}sI22x")
 _end_entry = Struct(">16siqq24x")
 _crc = Struct(">I")
 _end = Struct(">q")
 _END_AT, _CRC_AT = 20, _end_entry.size
 END_ENTRY_BYTES = _end_entry.size + _crc.size
 _FREE_END = bytes(END_ENTRY_BYTES)
+
+
+class MarkedLog(NamedTuple):
+    """The write-ahead log that a start must replay.
+
+    The numbers tell an earlier copy of that log, even one that comes with its own witness.
+    """
+
+    log_id: bytes
+    synced: int = 0
+    """At least the frames up to this number were synced."""
+    needless: int = 0
+    """The segments of the frames up to this number are synced."""
 
 
 class Noted(NamedTuple):
@@ -368,13 +383,18 @@ class DurableEnds:
         """Start the periodic syncs of `durable-ends`, which run on the worker `syncer`."""
         self._threads, self._syncer = threads, syncer
 
-    def mark(self, log_id: bytes | None) -> Job:
+    def mark(self, log: MarkedLog | None) -> Job:
         """Name the write-ahead log that a start must replay, or None.
 
         Returns a job for the commit thread that syncs the change or raises OSError.
         """
-        self._image[: _head.size] = _head_of(log_id)
+        self._image[: _head.size] = _head_of(log)
         return self._saving([0])
+
+    def note_frames(self, log: MarkedLog) -> None:
+        """Let the next commit round write how far the marked log has come."""
+        self._image[: _head.size] = _head_of(log)
+        self._touch(0, 0)
 
     def raise_to(self, ends: dict[bytes, int]) -> Job:
         """Like `move`, but keeps a higher or unknown end. Returns a job as `mark` does."""
@@ -521,19 +541,24 @@ class DurableEnds:
         return slot
 
 
-def _head_of(log_id: bytes | None) -> bytes:
-    if log_id is None:
-        return _head.pack(ENDS_MAGIC, 1, b"")  # Every release reads version 1.
-    return _head.pack(ENDS_MAGIC, ENDS_VERSION, log_id)
+def _head_of(log: MarkedLog | None) -> bytes:
+    if log is None:
+        return _head.pack(ENDS_MAGIC, 1, b"", 0)  # Every release reads version 1.
+    marked = _marked.pack(*log)
+    return _head.pack(ENDS_MAGIC, ENDS_VERSION, marked, crc32c(marked))
 
 
-def marked_log(files: Files, path: str) -> bytes | None:
-    """The id of the write-ahead log that `durable-ends` asks a start to replay, or None.
+def marked_log(files: Files, path: str) -> MarkedLog | None:
+    """The write-ahead log that `durable-ends` asks a start to replay, or None.
 
     Blocking. Raises FormatTooNew, FramedFileDamaged and OSError.
     """
-    _, version, log_id = _head.unpack(_checked(path, files.open(path, "read").read(_head.size, 0)))
-    return log_id if version == ENDS_VERSION else None
+    _, version, marked, crc = _head.unpack(_checked(path, files.open(path, "read").read(_head.size, 0)))
+    if version != ENDS_VERSION:
+        return None
+    if crc != crc32c(marked):  # Release 0.5.0 has written zeros, or a bit has flipped.
+        return MarkedLog(UNNAMED_LOG)
+    return MarkedLog(*_marked.unpack(marked))
 
 
 def load_or_begin(
@@ -545,7 +570,7 @@ def load_or_begin(
     asks for the replay of whichever write-ahead log is there.
     """
     if not files.exists(path):
-        image = bytearray(_head_of(UNNAMED_LOG if logged else None))
+        image = bytearray(_head_of(MarkedLog(UNNAMED_LOG) if logged else None))
         for topic_id, partition in present:
             entry = _end_entry.pack(topic_id.bytes, partition, UNKNOWN_END, 0)
             image += entry + _crc.pack(crc32c(entry))

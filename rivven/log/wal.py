@@ -10,7 +10,8 @@ Terms
 - A *lap* is the time in which one of the two files takes the frames. Meanwhile the segments of the lap before
   are synced. Then its file gets a new salt, which *retires* its frames: no start replays them.
 - A lap is *forgotten* once its retired frames are also overwritten. That is done only if somebody waits.
-- The *witness* is a third file. It says which log is live, and how far the frames must reach.
+- The *witness* is a third file. It says which log is live, and how far the frames must reach. `durable-ends`
+  repeats that a little later, so that neither file needs the other and an older copy of either shows.
 
 States
 ------
@@ -59,7 +60,7 @@ from uuid import UUID
 from rivven.clock import Clock
 from rivven.errors import StorageFailed
 from rivven.log import wal_files
-from rivven.log.checkpoint import DurableEnds, Waiter
+from rivven.log.checkpoint import DurableEnds, MarkedLog, Waiter
 from rivven.log.committer import Committer, SyncPlan
 from rivven.log.files import NO_SPACE, Buffer, File, FileCache, Files, PatientFiles
 from rivven.log.segment import Segment
@@ -200,6 +201,8 @@ class WriteAheadLog:
         """The number of the newest frame that a round has taken."""
         self._synced_frames = 0
         """The number of the newest frame that is durable."""
+        self._marked = MarkedLog(b"")
+        """What `durable-ends` has been told of this log."""
         self._pair: list[WalFile] = []
         """The file in use, and the other."""
         self._lap = 1
@@ -444,7 +447,8 @@ class WriteAheadLog:
     def _begin(self, witness: WitnessFile) -> Steps:
         """Make it durable that a start must replay this log, and only then allow frames."""
         ends = self._host.durable_ends
-        yield from self._round(lambda plan: plan.jobs.append(ends.mark(witness.state.log_id)))
+        self._marked = MarkedLog(witness.state.log_id, synced=self._frames, needless=self._frames)
+        yield from self._round(lambda plan: plan.jobs.append(ends.mark(self._marked)))
         witness.state = witness.state._replace(live=True)
         yield from self._job(partial(self._has_room, witness.save))
         self._synced_frames = self._frames
@@ -469,7 +473,7 @@ class WriteAheadLog:
                 self._pair.reverse()
                 logged = self._end_lap()
                 self._make_room()
-                yield from self._sync_lap(logged)
+                yield from self._sync_lap(logged, last_frame)
                 yield from self._retire(active, last_frame, witness)
             else:
                 self._wait = _Wait.REASON
@@ -480,7 +484,7 @@ class WriteAheadLog:
     def _finish(self, witness: WitnessFile) -> Steps:
         """Sync the segments of the last lap, and remove the files."""
         assert not self._frame and self.room <= 0 and self._timer is not None
-        yield from self._sync_lap(self._end_lap())
+        yield from self._sync_lap(self._end_lap(), self._frames)
         self._timer.cancel()
         witness.state = witness.state._replace(live=False)
         yield from self._job(witness.save)
@@ -495,7 +499,7 @@ class WriteAheadLog:
         self._lap_ticks = 0
         return logged
 
-    def _sync_lap(self, logged: Lap) -> Steps:
+    def _sync_lap(self, logged: Lap, last_frame: int) -> Steps:
         """Sync the segments of a lap that has ended, so that its frames are needless."""
         writers = {writer: None for writer, _ in logged.values()}
         while logged:
@@ -506,6 +510,8 @@ class WriteAheadLog:
         def note_ends(plan: SyncPlan) -> None:
             for writer in writers:  # Retired frames no longer say how far these logs are durable.
                 writer.note_durable_end(plan)
+            # A frame that found no room has a number, but is not in the file.
+            self._note_frames(needless=min(last_frame, self._synced_frames))
 
         yield from self._round(note_ends)
         yield from self._job(self._host.durable_ends.sync)
@@ -548,11 +554,17 @@ class WriteAheadLog:
         if witness.state.synced < self._synced_frames:
             witness.state = witness.state._replace(synced=self._synced_frames)
             self._host.janitor.submit(partial(_save_if_possible, witness))
+            self._note_frames(self._marked.needless)
+            self._committer.mark_dirty(self)  # A round writes that, even if no frame follows.
         self._lap_ticks += 1
         self._idle_ticks += 1
         if self._idle_ticks >= IDLE_SECONDS or not self._host.accepting:
             self._end()
         self._wake()
+
+    def _note_frames(self, needless: int) -> None:
+        self._marked = self._marked._replace(synced=self._synced_frames, needless=needless)
+        self._host.durable_ends.note_frames(self._marked)
 
     def _end(self) -> None:
         if self._state in (_State.MAKING, _State.LIVE):

@@ -32,6 +32,11 @@ GATHERED_BYTES: Final = 16 << 20
 
 _FILES: Final = f"{', '.join(WAL_NAMES)} and {WITNESS_NAME}"
 _REPAIR: Final = "let `rivven log repair` replay what is left of the log: it lists the losses, and asks first"
+_WHICH_IS_OLDER: Final = (
+    f"if {ENDS_NAME} comes from a backup, remove it: the log is then replayed, and no record is lost."
+    f" Otherwise put back the {_FILES} that this directory had when it was last used, or run"
+    " `rivven log repair`"
+)
 _HINTS: Final = {
     WalProblem.LOST_FRAMES: _REPAIR,
     WalProblem.LOST_END: _REPAIR,
@@ -40,10 +45,8 @@ _HINTS: Final = {
         f"put back the {_FILES} that this directory had when it was last used, or restore the whole directory"
         " from one backup. If they are gone, `rivven log repair` lists what may be lost, and asks first"
     ),
-    WalProblem.OTHER_ENDS: (
-        f"if {ENDS_NAME} comes from a backup, remove it: the log is then replayed, and no record is lost."
-        f" Otherwise put back the {_FILES} that this directory had when it was last used"
-    ),
+    WalProblem.NOT_ASKED_FOR: _WHICH_IS_OLDER,
+    WalProblem.OTHER_LOG: _WHICH_IS_OLDER,
     WalProblem.NO_WITNESS: (
         "put the file back if it was moved. Or let `rivven log repair` replay the write-ahead log without it"
     ),

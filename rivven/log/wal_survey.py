@@ -4,8 +4,8 @@ After a power failure the log may have the only copy of acknowledged records, an
 overwrite good records. So a start replays only a log that is vouched for, and removes only one that is proved
 needless. In every other case it refuses, changes nothing, and leaves the decision to the operator.
 
-Three things vouch for a log. Its headers name the directory and the log. `durable-ends` names the log that a
-start must replay. `log-witness` names it too, and says how far its frames must reach.
+Three things vouch for a log. Its headers name the directory and the log. `log-witness` and `durable-ends`
+each name the log that a start must replay, and say how far its frames must reach.
 
 | a start finds                                                        | it then                            |
 |----------------------------------------------------------------------|------------------------------------|
@@ -17,7 +17,8 @@ start must replay. `log-witness` names it too, and says how far its frames must 
 | a file that is missing or too short, or has a bad header             | refuses: LOST_FILE                 |
 | a file of another directory, another log, or an earlier lap          | refuses: FOREIGN                   |
 | frames for a segment that has been rewritten since                   | refuses: FOREIGN                   |
-| a live log that `durable-ends` does not name                         | refuses: OTHER_ENDS                |
+| a live log, while `durable-ends` asks for none                       | refuses: NOT_ASKED_FOR             |
+| a live log, while `durable-ends` asks for another                    | refuses: OTHER_LOG                 |
 | a live log, and no `durable-ends`                                    | replays it, if it fits the segments|
 | frames without a witness                                             | refuses: NO_WITNESS                |
 | frames for a segment or partition that was deleted                   | skips them                         |
@@ -25,7 +26,7 @@ start must replay. `log-witness` names it too, and says how far its frames must 
 | a file or folder that cannot be read                                 | refuses with the OSError           |
 
 Release 0.5.0 wrote neither ids nor a witness. Its log is replayed if `durable-ends` asks for one or is
-missing. Otherwise it is removed if the segments have all its bytes, and refused (OTHER_ENDS) if they do not.
+missing. Otherwise it is removed if the segments have all its bytes, and refused if they do not.
 
 The witness lags by up to a second. For a frame of that last second, damage looks like a torn write that was
 never acknowledged. In a cluster, the other replicas settle that doubt (`cluster/replication/doubts`).
@@ -41,7 +42,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from rivven.log import framed_file
-from rivven.log.checkpoint import ENDS_NAME, UNNAMED_LOG, marked_log
+from rivven.log.checkpoint import ENDS_NAME, UNNAMED_LOG, MarkedLog, marked_log
 from rivven.log.files import File, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import IDENTITY_NAME, DirectoryRefused, read_identity
@@ -71,12 +72,18 @@ class WalProblem(Enum):
     LOST_END = auto()
     LOST_FILE = auto()
     FOREIGN = auto()
-    OTHER_ENDS = auto()
+    NOT_ASKED_FOR = auto()
+    OTHER_LOG = auto()
     NO_WITNESS = auto()
     NO_SEGMENT = auto()
 
 
-_NEWEST_MAY_BE_LOST: Final = (WalProblem.LOST_END, WalProblem.LOST_FILE, WalProblem.FOREIGN)
+_NEWEST_MAY_BE_LOST: Final = (
+    WalProblem.LOST_END,
+    WalProblem.LOST_FILE,
+    WalProblem.FOREIGN,
+    WalProblem.OTHER_LOG,
+)
 
 
 class WalDamage(NamedTuple):
@@ -90,7 +97,7 @@ class WalDamage(NamedTuple):
     @property
     def costs_records(self) -> bool:
         """False if the frames fit the segments, and only the proof of their origin is lacking."""
-        return self.problem not in (WalProblem.OTHER_ENDS, WalProblem.NO_WITNESS)
+        return self.problem not in (WalProblem.NOT_ASKED_FOR, WalProblem.NO_WITNESS)
 
 
 class TornFrame(NamedTuple):
@@ -173,13 +180,13 @@ def _is_there(files: Files, root: str) -> bool:
 # -- who vouches for the log ---------------------------------------------------------------------------------
 
 
-def _asked_for(files: Files, root: str) -> bytes | None:
-    """The id of the log that `durable-ends` asks for. If that file is lost, any log that is there counts."""
+def _asked_for(files: Files, root: str) -> MarkedLog | None:
+    """The log that `durable-ends` asks for. If that file is lost, any log that is there counts."""
     path = f"{root}/{ENDS_NAME}"
     if files.exists(path):
         with suppress(FramedFileDamaged, FormatTooNew):  # Whoever loads the file reports these.
             return marked_log(files, path)
-    return UNNAMED_LOG if _is_there(files, root) else None
+    return MarkedLog(UNNAMED_LOG) if _is_there(files, root) else None
 
 
 def _read_witness(files: Files, root: str) -> Witness | None:
@@ -195,7 +202,7 @@ def _is_of(scanned: _ScannedFile, witness: Witness) -> bool:
 
 
 def _with_witness(
-    files: Files, root: str, pair: list[_ScannedFile], witness: Witness, asked: bytes | None
+    files: Files, root: str, pair: list[_ScannedFile], witness: Witness, asked: MarkedLog | None
 ) -> WalSurvey:
     """Hold the files against the witness of a live log."""
     if foreign := _of_another_directory(files, root, pair):
@@ -210,19 +217,22 @@ def _with_witness(
         return WalSurvey(frames, foreign, witness=witness)
     found = _joined(pair)
     found.witness = witness
-    _check_reach(pair, witness, found)
-    if asked == witness.log_id:
+    if asked is not None and asked.log_id == witness.log_id:
+        _check_reach(pair, witness._replace(synced=max(witness.synced, asked.synced)), found)
+        # If the files are an earlier copy, these frames could undo a cut. Otherwise they only cost time.
+        found.frames = [frame for frame in found.frames if frame.number > asked.needless]
         return found
+    _check_reach(pair, witness, found)
     # Either `durable-ends` is from another moment, or the log and its witness are.
     if fit_of(files, root, found.frames) is Fit.CONFLICTS:
         reason = "its frames do not fit the segments, so they are from another moment"
         return WalSurvey([], [WalDamage(WalProblem.FOREIGN, pair[0].path, 0, reason)], witness=witness)
-    if asked != UNNAMED_LOG:
-        found.damage.insert(0, _other_ends(root))
+    if asked is None or asked.log_id != UNNAMED_LOG:
+        found.damage.insert(0, _not_named(root, asked))
     return found
 
 
-def _without_witness(files: Files, root: str, pair: list[_ScannedFile], asked: bytes | None) -> WalSurvey:
+def _without_witness(files: Files, root: str, pair: list[_ScannedFile], asked: MarkedLog | None) -> WalSurvey:
     """Judge a log of release 0.5.0, a half-made log, or one whose witness is lost."""
     found = _joined(pair)
     if asked is None and not found.frames:
@@ -230,7 +240,7 @@ def _without_witness(files: Files, root: str, pair: list[_ScannedFile], asked: b
     if foreign := _of_another_directory(files, root, pair):
         return WalSurvey([], foreign)
     of_0_5_0 = not any(each.header.log_id for each in pair if each.header is not None)
-    if of_0_5_0 and asked == UNNAMED_LOG:
+    if of_0_5_0 and asked is not None and asked.log_id == UNNAMED_LOG:
         return found
     if not found.frames:
         return found  # Nothing can be replayed, but a file that is lost may have had frames.
@@ -246,13 +256,14 @@ def _without_witness(files: Files, root: str, pair: list[_ScannedFile], asked: b
         # replayed all the same, in case only the page cache has their bytes.
         return WalSurvey(found.frames)
     else:
-        found.damage.insert(0, _other_ends(root))
+        found.damage.insert(0, _not_named(root, asked))
     return found
 
 
-def _other_ends(root: str) -> WalDamage:
+def _not_named(root: str, asked: MarkedLog | None) -> WalDamage:
+    problem = WalProblem.NOT_ASKED_FOR if asked is None else WalProblem.OTHER_LOG
     reason = "the file does not name the write-ahead log beside it, so one of them is from another moment"
-    return WalDamage(WalProblem.OTHER_ENDS, f"{root}/{ENDS_NAME}", 0, reason)
+    return WalDamage(problem, f"{root}/{ENDS_NAME}", 0, reason)
 
 
 def _of_another_directory(files: Files, root: str, pair: list[_ScannedFile]) -> list[WalDamage]:

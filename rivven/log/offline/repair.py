@@ -201,6 +201,11 @@ class Repair:
         self._whole = IDENTITY_NAME in names
         if self._whole:
             self._root = path
+            if "partitions" not in names:
+                raise ValueError(
+                    f"{path}/partitions is missing: mount its volume. If that is gone for good, make the"
+                    " empty folder, and repair again"
+                )
             partitions = sorted(
                 name for name in files.list(f"{path}/partitions") if not name.endswith(".damaged")
             )

@@ -20,6 +20,7 @@ class Sharing(World):
         self.deleted: list[bytes] = []
         """A piece of each record whose partition's directory is gone."""
         self.deleting: int | None = None
+        self.recovered = {}
         self.acknowledged: dict[int, int] = {}
         """The ends that a start must know, because the machine has not lost power since."""
 
@@ -86,6 +87,7 @@ class Sharing(World):
         if self.replicated:  # Only the controller begins epochs.
             self.ledgers[number].cut = "~"
         super()._check(number, log, was_clean)
+        self.recovered[log] = log.durable_end
 
     def _choose_sealing(self) -> None:
         super()._choose_sealing()
@@ -94,7 +96,8 @@ class Sharing(World):
 
     def _progressed(self, number, log) -> None:
         super()._progressed(number, log)
-        if log.online:  # Otherwise no round has ended, and the end may be only what recovery found.
+        # An end that recovery has found is noted only by the next round that succeeds.
+        if log.online and log.durable_end > self.recovered.get(log, 0):
             self.acknowledged[number] = 0 if log.context.wal._refused else log.durable_end
 
     def crash(self) -> None:

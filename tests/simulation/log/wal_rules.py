@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from rivven.log import wal, wal_files, wal_replay, wal_survey
-from rivven.log.checkpoint import UNNAMED_LOG, DurableEnds
+from rivven.log import checkpoint, wal, wal_files, wal_replay, wal_survey
+from rivven.log.checkpoint import UNNAMED_LOG, DurableEnds, MarkedLog
 from rivven.log.wal import WriteAheadLog
 from rivven.log.wal_files import WalFile, WitnessFile
 from rivven.log.writer import LogWriter
@@ -13,6 +13,7 @@ from tests.simulation.log.world import World
 
 REAL = {
     "cover": LogWriter._cover,
+    "head": checkpoint._head_of,
     "mark": DurableEnds.mark,
     "replay": wal_replay.replay,
     "save_header": WalFile.save_header,
@@ -98,11 +99,11 @@ RULES = {
     "a checkpoint syncs the segments": (wal_files, "sync_group", lambda *_: None),
     "a hurried checkpoint syncs them too": (wal_files.LoggedFile, "sync", lambda _: None),
     "a file gets its new salt before new frames": (WalFile, "save_header", _header_only_at_first),
-    "durable-ends names the log": (DurableEnds, "mark", lambda ends, _: REAL["mark"](ends, None)),
+    "durable-ends names the log": (checkpoint, "_head_of", lambda _: REAL["head"](None)),
     "durable-ends stops asking before the files go": (
         DurableEnds,
         "mark",
-        lambda ends, log_id: REAL["mark"](ends, log_id or UNNAMED_LOG),
+        lambda ends, log: REAL["mark"](ends, log or MarkedLog(UNNAMED_LOG)),
     ),
     "the witness calls the log live": (WitnessFile, "save", lambda _: None),
     "a torn frame is not replayed": (wal_survey, "is_whole", lambda _: True),

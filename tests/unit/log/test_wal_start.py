@@ -219,6 +219,8 @@ def test_frames_are_kept_while_their_folder_cannot_be_read(folder: str, code: in
 def test_a_repair_gives_up_nothing_for_a_volume_that_is_not_mounted() -> None:
     files = crashed()
     files.rename(PARTITIONS, "/volume")
+    with pytest.raises(ValueError, match="is missing: mount its volume"):
+        repaired(files)
     files.make_directory(PARTITIONS)
     with pytest.raises(ValueError, match="mount its volume"):
         repaired(files)
@@ -395,6 +397,48 @@ def test_an_earlier_copy_of_the_same_log_is_refused(seconds: int, said: str) -> 
         files = b.stop(clean=False)
     put_back(files, earlier)
     refusal(files, said)
+
+
+def test_an_earlier_copy_of_the_same_log_is_refused_although_it_comes_with_its_witness() -> None:
+    with logging_broker() as b:
+        b.commit(batch_of(b"synced"))
+        want_wal(b)
+        b.commit(batch_of(b"in the copy"))
+        earlier = copy_of(b.files, *WAL_PATHS, WITNESS)
+        b.commit(batch_of(b"after the copy"))
+        b.threads.advance(1)
+        files = b.stop(clean=False)
+    put_back(files, earlier)
+    refusal(files, "but 2 was synced")
+
+
+def test_an_earlier_copy_of_the_same_log_does_not_undo_a_cut() -> None:
+    with logging_broker() as b:
+        b.directory.become_replicated()
+        b.commit(batch_of(b"synced"))
+        want_wal(b)
+        b.commit(batch_of(b"cut off"))
+        earlier = copy_of(b.files, *WAL_PATHS, WITNESS)
+        b.log.high_watermark = lambda: 0
+        b.run(b.log.writer.truncate_to(1))
+        b.commit(batch_of(b"too large for the log".ljust(70_000)))
+        batches, files = b.read_all(), b.stop(clean=False)
+    put_back(files, earlier)
+    with broker(files) as b:
+        assert b.read_all() == batches
+
+
+def test_a_repair_says_that_the_log_which_durable_ends_names_is_lost() -> None:
+    files = crashed()
+    earlier = copy_of(files, *WAL_PATHS, WITNESS)
+    with logging_broker(files, seed=2) as b:
+        want_wal(b)
+        b.commit(batch_of(b"of the later run"))
+        b.stop(clean=False)
+    put_back(files, earlier)
+    with Repair(files, ROOT) as repair:
+        repair.losses(None)
+        assert [doubt.path for doubt in repair.doubts] == [directory_of(0), directory_of(1)]
 
 
 @pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
