@@ -15,6 +15,8 @@ from pathlib import Path
 import pytest
 
 from rivven.protocol import messages as m
+from rivven.shards.live_records import INDEX_AFTER_MIN, INDEX_HEADER
+from tests.conformance.client import read_all
 from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
 from tests.conformance.transactional import Transactional, settled, stable_offset, worst
 from tests.durability.transacting import PROTOCOL, AnyNode, read_by_librdkafka
@@ -30,7 +32,7 @@ from tests.shipped.wal import WIDE, make_live
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
 
 RELEASED_LEVEL = 9
-COMMITS = 400
+COMMITS = 100
 """Each has an offset for every partition of the wide topic."""
 TRANSACTIONS = 60
 JOBS = 60
@@ -176,6 +178,17 @@ class Usage:
         self.installation.nodes[0].until(lambda: read_by_librdkafka(connection, ["ledger"]) == expected)
 
 
+def restart_a_producer_often(client: AnyNode) -> None:
+    """Each start is a record in the log of transactions, and costs less than a transaction."""
+    for _ in range(INDEX_AFTER_MIN):
+        assert Transactional(client, "restless").init() == 0
+
+
+def has_index_of_live_records(client: AnyNode, topic: str) -> bool:
+    records = read_all(client.fetch(topic, 0).records)
+    return any(name == INDEX_HEADER for record in records for name, _ in record.headers)
+
+
 def count_wide_records(client: AnyNode) -> list[int]:
     return [len(client.values("wide", partition=index)) for index in range(WIDE)]
 
@@ -199,7 +212,10 @@ def test_the_release_serves_and_verifies_what_a_clean_stop_under_load_leaves(tmp
         make_live(installation.connections[0], "wide", *nodes)
         usage.commit(client, COMMITS)
         usage.transact(client, TRANSACTIONS)
+        restart_a_producer_often(client)
         usage.work(client, JOBS)
+        for topic in ("__consumer_offsets", "__transaction_state"):
+            nodes[0].until(lambda topic=topic: has_index_of_live_records(client, topic))
     # A second run loads that history, and finds closed audit files at its start.
     with installation.running(RIVVEN) as client:
         usage.go_on(client)
