@@ -187,8 +187,9 @@ def recorded(event: Mapping[str, Any]) -> Recorded:
     details = details if isinstance(details, dict) else {}
     principal = Principal.parse(str(event.get("principal")))
     operation, resource_type, resource = operation_of(str(event.get("action")), str(event.get("resource")))
-    # A count by the hour is written when the next hour has begun.
-    at = datetime.fromisoformat(str(details.get("counted_since") or event.get("timestamp"))).astimezone(UTC)
+    if "counted_since" in details:  # A count by the hour is written when the next hour has begun.
+        event = {**event, "timestamp": details["counted_since"]}
+    at = datetime.fromisoformat(str(event.get("timestamp"))).astimezone(UTC)
     context = time_of(int(at.timestamp() * 1000) // HOUR_MS) | {
         name: value
         for name, value in (

@@ -242,3 +242,11 @@ def test_a_whole_event_tells_the_whole_question() -> None:
     assert (told.allowed, told.count) == (True, 1)
     with pytest.raises(ValueError, match="principal"):
         recorded(json.loads(encode(AuditEvent("authorization", "login"), 0, 1, "")))
+
+
+def test_count_by_the_hour_is_replayed_for_its_own_hour() -> None:
+    during, after = "2026-01-05T17:10:00.000Z", "2026-01-05T18:00:00.002Z"
+    line = {"principal": "user:ann", "action": "produce", "resource": "topic:t", "result": "allowed"}
+    counted = recorded(line | {"timestamp": after, "details": {"counted_since": during}})
+    assert counted.question.context == recorded(line | {"timestamp": during}).question.context
+    assert counted.question.context != recorded(line | {"timestamp": after}).question.context
