@@ -148,6 +148,7 @@ nav:
       - reference/encryption.md
       - reference/data-rules.md
       - reference/deleting-topics.md
+      - reference/restoring-files.md
       - reference/transforms.md
       - reference/postgres.md
       - reference/python-client.md

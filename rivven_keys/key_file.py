@@ -25,9 +25,7 @@ VERSION: Final = 1
 KEY_FILE_BYTES_MAX: Final = 4 << 20
 """The size limit of a key file. A keyring of ten thousand KEKs takes a quarter of it."""
 
-_FOR_EVER: Final = frozenset(
-    {errno.ENOLINK, errno.EACCES, errno.EPERM, errno.ENOTDIR, errno.EISDIR, errno.ELOOP}
-)
+_FOR_EVER: Final = frozenset({errno.EACCES, errno.EPERM, errno.ENOTDIR, errno.EISDIR, errno.ELOOP})
 _head = Struct(">4sH")
 
 

@@ -20,7 +20,7 @@ from rivven.app.cluster_setup import found
 from rivven.app.first_start import require_founder
 from rivven.app.metadata import location_of, make_metadata, new_machine
 from rivven.app.processes.role import ProcessRole
-from rivven.app.storage import METADATA_JOURNAL, Storage
+from rivven.app.storage import METADATA_JOURNAL, QUORUM_JOURNAL, Storage
 from rivven.audit.events import FAILURE, SUCCESS, AuditEvent, Fact
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.links import Call, Peer
@@ -127,6 +127,7 @@ class Cluster:
         self._file: MemberFile | None = None
         self.audit_relay: AuditRelay | None = None
         self._log: MetadataLog | None = None
+        self._log_is_old = False
         self.former_ids: list[UUID] = []
         """The ids of the topics in this node's metadata before it caught up with the leader."""
         self.membership: NodeMembership | None = None
@@ -217,7 +218,8 @@ class Cluster:
                 )
         elif not storage.directory.was_clean:
             file.state.clean = False
-        if file.state.counter and not storage.has_quorum_journal:
+        # With `applied`, `_take_place` notices the loss, and putting the journal back is enough.
+        if file.state.counter and not file.state.applied and not storage.has_quorum_journal:
             file.state.outdated = True
         await file.save()
         storage.become_member()
@@ -236,6 +238,8 @@ class Cluster:
             if standing is Standing.MEMBER:
                 return log
             # A replaced node keeps its partitions. They are compared with the leader's, as any follower's.
+            if standing is Standing.OUTDATED and self._log_is_old:
+                raise self._old_log_failure()  # Not stored: putting the right journal back is enough.
             file.state.outdated = True
             if standing is Standing.REPLACED:
                 file.state = MemberState(clean=False, seen=file.state.seen, nodes=roster.newest)
@@ -261,7 +265,10 @@ class Cluster:
             self._clock,
             self._log_failed,
         )
-        await log.member.start()
+        await log.member.start(file.state.applied)
+        # An older copy of the log has lost votes. If it is the only voter's, it would delete newer topics.
+        self._log_is_old = log.member.status().last_index < file.state.applied
+        file.state.outdated |= self._log_is_old
 
         def committed() -> NodeList:
             nodes = log.committed.image.nodes
@@ -287,6 +294,17 @@ class Cluster:
         assert self._log is not None
         self._log.withdraw()
         self._failed(self._storage_failure(reason))
+
+    def _old_log_failure(self) -> StartFailed:
+        node_id = self._config.node.id
+        return StartFailed(
+            f"this data directory of node {node_id} is outdated: its {QUORUM_JOURNAL} is lost, or older than"
+            " the other files",
+            f"put back the newest journal, or run `rivven cluster replace {node_id}` and start again. If no"
+            " other node has the metadata, restore the whole data directory; `rivven cluster recover` would"
+            " delete the topics that are newer than the journal",
+            ExitCode.CLUSTER,
+        )
 
     def _storage_failure(self, reason: str) -> StartFailed:
         reason = f"this node's copy of the metadata cannot be used: {reason}"

@@ -163,6 +163,7 @@ async def _recover(config: Config, dry_run: bool) -> Recovery:
                 await member.recover(storage.quorum_journal(), file.state.member)
                 recovery = await _run_alone(config, storage, file.state.member, tasks, dry_run=False)
                 file.state.outdated, file.state.nodes = False, None
+                file.state.applied = 0  # The operator has accepted this log as it is.
                 file.state.counter += 1 << 32  # Nodes that return may know a later state of this directory.
                 await file.save()
             return recovery

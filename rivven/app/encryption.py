@@ -27,8 +27,8 @@ from rivven.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
 from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.held_topics import TracesOf
-from rivven.keys.key_file import KeyFileRefused, make_directory
-from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store
+from rivven.keys.key_file import KeyFileRefused, disk_failures, make_directory
+from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store, require_secrets
 from rivven.keys.keyring_file import KEYRING_NAME, open_keyring
 from rivven.keys.loader import load_provider
 from rivven.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
@@ -57,6 +57,8 @@ RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.2, 5.0
 
 GONE_SECONDS = 5.0
 """How long a start retries a key that the service does not find, since it may have just been changed."""
+
+OLD_KEYS_WARNING = "Take the newest backup, keep what it replaces, and repeat later rotations and shreddings"
 
 JOURNAL_MARK = "metadata-journal"
 """Marks in the key store that the metadata is sealed. A plain journal then means tampering."""
@@ -230,11 +232,14 @@ def open_keys(
     Blocks. Raises KeyProviderError and leaves nothing half open.
     """
     bootstrap = f"{data_dir}/{BOOTSTRAP_NAME}"
-    made = not files.exists(bootstrap)
+    with disk_failures(bootstrap):
+        made = not files.exists(bootstrap)
     if made and journal_sealed:
         raise KeyFileRefused(f"{bootstrap}: is missing, and the metadata is sealed with the key in it")
     if made:
         _make_keyring(files, settings)
+    elif journal_sealed:
+        require_secrets(files, str(settings.key_directory))
     # The store is created first, because a data directory with a bootstrap file must find its store.
     store = open_key_store(files, str(settings.key_directory), cluster_id, may_create=made)
     try:
@@ -255,8 +260,9 @@ def _make_keyring(files: Files, settings: EncryptionConfig) -> None:
     if settings.key_source != "file":
         return
     path = str(settings.file.path or f"{settings.key_directory}/{KEYRING_NAME}")
-    if files.exists(path) or files.exists(f"{settings.key_directory}/{STATE_NAME}"):
-        return
+    with disk_failures(path):
+        if files.exists(path) or files.exists(f"{settings.key_directory}/{STATE_NAME}"):
+            return
     make_directory(files, path.rpartition("/")[0])
     open_keyring(settings).create()
 
@@ -320,9 +326,12 @@ def refusal(settings: EncryptionConfig, error: KeyProviderError) -> StartFailed:
             ExitCode.KEYS,
         )
     if isinstance(error, KeyFileRefused):
-        hint = "restore the file named from its own backup; nothing was changed"
+        hint = f"restore the file named from its own backup; nothing was changed. {OLD_KEYS_WARNING}"
     elif isinstance(error, KeyGone):
-        hint = "restore what is named: without it the data cannot be read; nothing was changed"
+        hint = (
+            "restore what is named: without it the data cannot be read; nothing was changed."
+            f" {OLD_KEYS_WARNING}. If the key was destroyed on purpose, restore only {BOOTSTRAP_NAME}"
+        )
     elif isinstance(error, KeyMismatch):
         hint = "these are other keys than the data was encrypted with: restore the right ones"
     else:

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from uuid import UUID
 
 from rivven.app.limiting import topic_names
+from rivven.app.metadata_journal import OLD_JOURNAL_WARNING
 from rivven.app.missing_data import require_data
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
@@ -52,23 +53,26 @@ def make_metadata(
 
 
 async def open_metadata(metadata: MetadataService, storage: Storage) -> None:
-    """Load the metadata from its journal and check the cluster id. Raises StartFailed."""
+    """Load the metadata from its journal and check that it fits the directory. Raises StartFailed."""
     try:
         await metadata.start()
         await storage.metadata_opened()
     except (RivvenError, OSError) as error:
         raise StartFailed(
             f"the metadata cannot be read: {error}",
-            "restore the file named, or the data directory, from a backup",
+            "keep a copy of the file named, and restore it, or the whole data directory, from the newest"
+            f" backup; {OLD_JOURNAL_WARNING}",
             ExitCode.STORAGE,
         ) from None
     if metadata.image.cluster_id != storage.cluster_id:
         raise StartFailed(
             f"the data directory belongs to cluster {storage.cluster_id}, its metadata to"
             f" {metadata.image.cluster_id}",
-            "files of two data directories were mixed: restore one of them from a backup",
+            "files of two data directories were mixed: put back this directory's own identity.json or"
+            " metadata.journal",
             ExitCode.DATA_DIRECTORY,
         )
+    storage.check_partitions(metadata.image.topics_by_id)
 
 
 def follow_metadata(metadata: MetadataService, replicas: Replicas, tasks: Tasks) -> None:

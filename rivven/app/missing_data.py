@@ -1,7 +1,8 @@
-"""Refuses an empty data directory beside a used key store, before anything is written or a cluster is asked.
+"""Refuses a used data directory that looks new, before anything is written or a cluster is asked.
 
-Most often its volume is not mounted. A start would write a new identity below the mount point, and a node
-with `cluster.lost_disk: replace` would give up its old disk.
+It may be empty beside a used key store, most often because its volume is not mounted. Or its `identity.json`
+is missing, or older than its membership. A start would write a new identity or found a new cluster, and a
+node with `cluster.lost_disk: replace` would give up its old disk.
 """
 
 from __future__ import annotations
@@ -16,18 +17,49 @@ from rivven.app.storage import (
     RESTORING_NAME,
     SEALED_MARK,
     is_there,
+    stored_identity,
 )
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.log.directory import PARTITIONS_NAME
-from rivven.log.identity import IDENTITY_NAME
+from rivven.log.identity import FORMAT, IDENTITY_NAME, DirectoryRefused
 
 
 def require_data(config: Config, exit_code: ExitCode = ExitCode.KEYS) -> None:
-    """Raises StartFailed if the key store has been used, and its data is not there.
+    """Raises StartFailed if the data directory has been used, and its data or its identity is not there.
 
-    systemd starts the broker again after the default code, so a volume that is mounted late is found.
+    `exit_code` is for missing data. systemd starts the broker again after the default code, so a volume that
+    is mounted late is found.
     """
+    _require_files(config, exit_code)
+    _require_identity(config.data_dir)
+
+
+def _require_identity(data_dir: Path) -> None:
+    try:
+        names = set(_names_in(data_dir))
+        if RESTORING_NAME in names or not names & {METADATA_JOURNAL, QUORUM_JOURNAL}:
+            return
+        identity = stored_identity(data_dir)
+    except (OSError, DirectoryRefused):
+        return  # Opening the directory says why it cannot be read.
+    if identity is None:
+        raise StartFailed(
+            f"{data_dir / IDENTITY_NAME}: is missing, and the directory has metadata",
+            "restore it from the newest backup of this directory; nothing was changed. Without a backup, see"
+            " docs/reference/restoring-files.md",
+            ExitCode.DATA_DIRECTORY,
+        )
+    # A founder keeps its own journal until its identity says that it is a member.
+    if not identity.member and METADATA_JOURNAL not in names:
+        raise StartFailed(
+            f"{data_dir / IDENTITY_NAME}: is from before this node became a member of its cluster",
+            f'restore a newer one, or set "format" in it to {FORMAT}; nothing was changed',
+            ExitCode.DATA_DIRECTORY,
+        )
+
+
+def _require_files(config: Config, exit_code: ExitCode) -> None:
     data_dir = config.data_dir
     store = config.storage.encryption.key_directory_of(data_dir)
     if not _is_empty(data_dir) or not is_there(store / SEALED_MARK, exit_code):

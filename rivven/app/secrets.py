@@ -51,6 +51,7 @@ def optional_secret(secrets: Secrets, name: str) -> bytes:
 
 
 def _key(secrets: Secrets, name: str, hint: str, keys_max: int = 1, *, create: bool = True) -> bytes:
+    hint += ". A restored file undoes later rotations of this secret, so repeat them"
     try:
         key = secrets.load_or_create(name, lambda: os.urandom(KEY_BYTES)) if create else secrets.load(name)
     except KeyProviderError as error:

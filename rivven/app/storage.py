@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,13 +12,15 @@ from uuid import UUID
 
 from rivven.api.encryption_rule import KeyNames
 from rivven.app.host_checks import volume_hint
+from rivven.app.metadata_journal import OLD_JOURNAL_WARNING, MetadataJournal
 from rivven.app.process import descriptor_limit
 from rivven.clock import Clock
+from rivven.cluster.metadata.topics import Topic
 from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.keys.key_file import PrivateOsFiles
-from rivven.keys.secrets import Secrets
+from rivven.keys.secrets import PLAIN_FILES, SCRAM_DECOY, Secrets
 from rivven.log.batch_opener import WorkerBatchOpener
 from rivven.log.checkpoint import CHECKPOINT_NAME
 from rivven.log.context import LogLimits
@@ -26,11 +28,13 @@ from rivven.log.directory import PARTITIONS_NAME, LogDirectory
 from rivven.log.files import OsFiles, SyncGuardedFiles
 from rivven.log.identity import (
     IDENTITY_NAME,
+    DirectoryIdentity,
     DirectoryNotPermitted,
     DirectoryRefused,
     become_member,
     hint_for,
     lock_directory,
+    read_identity,
 )
 from rivven.log.reserve import DiskReserve, ReservedFiles
 from rivven.log.threads import LoopThreads
@@ -82,6 +86,7 @@ class Storage:
         self._private = ReservedFiles(SyncGuardedFiles(PrivateOsFiles(), self.sync_failed), self.reserve)
         self.secrets = Secrets(self._private, str(config.data_dir), os.urandom)
         """The secrets that the broker generates once. They are in the key store, if there is one."""
+        self._metadata_journal: MetadataJournal | None = None
 
     @property
     def is_new(self) -> bool:
@@ -163,8 +168,8 @@ class Storage:
             raise StartFailed(
                 f"{self._config.data_dir / BOOTSTRAP_NAME}: is missing, and by the key store {store} the"
                 " metadata was encrypted",
-                "restore it and metadata.journal from a backup; where this is another data directory, move"
-                " the key store away",
+                "restore it from the newest backup, and the journal too if that is missing or was replaced;"
+                " where this is another data directory, move the key store away",
                 ExitCode.KEYS,
             )
 
@@ -183,26 +188,53 @@ class Storage:
         """The cluster this data directory belongs to."""
         return self._opened().identity.cluster_id
 
-    def metadata_journal(self) -> LocalJournal:
+    def metadata_journal(self) -> MetadataJournal:
         """The journal of the metadata machine, beside the partitions and synced by the same committer.
 
-        Raises StartFailed if it is missing but partitions exist, since they would be removed as unknown.
+        Raises StartFailed if it is missing from a directory that has been used.
         """
         directory = self._opened()
         if self.is_member:
             raise StartFailed(
                 f"{directory.path} belongs to a node of a cluster, and cannot be used or changed alone",
-                "start it with its section `cluster`; for lost nodes, see docs/operate/cluster-runbooks.md",
+                "start it with its section `cluster`, or if it ran with --processes, put back its folder"
+                " `processes`; for lost nodes, see docs/operate/cluster-runbooks.md",
                 ExitCode.CLUSTER,
             )
         path = f"{directory.path}/{METADATA_JOURNAL}"
-        if not self.files.exists(path) and self.files.list(f"{directory.path}/{PARTITIONS_NAME}"):
-            raise StartFailed(
-                f"{path}: is missing, and there are partitions",
-                "restore it from a backup: it says which topics they belong to",
-                ExitCode.STORAGE,
-            )
-        return self._journal(path, may_be_new=False)
+        if not self.files.exists(path):
+            self._refuse_if_used(path)
+        encryption = self.encryption
+        self._metadata_journal = MetadataJournal(
+            directory,
+            path,
+            None if encryption is None else encryption.journal_key(),
+            was_sealed=encryption is not None and encryption.journal_was_sealed,
+            compacted=self._metrics.snapshot_written,
+        )
+        return self._metadata_journal
+
+    def _refuse_if_used(self, missing_journal: str) -> None:
+        """Raises StartFailed if a new journal would take the place of a lost one."""
+        directory = self._opened()
+        names = set(self.files.list(f"{directory.path}/{PARTITIONS_NAME}")) - {"lost+found"}
+        if names or directory.stored():  # The checkpoint knows them even if their volume is not mounted.
+            evidence = "there are partitions"
+        elif self.files.exists(f"{directory.path}/{PLAIN_FILES[SCRAM_DECOY]}"):  # Every start makes it.
+            evidence = "a broker has run here"
+        else:
+            return
+        raise StartFailed(
+            f"{missing_journal}: is missing, and {evidence}",
+            f"restore it, or the whole data directory, from the newest backup; {OLD_JOURNAL_WARNING}."
+            " Without a backup, keep this directory and begin with an empty one",
+            ExitCode.STORAGE,
+        )
+
+    def check_partitions(self, topics: Mapping[UUID, Topic]) -> None:
+        """Raises StartFailed if a single node's loaded journal and its partitions do not fit."""
+        assert self._metadata_journal is not None
+        self._metadata_journal.check_partitions(topics)
 
     @property
     def is_member(self) -> bool:
@@ -221,8 +253,15 @@ class Storage:
 
     def quorum_journal(self) -> LocalJournal:
         """This member's copy of the cluster's metadata log."""
-        return self._journal(
-            f"{self._opened().path}/{QUORUM_JOURNAL}", may_be_new=not self.has_quorum_journal
+        directory, encryption = self._opened(), self.encryption
+        return LocalJournal(
+            directory.files,
+            f"{directory.path}/{QUORUM_JOURNAL}",
+            directory.committer,
+            directory.threads,
+            None if encryption is None else encryption.journal_key(),
+            was_sealed=encryption is not None and encryption.journal_was_sealed and self.has_quorum_journal,
+            compacted=self._metrics.snapshot_written,
         )
 
     def remove_quorum_journal(self) -> None:
@@ -240,18 +279,6 @@ class Storage:
                 self.files.remove(f"{path}/{name}")
         self.files.sync_directory(path)
 
-    def _journal(self, path: str, *, may_be_new: bool) -> LocalJournal:
-        directory, encryption = self._opened(), self.encryption
-        return LocalJournal(
-            directory.files,
-            path,
-            directory.committer,
-            directory.threads,
-            None if encryption is None else encryption.journal_key(),
-            was_sealed=encryption is not None and encryption.journal_was_sealed and not may_be_new,
-            compacted=self._metrics.snapshot_written,
-        )
-
     async def metadata_opened(self) -> None:
         """Record in the key store, if there is one, that the journal is encrypted. Raises RivvenError."""
         if self.encryption is not None:
@@ -261,7 +288,11 @@ class Storage:
         """Remove the partitions and keys of topics whose deletion this node missed or did not finish.
 
         `former_ids` are the topics that the node knew before. It may have their keys without any partition.
+        A member has caught up with the cluster by now, and a single node has passed
+        `check_partitions`, so a topic that is not known is a deleted one.
         """
+        if self._metadata_journal is not None:
+            former_ids = {*former_ids, *self._metadata_journal.deleted_ids}
         known = list(known_ids)
         removed = await self._opened().retain_only(known)
         if self.encryption is not None:
@@ -336,13 +367,22 @@ def refusing_file_errors(exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> Itera
     except OSError as error:
         if error.filename is None:  # Only its traceback tells what failed.
             raise
-        raise StartFailed(f"{error.filename}: {why_failed(error)}", hint_for(error), exit_code) from None
+        hint = hint_for(error)
+        if isinstance(error, PermissionError):
+            seen = (folder for folder in Path(error.filename).absolute().parents if os.path.exists(folder))
+            hint = volume_hint(next(seen)) or hint
+        raise StartFailed(f"{error.filename}: {why_failed(error)}", hint, exit_code) from None
 
 
 def is_there(path: Path, exit_code: ExitCode = ExitCode.DATA_DIRECTORY) -> bool:
     """Whether a file or folder exists. Raises StartFailed if that cannot be seen."""
     with refusing_file_errors(exit_code):
         return path_exists(path)
+
+
+def stored_identity(data_dir: Path) -> DirectoryIdentity | None:
+    """The identity of a directory that is not open, if it has one. Raises DirectoryRefused and OSError."""
+    return read_identity(OsFiles(), str(data_dir / IDENTITY_NAME))
 
 
 def is_new(config: Config) -> bool:

@@ -138,7 +138,7 @@ def _read(files: Files, path: str) -> dict[str, Any] | None:
             return None
         raw = files.open(path, "read").read(_BYTES_MAX + 1, 0)
     if not raw:
-        raise KeyFileRefused(f"{path}: is empty; restore it from a backup of the data directory")
+        raise KeyFileRefused(f"{path}: is empty; restore it from the newest backup")
     try:
         content = json.loads(raw)
         version = content["version"]
@@ -149,6 +149,6 @@ def _read(files: Files, path: str) -> dict[str, Any] | None:
             if not isinstance(content[name], str):
                 raise TypeError(name)
     except (ValueError, KeyError, TypeError):
-        raise KeyFileRefused(f"{path}: is damaged; restore it from a backup of the data directory") from None
+        raise KeyFileRefused(f"{path}: is damaged; restore it from the newest backup") from None
     found: dict[str, Any] = content
     return found

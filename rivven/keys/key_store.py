@@ -204,6 +204,13 @@ def open_key_store(files: Files, path: str, cluster_id: str, *, may_create: bool
     return KeyStore(files, path, cluster_id, lock)
 
 
+def require_secrets(files: Files, path: str) -> None:
+    """Raises KeyFileRefused if a store in use has lost its secrets, which a start would silently replace."""
+    with disk_failures(path):
+        if files.exists(f"{path}/{STATE_NAME}") and not files.exists(f"{path}/{_SECRETS}"):
+            raise KeyFileRefused(f"{path}/{_SECRETS}: is missing from the key store")
+
+
 def _write_state(files: Files, path: str, cluster_id: str, operation: Mapping[str, Any] | None) -> None:
     payload = json.dumps({"cluster": cluster_id, "operation": operation}).encode()
     key_file.replace(files, f"{path}/{STATE_NAME}", STATE_MAGIC, payload)

@@ -370,9 +370,16 @@ class LogDirectory:
         if failure is None and self._logged.get(key) == lap:
             del self._logged[key]
 
+    def with_directory(self) -> set[PartitionKey]:
+        """The partitions that have a directory which is not being removed."""
+        return {*_keys_of(self._present), *self.damaged}
+
     async def retain_only(self, known_ids: Iterable[UUID]) -> list[str]:
         """Delete the partitions of topics not in `known_ids`, completing deletions that a crash interrupted.
-        Returns their names, including those that were already renamed for removal."""
+        Returns their names, including those that were already renamed for removal.
+
+        The caller must have proof of the deletions: its own journal's records, or the cluster's metadata.
+        """
         ids = set(known_ids)
         known = {str(topic_id) for topic_id in ids}
         names = self._present | {f"{key[0]}-{key[1]}" for key in self.damaged}
@@ -481,7 +488,9 @@ class LogDirectory:
         await self._context.settled()
         try:
             if clean and self.online:
-                recovered = self.was_clean or all(key in self._logs for key in _keys_of(self._present))
+                # A partition that is only in the checkpoint may be on a volume that is not mounted.
+                expected = (*_keys_of(self._present), *self._keeper.table.keys())
+                recovered = self.was_clean or all(key in self._logs for key in expected)
                 await closing.close_cleanly(
                     self._context, self._keeper, self._logs.values(), self.path, recovered=recovered
                 )

@@ -171,7 +171,8 @@ def read_identity(files: Files, name: str) -> DirectoryIdentity | None:
         )
     except (ValueError, KeyError, TypeError) as error:
         raise DirectoryRefused(
-            f"{name} is damaged: {error!r}", "restore it from a backup; the data beside it is untouched"
+            f"{name} is damaged: {error!r}",
+            "restore it from the newest backup; the data beside it is untouched",
         ) from None
 
 

@@ -123,8 +123,12 @@ class RaftMember:
         self._heard_at: dict[int, int] = {}
         self._recent_commits: deque[int] = deque([0], ELECTION_TICKS)
 
-    async def start(self) -> None:
-        """Load the journal and apply all that it knows to be committed. Raises JournalCorrupt and OSError."""
+    async def start(self, stored_index: int = 0) -> None:
+        """Load the journal and apply all that it knows to be committed. Raises JournalCorrupt and OSError.
+
+        A lone voter leads at once, unless its log ends before `stored_index`. Leading appends an entry, so
+        after some starts an older copy of the log would seem whole.
+        """
         records = await quorum_journal.load(self._journal)
         try:
             node = self._node = Node(self._id, records, ELECTION_TICKS)
@@ -138,7 +142,8 @@ class RaftMember:
             await asyncio.sleep(0)
         self._running = True
         self._runner.open(self._wake)
-        self._drive(node.campaign_if_alone)
+        if node.last_index >= stored_index:
+            self._drive(node.campaign_if_alone)
 
     async def close(self) -> None:
         """Fail the waiting commands, finish writing if the disk has room, and close the journal."""

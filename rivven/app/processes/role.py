@@ -43,7 +43,8 @@ class ProcessRole(NamedTuple):
         if not self.wanted and (further := [node.node_id for node in nodes.further(own)]):
             raise StartFailed(
                 f"nodes {further} are processes of this machine, and their directories are missing",
-                f"restore them, or start with --processes {position(own, further[-1]) + 1} and replace them",
+                "mount their volume; if they are lost, restore them, or start with"
+                f" --processes {position(own, further[-1]) + 1} and replace them",
                 ExitCode.DATA_DIRECTORY,
             )
         if self.wanted < 2 or self.beside is not None:

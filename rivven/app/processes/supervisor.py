@@ -168,7 +168,9 @@ class ProcessSupervisor:
         except StartFailed as failure:
             self._failure = failure
         except (OSError, KeyProviderError) as error:
-            self._failure = StartFailed(str(error), "mend that, or move it away", ExitCode.DATA_DIRECTORY)
+            self._failure = StartFailed(
+                str(error), "mend that, or move it away and keep it", ExitCode.DATA_DIRECTORY
+            )
         if self._failure is not None:
             self._stop.set()
 

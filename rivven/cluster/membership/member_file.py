@@ -51,6 +51,8 @@ class MemberState(Struct):
     seen: dict[int, Seen] = {}
     nodes: NodeList | None = None
     """The nodes that a new member trusts and contacts, until its own metadata log lists them."""
+    applied: int = 0
+    """An index that this node has applied, and so had stored. A shorter metadata log is an older copy."""
 
 
 class MemberFile:

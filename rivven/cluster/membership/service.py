@@ -224,8 +224,12 @@ class NodeMembership:
     async def close(self) -> None:
         await self._registration.cancel_all()
         await self._tasks.cancel_all()
+        self._note_applied()
         with suppress(OSError):
             await self._file.save()
+
+    def _note_applied(self) -> None:
+        self._file.state.applied = max(self._file.state.applied, self._log.applied_index)
 
     # -- liveness --------------------------------------------------------------------------------------------
 
@@ -262,6 +266,7 @@ class NodeMembership:
         while True:
             if self.leased and self._heartbeats.highest_counter <= self._file.state.counter:
                 self._file.state.counter += 1
+                self._note_applied()
                 with suppress(OSError):  # A full disk only pauses the durable counter.
                     await self._file.save()
                 await asyncio.sleep(COUNTER_SECONDS - TICK_SECONDS)
@@ -299,5 +304,8 @@ class NodeMembership:
 
 
 def storage_failure(reason: str, node_id: int) -> StartFailed:
-    hint = f"mend the disk; or run `rivven cluster replace {node_id}` and join with an empty data directory"
+    hint = (
+        f"mend the disk; or run `rivven cluster replace {node_id}` and join with an empty data directory."
+        " Keep the old one: it may have the only copy of a partition"
+    )
     return StartFailed(reason, hint, ExitCode.STORAGE)

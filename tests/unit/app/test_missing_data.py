@@ -35,7 +35,13 @@ def test_a_link_to_a_missing_volume_is_refused(tmp_path):
 
 @pytest.mark.parametrize(
     "names",
-    ["metadata.journal", "quorum.journal", "restoring", "partitions/a-0/", "identity.json encryption.key"],
+    [
+        "identity.json metadata.journal",
+        "identity.json quorum.journal",
+        "restoring",
+        "partitions/a-0/",
+        "identity.json encryption.key",
+    ],
 )
 def test_a_directory_with_data_is_left_to_the_other_checks(tmp_path, names):
     assert require_data(config_with(tmp_path, names)) is None

@@ -73,3 +73,12 @@ def test_a_directory_with_partitions_is_never_set_aside(tmp_path):
     with pytest.raises(OSError, match="has partitions"):
         set_aside(machine(data_dir=str(tmp_path)), 1001, 5)
     assert partition.exists()
+
+
+def test_process_whose_partitions_cannot_be_seen_is_not_set_aside(tmp_path):
+    config = machine({}).model_copy(update={"data_dir": tmp_path})
+    (folder := tmp_path / "processes/1001").mkdir(parents=True)
+    (folder / "partitions").symlink_to(tmp_path / "volume/partitions")
+    with pytest.raises(OSError, match="partitions"):
+        set_aside(config, 1001, now_ms=1)
+    assert folder.exists()

@@ -296,6 +296,22 @@ def test_a_topic_deleted_right_before_a_crash_leaves_the_checkpoint_too() -> Non
         assert not verify(files, ROOT).damaged
 
 
+def test_stop_without_the_partitions_does_not_mark_a_crash_as_recovered() -> None:
+    with broker() as b:
+        b.commit(batch_of(b"x"))
+        files = b.stop()
+    with broker(files=files) as b:
+        b.commit(batch_of(b"y"))
+        files = b.stop(clean=False)
+    files.rename(DIRECTORY, f"{ROOT}/unmounted")
+    with broker(files=files) as b:
+        files = b.stop()
+    files.rename(f"{ROOT}/unmounted", DIRECTORY)
+    with broker(files=files) as b:
+        assert not b.directory.was_clean
+        assert len(b.read_all()) == 2
+
+
 def test_a_clean_stop_waits_for_what_is_in_flight() -> None:
     with broker() as b:
         b.append(batch_of(b"a"))
