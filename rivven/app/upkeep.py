@@ -7,11 +7,13 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
+from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.retention import run_retention
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.damage_check import LogChecker
 from rivven.log.partition_log import PartitionLog
 from rivven.log.upgrade_check import Examiner
+from rivven.protocol.namespaces import local
 from rivven.telemetry.storage_metrics import COMPACTION_TOTALS
 
 if TYPE_CHECKING:
@@ -55,12 +57,18 @@ def start_compaction(s: Services) -> Compactor:
     s.tasks.spawn(examiner.run(), "examination")
 
     def compactable() -> Iterable[PartitionLog]:
-        """Returns the logs to compact. With min.compaction.lag.ms, a log waits until its true timestamps are
+        """Yields the logs to compact. With min.compaction.lag.ms, a log waits until its true timestamps are
         known. A full disk allows none, because new segments would use up the reserve for deletions."""
         if s.storage.is_full():
-            return []
-        logs = (partition.log for partition in s.replicas if not partition.kept)
-        return (log for log in logs if not (log.config.min_compaction_lag_ms and examiner.waits(log)))
+            return
+        for partition in s.replicas:
+            log = partition.log
+            if partition.kept or (log.config.min_compaction_lag_ms and examiner.waits(log)):
+                continue
+            # A new leader builds a cache's index from the log, so every replica keeps its history short.
+            if log.config.compacted and local(partition.topic_name).startswith(CACHE_PREFIX):
+                log.roll_early_if_due(s.clock.now_ms())
+            yield log
 
     compactor = Compactor(
         logs=compactable,

@@ -5,6 +5,7 @@ The log knows offsets, bytes and epochs. Callers authorize appends and validate 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from uuid import UUID
 
@@ -12,7 +13,7 @@ from rivven.config.settings import LONG_MAX
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
 from rivven.log.checkpoint import CheckpointEntry
-from rivven.log.compaction.plan import CleanableView
+from rivven.log.compaction.plan import CleanableView, is_early_roll_due
 from rivven.log.context import LogContext
 from rivven.log.reader import LogReader
 from rivven.log.scanning import BatchDamaged
@@ -58,6 +59,15 @@ class PartitionLog(LogStore):
             await context.epoch_saver.flush()
         await context.checkpoints.save(self)
         self.check_usable()
+
+    def roll_early_if_due(self, now_ms: int) -> None:
+        """See `is_early_roll_due`. A log that is not open yet is left to a later call."""
+        if self.loaded is None:
+            return
+        active_bytes = self.loaded.active.end_position
+        if is_early_roll_due(active_bytes, self.size_bytes - active_bytes):
+            with suppress(StorageFailed):  # The log has reported why.
+                self.writer.roll(now_ms)
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
         """Returns the compactable segments, or None. Rolls the log if max.compaction.lag.ms requires it."""

@@ -10,7 +10,6 @@ from rivven.records.batch import build_batch, iterate_batches, read_records
 from rivven.records.record import INT64_MAX, Record
 from rivven.records.search import STEP_BYTES, committed_batches
 
-TOPIC_PREFIX = "cache."
 EXPIRY_HEADER = "rivven-expires-ms"
 """The record header with an entry's expiry, as a decimal number of milliseconds since 1970."""
 

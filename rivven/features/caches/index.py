@@ -13,6 +13,7 @@ from rivven.api.offsets import NEW_LEADER_SECONDS, wait_for_high_watermark
 from rivven.api.topic_handle import TURN_BYTES, TopicHandle, TopicHandles
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topics import Topics
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
@@ -20,7 +21,7 @@ from rivven.core.shares import Ledger
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.protocol.namespaces import realm_of, tenant_of
-from rivven.records.cache_entries import TOPIC_PREFIX, cache_keys, digest_of, is_small
+from rivven.records.cache_entries import cache_keys, digest_of, is_small
 from rivven.rights.authorizer import Subject
 
 KEY_BYTES = 160
@@ -217,6 +218,6 @@ class CacheQuotas:
                 for namespace in image.realms.namespaces_of(tenant_of(realm))
                 if realm in (namespace.name, tenant_of(namespace.name))
                 for name, topic in image.of(Topics).in_namespace(namespace.prefix).items()
-                if name.startswith(TOPIC_PREFIX, len(namespace.prefix))
+                if name.startswith(CACHE_PREFIX, len(namespace.prefix))
             )
         return self._partitions[realm]

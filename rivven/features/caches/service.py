@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from rivven.api.fetch import READ_COMMITTED
 from rivven.cluster.metadata.tenants.sharing import export_behind
+from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.features.caches.index import ttl_of
@@ -20,7 +21,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import realm_of
 from rivven.records.batch import parse_header, read_records
-from rivven.records.cache_entries import TOPIC_PREFIX, cache_value, entry_batch, is_small, partition_of
+from rivven.records.cache_entries import cache_value, entry_batch, is_small, partition_of
 from rivven.rules.rule import MaskField, Validate
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class CacheEntry:
         rules_of: Callable[[str], TopicRules | None],
     ) -> None:
         self._kafka, self._nodes, self._call, self._key = kafka, nodes, call, key
-        self._name = TOPIC_PREFIX + call.path["cache"]
+        self._name = CACHE_PREFIX + call.path["cache"]
         self._stored = self._name if call.translation is None else call.translation.stored_topic(self._name)
         if (topic := kafka.metadata.image.topics.get(self._stored)) is None:
             raise UnknownTopicOrPartition("there is no such cache")

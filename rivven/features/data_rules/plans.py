@@ -11,10 +11,11 @@ from msgspec.structs import replace
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.registry.records import StoredSchema, in_context, split_subject
 from rivven.cluster.metadata.registry.subjects import Subjects
+from rivven.cluster.metadata.topic_names import CACHE_PREFIX
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.errors import UnknownTopicOrPartition
 from rivven.protocol.namespaces import local, realm_of, tenant_of
-from rivven.records.cache_entries import EXPIRY_HEADER, TOPIC_PREFIX
+from rivven.records.cache_entries import EXPIRY_HEADER
 from rivven.records.letter_seal import seal_key
 from rivven.rules.rule import RELATIVES_MAX, DataRule, DetectPii, MaskField, Relatives, RulePlan, Validate
 
@@ -68,7 +69,7 @@ class TopicPlan:
         tenant = image.realms.tenants[tenant_of(owner)].number if owner else 0
         key = hmac.digest(secret, b"rivven mask-token 1 %d" % tenant, "sha256") if secret else b""
         subjects = {each: tuple(sorted(ids)) for each, ids in self._ids.items()}
-        planned = tuple(map(_keeping_expiry, rules)) if name.startswith(TOPIC_PREFIX) else rules
+        planned = tuple(map(_keeping_expiry, rules)) if name.startswith(CACHE_PREFIX) else rules
         sealing = seal_key(secret, owner) if secret else b""
         self.encoded = msgpack.encode(RulePlan(name, planned, key, subjects, sealing))
         self.light = len(self.encoded) < LIGHT_BYTES and not any(map(_has_own_regex, rules))

@@ -16,6 +16,9 @@ from rivven.config.topic_settings import TopicConfig
 OFFSET_RANGE_MAX = 2**31 - 1
 """Most offsets that a segment can span, because its index stores them relative to the base in 4 bytes."""
 
+EARLY_ROLL_BYTES_MIN = 4 << 20
+"""A replay reads an active segment of this size in a fraction of a second, so it is not closed early."""
+
 
 @dataclass(frozen=True, slots=True)
 class ClosedSegment:
@@ -91,6 +94,15 @@ def plan_cleaning(
         dirty_ratio=ratio,
         urgent=urgent,
     )
+
+
+def is_early_roll_due(active_bytes: int, closed_bytes: int) -> bool:
+    """Whether a log that is replayed should close its active segment, which compaction cannot reach.
+
+    Waiting until it is as large as all before it keeps the log within a small multiple of its live records,
+    and rewrites those only once for as many new bytes.
+    """
+    return active_bytes >= max(EARLY_ROLL_BYTES_MIN, closed_bytes)
 
 
 def _old_enough(segments: tuple[ClosedSegment, ...], now_ms: int, lag_ms: int) -> tuple[ClosedSegment, ...]:

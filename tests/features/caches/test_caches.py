@@ -201,3 +201,16 @@ def test_any_node_answers_and_a_killed_leader_loses_nothing(tmp_path):
             cluster[leader].kill()
             until(lambda: first.get(at).status_code != 503)
             assert first.get(at).content == second.get(at).content == b"19"
+
+
+def test_history_of_a_tenants_cache_is_compacted_long_before_its_segment_is_full(tmp_path):
+    with ShippedBroker(tmp_path, settings={"log.cleaner.backoff.ms": 100}) as broker:
+        account = make_tenant(broker, "acme").account("prod")
+        name = new_cache(broker, account, partitions=1)
+        with Cache(name, **login_of(broker, account)) as cache:
+            for number in range(10):
+                cache.put("ann", bytes([number]) * (1 << 19))
+        until(lambda: broker.metric("rivven_log_bytes") < 3 << 20)
+        broker.restart()
+        with Cache(name, **login_of(broker, account)) as cache:
+            assert cache.get("ann") == bytes([9]) * (1 << 19)

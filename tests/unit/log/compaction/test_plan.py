@@ -6,10 +6,12 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.compaction.plan import (
+    EARLY_ROLL_BYTES_MIN,
     OFFSET_RANGE_MAX,
     CleanableView,
     ClosedSegment,
     group_segments,
+    is_early_roll_due,
     plan_cleaning,
 )
 
@@ -110,3 +112,10 @@ def test_only_segments_that_begin_below_the_mapped_end_are_rewritten() -> None:
 def test_a_group_never_spans_more_offsets_than_an_index_holds() -> None:
     wide = [segment(0, 10), segment(10, OFFSET_RANGE_MAX), segment(OFFSET_RANGE_MAX, OFFSET_RANGE_MAX + 5)]
     assert bases(group_segments(wide, 1000, 2**62)) == [[0, 10], [OFFSET_RANGE_MAX]]
+
+
+def test_early_roll_waits_for_the_minimum_and_for_the_size_of_the_closed_segments() -> None:
+    assert not is_early_roll_due(EARLY_ROLL_BYTES_MIN - 1, 0)
+    assert is_early_roll_due(EARLY_ROLL_BYTES_MIN, 100)
+    assert not is_early_roll_due(9 * EARLY_ROLL_BYTES_MIN, 10 * EARLY_ROLL_BYTES_MIN)
+    assert is_early_roll_due(10 * EARLY_ROLL_BYTES_MIN, 10 * EARLY_ROLL_BYTES_MIN)
