@@ -4,12 +4,14 @@ import re
 import sys
 
 import pytest
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import OFFSET_INVALID, Consumer, TopicPartition
 
+from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.shards.live_records import INDEX_AFTER_MIN
 from rivven.shards.sharding import shard_of
 from rivven_cli.cluster_status import advice
+from tests.conformance.client import Client, batch
 from tests.conformance.sharing import ACCEPT, Sharer, configure
 from tests.conformance.transactional import Transactional, settled, stable_offset, worst
 from tests.conformance.web import web_of
@@ -20,7 +22,7 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
 from tests.shipped.earlier import RELEASED, program_of
-from tests.shipped.tenants import api_of
+from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
@@ -201,3 +203,27 @@ def test_upgrade_and_fail_over_with_the_old_history_of_a_release_fence_nobody(tm
             logged = node.logged()[logged_before[node_id] :]
             assert set(map(int, re.findall(r"fencing node (\d+)", logged))) <= {last, victim}
             assert "this node was fenced" not in logged
+
+
+def test_tenants_offsets_are_loaded_after_compaction_has_removed_listed_records(tmp_path):
+    settings = ONE_SHARD | {"log.cleaner.backoff.ms": 100}
+    with ShippedBroker(tmp_path, settings=settings) as broker:
+        connection = broker.connection(account=make_tenant(broker, "acme").account("prod"))
+        with Client(connection) as client:
+            client.create_topic("orders", PARTITIONS)
+            commit(client, "deleted", 1)
+            commit(client, "idle", 2)
+            commit(client, "billing", 30)
+            assert worst(settled(client, 2, m.DeleteGroupsRequest(groups_names=["deleted"]))) == 0
+            commit(client, "billing", 1)
+        with Client(broker.connection()) as operator:
+            forged = operator.produce("__consumer_offsets", batch(b"forged"))
+            assert forged.error_code == ErrorCode.INVALID_TOPIC_EXCEPTION
+        size = broker.metric("rivven_log_bytes")
+        with admin_of(broker) as admin:
+            admin.alter_topic("__consumer_offsets", {"max.compaction.lag.ms": "100"})
+        broker.until(lambda: broker.metric("rivven_log_bytes") < size / 5)
+        broker.restart()
+        connection = broker.connection(account=connection.account)
+        found = [committed_by_librdkafka(connection, group) for group in ("deleted", "idle", "billing")]
+        assert found == [{OFFSET_INVALID}, {2}, {1}]
