@@ -20,7 +20,8 @@ import pytest
 from rivven.app import storage
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.nodes import node_of
-from rivven.cluster.metadata.placement import AlterSynced, SyncedChange
+from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd
+from rivven.cluster.metadata.placement import AlterSynced, ComparedLogs, ElectLongestLogs, SyncedChange
 from rivven.config.models import Config
 from rivven.core.agreed_clock import LEAP_MS, AgreedClock
 from rivven.core.failures import StartFailed
@@ -302,16 +303,27 @@ class World(logging.Handler):
         [row] = image.topics_by_id[RECORDS].rows
         hosts = {node: self.hosts[node] for node in row.replicas if node in self.hosts}
         hosts = {node: host for node, host in hosts.items() if host.ready and host.membership.leased}
+        if row.leader == NO_LEADER and (doubted := row.in_doubt(hosts)):
+            await self.compare_logs(row, [hosts[node] for node in doubted])
+            [row] = image.topics_by_id[RECORDS].rows
         if row.leader not in hosts or set(row.synced) - hosts.keys():
             return
         self.require(hosts[row.leader].disk.records >= self.records, "a leader lacks acknowledged records")
-        joining = tuple((node, hosts[node].membership.epoch) for node in hosts if node not in row.synced)
+        joining = tuple((node, hosts[node].membership.epoch) for node in hosts if not row.is_trusted(node))
         self.records += len(row.synced) == len(row.replicas)
         for host in hosts.values():
             host.disk.records = self.records
         if joining:
             change = SyncedChange((RECORDS, 0), row.partition_epoch, joining)
             await hosts[row.leader].submit(AlterSynced(row.leader, (change,)))
+
+    async def compare_logs(self, row, hosts):
+        """What the replicas do when all members that are up have crashed."""
+        ends = tuple(
+            LogEnd(host.membership.node_id, host.membership.epoch, 0, host.disk.records, 0, 0, 0)
+            for host in hosts
+        )
+        await hosts[0].submit(ElectLongestLogs((ComparedLogs((RECORDS, 0), row.leader_epoch, ends),)))
 
     # -- checks ----------------------------------------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import grp  # noqa: F401 - a child that is not root may be unable to read the standard library
 import io
 import logging
 import os
