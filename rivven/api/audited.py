@@ -367,10 +367,13 @@ def _rules_deleted(
                     _rule(asked.resource_type_filter, asked.resource_name_filter), int(result.error_code)
                 )
             )
+        listed = result.matching_acls[: max(0, CHANGES_MAX - len(outcomes))]
         outcomes += [
             ChangeOutcome(_rule(gone.resource_type, gone.resource_name), int(gone.error_code))
-            for gone in result.matching_acls
+            for gone in listed
         ]
+        # One filter can match all ACLs. Those beyond `CHANGES_MAX` are only counted, so they need no name.
+        outcomes += [ChangeOutcome("", 0)] * (len(result.matching_acls) - len(listed))
     return outcomes
 
 

@@ -393,6 +393,7 @@ class TopicHandlers:
                 entry = _Shrunk(partition_index=asked.partition_index, low_watermark=NO_LOW_WATERMARK)
                 entries.append(entry)
                 try:
+                    await self._replicas.wait_to_open(topic.name, asked.partition_index)
                     partition = self._replicas.leader(topic.name, asked.partition_index)
                     entry.low_watermark = await self._shrink(partition, asked.offset, deadline)
                     if partition.row is not None:

@@ -96,6 +96,7 @@ class TransactionAdminHandlers:
             return ErrorCode.POLICY_VIOLATION
         try:
             partition = self._replicas.leader(topic, index)
+            await partition.log.wait_to_open()
             await partition.confirm()
             known = partition.log.usable().producers.get(marker.producer_id)
         except RivvenError as error:

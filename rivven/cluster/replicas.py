@@ -390,12 +390,16 @@ class Replicas:
             await self._drop(hosted, sorted(moved))
         missing = [index for index in wanted if index not in hosted.by_index]
         logs = await self._directory.open_partitions(topic.topic_id, missing, self._config_of(hosted))
+        made = [
+            self._kind(hosted.name, topic.topic_id, log.partition, log) async for log in pausing(logs, 512)
+        ]
         config = self._config_of(hosted)  # The defaults or the name may have changed meanwhile.
-        for log in logs:
-            log.update_config(config)
-            partition = self._kind(hosted.name, topic.topic_id, log.partition, log)
+        for partition in made:
+            partition.log.update_config(config)
+            if partition.topic_name != hosted.name:
+                partition.rename(hosted.name)
             partition.offline_listener, partition.traffic = self.changed, hosted.traffic
-            hosted.by_index[log.partition] = partition
+            hosted.by_index[partition.index] = partition
         hosted.arrange()
         if missing or reconfigured or hosted.era != self.era_of(topic.topic_id):
             self._join_tiers(hosted, config)

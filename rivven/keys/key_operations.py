@@ -240,7 +240,7 @@ class KeyOperations:
     async def check_start_over(self, topic: str) -> None:
         found = self._to_start_over(topic)
         stored = self._topic_keys.stored().get(found.topic_id)
-        if stored and not self._topics.has_lost(
+        if stored and not await self._topics.has_lost(
             found, set(stored.key_ids), anywhere=topic in COORDINATOR_TOPICS
         ):
             raise KeyOperationRefused(f"{topic} has the keys of what it holds: there is nothing to give up")

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from rivven.cluster.metadata.remote_keys import RemoteKeyState, before_restore
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
+from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_inventory
 from rivven.keys.keks import Keks
@@ -23,6 +24,8 @@ from rivven.telemetry import Metrics
 
 COUNT_SECONDS = 300.0
 """Interval between updates of the metrics. Each asks the provider once for each key name."""
+
+TOPICS_PER_TURN = 256
 
 _log = logging.getLogger("rivven.keys")
 
@@ -50,7 +53,8 @@ class KeyUses:
         It inspects every segment, which opens logs not used since the start, so it runs only on request.
         """
         topics = list(self._metadata.image.topics_by_id.values())
-        return await self._inventory_of([(topic, *await self._topics.sealed(topic)) for topic in topics])
+        found = [(topic, *await self._topics.sealed(topic)) async for topic in pausing(topics, 8)]
+        return await self._inventory_of(found)
 
     async def quick_inventory(self) -> KeyInventory:
         """Like `inventory`, but skips the segments and counts a topic's bytes under its newest key.
@@ -62,7 +66,7 @@ class KeyUses:
         found = await self._inventory_of(
             [
                 (topic, {stored[topic.topic_id].key_ids[-1].hex(): self._topics.size(topic)}, False)
-                for topic in topics
+                async for topic in pausing(topics, TOPICS_PER_TURN)
                 if topic.topic_id in stored
             ]
         )
@@ -83,7 +87,7 @@ class KeyUses:
         stored = self._topic_keys.stored()
         uses = [
             self._use(topic, stored.get(topic.topic_id), sealed, plain, topic.topic_id in rewriting)
-            for topic, sealed, plain in topics
+            async for topic, sealed, plain in pausing(topics, TOPICS_PER_TURN)
         ]
         return take_inventory(self._keks.provider.name, described, known, uses, self._keks.metadata_kek)
 

@@ -8,14 +8,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Collection, Container
+from collections.abc import AsyncIterator, Collection, Container
 from uuid import UUID
 
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Topic
+from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
+from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.keys.erasure import ErasedPartition, ErasedSegment, partition_of
 from rivven.keys.inventory import NOTHING, Stored
@@ -78,16 +80,17 @@ class TopicErasure:
 
     async def partitions(self, topic: Topic) -> list[ErasedPartition]:
         """Every partition with its segments, as they are now."""
-        found = []
-        for count, partition in enumerate(self._replicas.partitions_of(topic.name)):
-            found.append(erased_partition(partition.log))
-            if count % PARTITIONS_PER_TURN == PARTITIONS_PER_TURN - 1:
-                await asyncio.sleep(0)
-        return found
+        return [erased_partition(partition.log) async for partition in self._in_turns(topic)]
 
-    def has_lost(self, topic: Topic, known: Collection[bytes], *, anywhere: bool) -> bool:
+    async def _in_turns(self, topic: Topic) -> AsyncIterator[Partition]:
+        """Yields the topic's partitions, each when its log may be opened."""
+        async for partition in pausing(self._replicas.partitions_of(topic.name), PARTITIONS_PER_TURN):
+            await partition.log.wait_to_open()
+            yield partition
+
+    async def has_lost(self, topic: Topic, known: Collection[bytes], *, anywhere: bool) -> bool:
         """Whether a partition's newest segment, or any with `anywhere`, has a key that is not `known`."""
-        for partition in self._replicas.partitions_of(topic.name):
+        async for partition in self._in_turns(topic):
             segments = partition.log.segments_view() if partition.online else []
             held = [segment for segment in segments if segment.stored_bytes]
             if not all(_is_readable(segment, known) for segment in (held if anywhere else held[-1:])):
@@ -98,7 +101,7 @@ class TopicErasure:
         """Start a new segment where the newest cannot be appended to because its topic key is not `known`.
         Returns the number of partitions affected. Raises RivvenError."""
         begun = 0
-        for count, partition in enumerate(self._replicas.partitions_of(topic.name)):
+        async for partition in self._in_turns(topic):
             held = (
                 [segment for segment in partition.log.segments_view() if segment.stored_bytes]
                 if partition.online
@@ -107,15 +110,13 @@ class TopicErasure:
             if held and not _is_readable(held[-1], known):
                 partition.log.writer.roll(now_ms)
                 begun += 1
-            if count % PARTITIONS_PER_TURN == PARTITIONS_PER_TURN - 1:
-                await asyncio.sleep(0)
         return begun
 
     async def delete_lost(self, topic: Topic, known: Collection[bytes]) -> int:
         """Delete everything up to the end of the last segment whose topic key is not `known`. Returns the
         number of partitions affected. Raises RivvenError."""
         shortened = 0
-        for partition in self._replicas.partitions_of(topic.name):
+        async for partition in self._in_turns(topic):
             held = partition.log.segments_view() if partition.online else []
             lost = [
                 segment.end_offset

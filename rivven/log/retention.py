@@ -35,6 +35,7 @@ async def delete_records_before(log: PartitionLog, offset: int) -> int:
     """
     if log.durable_end < offset <= log.committed_end:  # Recovery assumes that all below the start is synced.
         await log.writer.flush(offset)
+    await log.wait_to_open()
     if log.usable().unsaved_epochs:  # Unsaved epochs are only in the batches that are to be deleted.
         await log.context.epoch_saver.flush()
     loaded = log.usable()

@@ -166,6 +166,7 @@ class Examiner:
         """Examine the pending partitions, smallest first, and return when none is left."""
         places = {place.partition for place in self._unreadable}
         for log in [log for log in self._logs() if log.key in places and log.online]:
+            await log.wait_to_open()
             with contextlib.suppress(RivvenError):
                 log.usable()  # Only the open log knows which batches were given up since.
         count = self.unreadable()

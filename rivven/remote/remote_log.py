@@ -76,6 +76,7 @@ class RemoteLog(HeadWriter):
     async def load(self) -> bool:
         exists = await super().load()
         if not self.taken and (theirs := self.head.last_batch) is not None:
+            await self.log.wait_to_open()
             same = await batch_mark(self.log, theirs[0]) in (None, theirs)
             self._differs_at = LONG_MAX if same else theirs[0]
         return exists

@@ -114,7 +114,7 @@ class Acquisition:
         ready: list[tuple[Place, Partition, SharePosition]] = []
         adjusted = False
         async for some in this_turn().slices(places, PLACES_PER_LOOK):
-            led = [(place, partition) for place in some if (partition := self._led(place)) is not None]
+            led = [(place, partition) for place in some if (partition := await self._led(place)) is not None]
             question = FindPositions(self._member_id, [place for place, _ in led])
             positions = await self._relay.ask(self._group_id, question)
             adjustments = {}
@@ -154,11 +154,11 @@ class Acquisition:
         elif is_behind(position, offer.log_start) and where[0] not in self._configs.writers:
             _log.warning("the group %r has lost jobs of %s-%d below offset %d", *where, offer.log_start)
 
-    def _led(self, place: Place) -> Partition | None:
+    async def _led(self, place: Place) -> Partition | None:
         try:
             if self._answer.refused and (code := self._answer.refused.get(place[0])):
                 raise RivvenError("the topic cannot be read", code)
-            partition = self._relay.led(place)
+            partition = await self._relay.led(place)
         except RivvenError as error:
             self._answer.fail(place, error.code)
             return None

@@ -116,8 +116,10 @@ class Relay:
         await asyncio.gather(*map(ask, by_node))
         return found
 
-    def led(self, place: Place) -> Partition:
-        """The partition, if this node leads it and can read it."""
+    async def led(self, place: Place) -> Partition:
+        """The partition, if this node leads it and can read it. Its log may have to wait to be opened."""
+        if (topic := self.image().topics_by_id.get(place[0])) is not None:
+            await self._replicas.wait_to_open(topic.name, place[1])
         topic = self.image().topics_by_id.get(place[0])
         partition = None if topic is None or topic.kept else self._replicas.leader(topic.name, place[1])
         if partition is None or partition.topic_id != place[0]:
@@ -148,7 +150,7 @@ class Relay:
         ends = []
         async for place in pausing(question.places):
             with suppress(RivvenError):
-                partition = self.led(place)
+                partition = await self.led(place)
                 await partition.confirm()
                 ends.append((place, (partition.log_start_offset, partition.high_watermark)))
         return ends

@@ -264,6 +264,8 @@ class Fetcher:
         context, replica = self._context, followed.replica
         try:
             async with context.truncations:
+                if part.diverged is not None:
+                    await replica.log.wait_to_open()
                 if self._is_current(followed) and part.diverged is not None:
                     await follower_truncation.truncate(
                         context.replicas, replica, part.diverged, context.metrics

@@ -9,6 +9,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 
@@ -260,6 +261,12 @@ class Leader:
         if replica is None or leadership is None or not leadership.accepts(node, node_epoch, position):
             session.positions[key] = position
             return
+        log = replica.log
+        if log.must_wait_to_open and position.end and position.last_epoch < log.leader_epoch:
+            # Only the open log knows where an older epoch ends.
+            session.positions[key] = position
+            self._open_in_turn(replica, then=partial(self._add_again, replica))
+            return
         try:
             diverged = leadership.heard(node, node_epoch, replica.log, position)
         except RivvenError:  # The log cannot be opened, and has logged the reason.
@@ -279,6 +286,17 @@ class Leader:
     def _add_again(self, replica: Replica) -> None:
         if replica.leadership is not None:
             self.add(replica)
+
+    def _open_in_turn(self, replica: Replica, then: Callable[[], None]) -> None:
+        """Opens a log in its own task (`log/first_use`), so that its wait delays no other partition."""
+
+        async def open_log() -> None:
+            await replica.log.wait_to_open()
+            with suppress(RivvenError):  # The use that follows meets the error again, and handles it.
+                replica.log.usable()
+            then()
+
+        self._tasks.spawn(open_log(), "open a log for a follower")
 
     async def _answer(self, session: _Session) -> Buffers:
         parts: list[Part] = []
@@ -314,6 +332,9 @@ class Leader:
             if not (cursor.valid and cursor.due):
                 continue
             cursor.awaits_batches = False
+            if cursor.replica.log.must_wait_to_open:
+                self._open_in_turn(cursor.replica, then=partial(session.offer, cursor))
+                continue
             if session.node not in cursor.leadership.counted and not self._may_send(cursor):
                 self._held[cursor] = session
                 continue

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -118,16 +118,22 @@ class Mirroring:
         async for copy in pausing(list(self._copies.values()), 1024):
             if copy.mirror is None:
                 del self._copies[copy.partition]
-        async for topic_id in pausing(list(context.metadata.image.mirrors)):
-            topic = context.metadata.image.topics_by_id.get(topic_id)
-            async for partition in pausing(context.replicas.partitions_of(topic.name) if topic else (), 256):
-                if partition.leads and partition.topic_id == topic_id:
-                    if partition not in self._copies:
-                        self._copies[partition] = PartitionCopy(context, partition)
-                    self._look_at(self._copies[partition])
+        async for partition in pausing(self._hosted(), 256):
+            if partition.leads:
+                if partition not in self._copies:
+                    self._copies[partition] = PartitionCopy(context, partition)
+                self._look_at(self._copies[partition])
         nodes = context.metadata.image.of(Nodes)
         if not nodes.by_id or nodes.level >= GAPS_LEVEL:
             await self._save_checkpoints()
+
+    def _hosted(self) -> Iterator[Partition]:
+        """Yields this node's partitions of all mirrors. The metadata may change between two of them."""
+        context = self._context
+        for topic_id in list(context.metadata.image.mirrors):
+            if (topic := context.metadata.image.topics_by_id.get(topic_id)) is not None:
+                partitions = context.replicas.partitions_of(topic.name)
+                yield from (partition for partition in partitions if partition.topic_id == topic_id)
 
     async def _save_checkpoints(self) -> None:
         left = CHECKPOINTS_AT_ONCE

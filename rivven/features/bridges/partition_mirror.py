@@ -309,6 +309,7 @@ class PartitionCopy:
     async def take(self, asked: CopyPosition, entry: FetchResponse.PartitionData) -> bool:
         """Stores or compares a partition's error-free Fetch response. Returns whether there was progress."""
         async with self._lock:
+            await self.partition.log.wait_to_open()
             self.partition.check_online()  # Opening the log may move its end.
             if not self._still_at(asked):
                 return False
@@ -582,6 +583,7 @@ class PartitionCopy:
         """Aborts the source's open transactions once the bridge is closing. Raises RivvenError."""
         partition, turn = self.partition, this_turn()
         async with self._lock:  # Waits for a response that is being stored.
+            await partition.log.wait_to_open()
             epoch, since_ms = partition.leader_epoch, bridge.since_ms if (bridge := self.bridge) else 0
             partition.check_online()
             for abort in self._aborts():

@@ -65,6 +65,9 @@ SETTLE_SECONDS_LEAST, SETTLE_SECONDS = 2.0, 600.0
 TOGETHER_MS = 600_000
 """Only orders of one such period share a compaction. Else each would wait for the next one's tombstones."""
 
+ORDERS_PER_PAUSE = 2
+"""An order may name 5,000 partitions, and every round goes through them all."""
+
 _log = logging.getLogger("rivven.erasure")
 
 
@@ -154,7 +157,7 @@ class Eraser:
 
     async def _due(self) -> list[ErasureOrder]:
         due = []
-        async for order in pausing(self._family.in_state("running", "complete")):
+        async for order in pausing(self._family.in_state("running", "complete"), ORDERS_PER_PAUSE):
             image, status = self._metadata.image, self._family.status.get(order.key)
             if status is not None and status.state == "running":
                 if not image.nodes.by_id or self._node_id in erasure_rules.nodes_of(order, image):
@@ -184,7 +187,7 @@ class Eraser:
     async def _turn(self, orders: list[ErasureOrder]) -> set[_WorkKey]:
         """Works on one tenant's orders and reports on them. Returns the keys of `_work` that it needs."""
         throttle, reports, parts = self._tools.throttle, {}, defaultdict(list)
-        async for order in pausing(orders):
+        async for order in pausing(orders, ORDERS_PER_PAUSE):
             # The layout is taken first. If it changes during the work, the report does not count.
             layout = erasure_rules.layout_of(order, self._metadata.image)
             status = self._family.status.get(order.key)

@@ -126,6 +126,7 @@ class ReplicaErasure:
         if self.is_clean:
             return True
         partition, claims = self.partition, self._tools.claims
+        await partition.log.wait_to_open()
         log = partition.log
         if not partition.online:
             raise NotYet("the replica is offline")

@@ -14,6 +14,7 @@ from rivven.cluster.metadata.erasure_orders import ErasureOrder, ErasureOrders, 
 from rivven.cluster.metadata.erasure_rules import held_by, queued_behind
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.ages import Ages
+from rivven.core.turns import pausing
 from rivven.errors import RivvenError
 from rivven.protocol.namespaces import local, realm_of
 
@@ -81,7 +82,7 @@ class ErasureSchedule:
             own_ms = self._metadata.broker_number(WAIT_SETTING)
             due = [
                 StartErasure(order.key)
-                for order in (waiting if self._in_charge() else ())
+                async for order in pausing(waiting if self._in_charge() else (), 16)
                 if ages[order.requested_ms] >= max(order.wait_ms, own_ms) and not held_by(order, image)
                 if not queued_behind(order, image, self._clock.expiry_ms())
             ]

@@ -282,6 +282,7 @@ class Tiering:
 
     async def _keep_up(self, led: LedPart) -> None:
         part, remote, log = led.part, led.remote, led.remote.log
+        await log.wait_to_open()
         began, flush = self._clock.monotonic(), self._flush_due(led)
         goal = 0
         if flush and remote.end < log.log_end_offset:

@@ -101,10 +101,10 @@ class ErasurePlans:
         indexes = sorted(index for topic, index in self._directory.stored() if topic == topic_id)
         config = running_config({}, self._metadata.topic_defaults)
         plain = await asyncio.to_thread(self._files.plain_segments, topic_id)
-        partitions = [
-            with_formerly_plain(erased_partition(log), *plain.get(log.partition, ((), 0)))
-            async for log in pausing(await self._directory.open_partitions(topic_id, indexes, config))
-        ]
+        partitions = []
+        async for log in pausing(await self._directory.open_partitions(topic_id, indexes, config)):
+            await log.wait_to_open()
+            partitions.append(with_formerly_plain(erased_partition(log), *plain.get(log.partition, ((), 0))))
         if order.caveats.before_restore in ("plain", "unknown"):
             partitions = maybe_plain(partitions)
         key_ids = {segment.topic_key_id for part in partitions for segment in part.segments}

@@ -16,12 +16,20 @@ from rivven.api.fetch_sessions import FetchSessions
 from rivven.api.memory import MemoryBudget
 from rivven.api.offsets import LATEST, OffsetHandlers
 from rivven.api.producer_shares import IDLE_MS, ProducerShares
+from rivven.api.share.relay import Relay
+from rivven.cluster.metadata.erasure_orders import ErasedRange, ErasedTopic, ErasureStatus
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.retention import run_retention
 from rivven.config.broker_settings import topic_defaults
+from rivven.features.bridges.partition_mirror import CopyPosition, PartitionCopy
+from rivven.features.erasure.replica import OrderedRange, ReplicaErasure
+from rivven.features.tiered_storage.service import LedPart, Tiering
+from rivven.keys.topic_erasure import TopicErasure
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.directory import LogDirectory
+from rivven.log.erasure import listed
 from rivven.log.producers import Producers
+from rivven.log.retention import delete_records_before
 from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
 from rivven.records.batch import Record, build_batch, parse_header
@@ -120,9 +128,82 @@ async def retain_until(plane: DataPlane, condition: Callable[[], bool]) -> None:
         running.cancel()
 
 
+async def serve_share_groups(plane: DataPlane) -> None:
+    groups: Any = SimpleNamespace(image=lambda: plane.image, steady_ms=None)
+    relay = Relay(1, groups, plane.replicas, None)
+    for partition in plane.replicas:
+        assert await relay.led((partition.topic_id, partition.index)) is partition
+
+
+async def take_answers_of_a_bridge(plane: DataPlane) -> None:
+    """The topic is no mirror, so each answer is dropped once its log is open."""
+    copying: Any = SimpleNamespace(metadata=plane)
+    for partition in plane.replicas:
+        copy = PartitionCopy(copying, partition)
+        assert not await copy.take(CopyPosition(1, -1, False, 0), m.FetchResponse.PartitionData())
+
+
+async def move_the_log_starts(plane: DataPlane) -> None:
+    """A follower and a mirror do this in one task for each partition."""
+    moving = asyncio.gather(*(delete_records_before(each.log, 1) for each in plane.replicas))
+    while not moving.done():
+        plane.threads.run_until_idle()
+        await asyncio.sleep(0)
+    assert moving.result() == [1] * PARTITIONS
+
+
+async def list_segments_for_a_certificate(plane: DataPlane) -> None:
+    topic: Any = plane.image.topics["t"]
+    erasure = TopicErasure(None, plane.replicas, "/data")
+    assert [len(each.segments) for each in await erasure.partitions(topic)] == [1] * PARTITIONS
+
+
+async def begin_an_erasure(plane: DataPlane) -> None:
+    for partition in plane.replicas:
+        topic = ErasedTopic("t", partition.topic_id, ())
+        records = ErasedRange(partition.index, 0, 1, listed.packed([(0, NOW_MS)]))
+        part = OrderedRange("order", topic, records, ErasureStatus("order"))
+        erasure = ReplicaErasure(partition, [part], SimpleNamespace(claims=set()))
+        assert not await erasure.erase(has_time=lambda: False)
+
+
+async def flush_to_the_bucket(plane: DataPlane) -> None:
+    flushes = []
+
+    async def upload(flush: bool) -> bool:
+        flushes.append(flush)
+        return False
+
+    tiering = Tiering(plane.replicas, SimpleNamespace(clock=plane.clock), 1, None, None)
+    tiering.flush_ms = 1
+    for partition in plane.replicas:
+        partition.remote = part = SimpleNamespace(retention_due=False, saved_start=0)
+        remote = SimpleNamespace(log=partition.log, epoch=partition.leader_epoch, closed=False, upload=upload)
+        remote.start = remote.end = remote.size_bytes = 0
+        await tiering._keep_up(LedPart(partition, part, remote))
+    assert flushes == [True] * PARTITIONS
+
+
+async def look_for_lost_keys(plane: DataPlane) -> None:
+    topic: Any = plane.image.topics["t"]
+    assert not await TopicErasure(None, plane.replicas, "/data").has_lost(topic, (), anywhere=True)
+
+
 @pytest.mark.parametrize(
     "first_use",
-    [produce_to_all, fetch_by_separate_clients, list_offsets_by_separate_clients, copy_as_a_follower],
+    [
+        produce_to_all,
+        fetch_by_separate_clients,
+        list_offsets_by_separate_clients,
+        copy_as_a_follower,
+        serve_share_groups,
+        take_answers_of_a_bridge,
+        move_the_log_starts,
+        list_segments_for_a_certificate,
+        look_for_lost_keys,
+        begin_an_erasure,
+        flush_to_the_bucket,
+    ],
 )
 async def test_first_use_after_a_restart_opens_one_large_log_per_turn(
     first_use: Callable[[DataPlane], Awaitable[None]],

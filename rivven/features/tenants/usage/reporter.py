@@ -166,8 +166,12 @@ class NodeUsage:
         self._share_loop(used, root=of_root > 0)
         if not self._controls():
             self._allocator = None
+        # Each step goes through all active namespaces, and the controller answers itself without a pause.
+        await asyncio.sleep(0)
         with suppress(RivvenError):  # Without a controller, the last quota shares stay in force.
-            self.meters.granted(report, await self._ask(_Question(report), UsageGrant))
+            grant = await self._ask(_Question(report), UsageGrant)
+            await asyncio.sleep(0)
+            self.meters.granted(report, grant)
         self.meters.check_storage()
 
     def _share_loop(self, used: dict[Meter, float], *, root: bool) -> None:
