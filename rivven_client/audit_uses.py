@@ -251,7 +251,8 @@ class TrailUses:
             self._gaps.add(
                 _place(event), shifted(at, -COUNT_SECONDS), at, ("requests",), "a line lacks names"
             )
-        if details.get("engine") not in _PLAIN_ENGINES and not together:
+        engine = details.get("engine")  # A count of one minute's excess names has none.
+        if engine not in _PLAIN_ENGINES and (engine or not together):
             self.by_policy.update((who, *(f"group:{group}" for group in groups)))
         key = event.namespace or "", who, groups, tuple(details.get("scope") or ()), rule, action, resource
         if key not in self._decided and not self._has_room(key[0], who, action):

@@ -295,7 +295,7 @@ class FloodGuard:
             event = replace(event, tenant="", namespace="")  # These are names that it has chosen too.
         resource_type = event.resource.partition(":")[0]
         place = event.tenant, event.namespace, event.event_type, event.result
-        key: Hashable = (*place, _user_of(event), event.action, resource_type)
+        key: Hashable = (*place, _user_of(event), event.action, resource_type, repr(_marks_of(event)))
         # These lines are written whatever the account holds, so their number must fit what is repaid.
         counts_max = min(COUNTS_MAX, max(16, self._budget.hourly_bytes // self._line_bytes() // 2))
         crowded = key not in group.unnamed and len(group.unnamed) >= counts_max
@@ -389,14 +389,17 @@ def _without_names(event: AuditEvent) -> AuditEvent:
 
 
 def _without_user(event: AuditEvent) -> AuditEvent:
+    unnamed = _without_names(event)
+    marks = {name: fact for name, fact in unnamed.details.items() if name != "groups"}
     return replace(
-        _without_names(event), action=WILDCARD, resource="", principal="", client_ip="", namespace=""
+        unnamed, action=WILDCARD, resource="", principal="", client_ip="", namespace="", details=marks
     )
 
 
 def _marks_of(event: AuditEvent) -> dict[str, Fact]:
     """The details that even a count without names needs."""
-    marks: dict[str, Fact] = {}
+    # Without these, a report would call the grants of the user's groups and roles unused.
+    marks = {name: event.details[name] for name in ("groups", "engine") if name in event.details}
     if "operator" in event.details:
         marks["operator"] = True
     if "token_id" in event.details:

@@ -15,6 +15,7 @@ from rivven.audit import jobs
 from rivven.audit.aggregation import Decisions
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import EVENT_TYPES, AuditEvent, in_realm, timestamp
+from rivven.audit.flood import TOGETHER, FloodGuard, TrailBudget
 from rivven.core.actions import Permit
 from rivven.http.admin.audit_report import _Given, _shown
 from rivven.protocol import messages as m
@@ -497,3 +498,25 @@ def test_months():
     for wrong in ("", "", "2026-13"), ("", "", "May"), (SINCE, "", "last"), (UNTIL, SINCE, ""):
         with pytest.raises(WrongArgument):
             period_of(*wrong)
+
+
+def counted_without_names(**details):
+    """A trail in which ann has read a topic while she had no share left."""
+    guard = FloodGuard(lambda: EPOCH_MS + 2_000_000)
+    guard.measured(TrailBudget(bound_bytes=1_024, used_bytes=1_024, keep_ms=1))
+    read = AuditEvent("authorization", "consume", "topic:orders", "allowed", "user:ann", details=details)
+    line = guard.admit(read)
+    assert line.reason == TOGETHER
+    fields = line.event_type, line.action, line.resource, line.result, line.principal, line.reason
+    return MadeUp().add(2_000, *fields, details=line.details)
+
+
+def test_count_without_names_leaves_the_grants_of_the_users_groups_open():
+    trail = counted_without_names(engine="acl", groups=("analysts",))
+    assert states(trail, acl("Group:analysts"), acl("Group:others")) == ["cannot tell", "unused"]
+
+
+@pytest.mark.parametrize(("engine", "state"), [("cedar", "cannot tell"), ("acl", "unused")])
+def test_count_without_names_leaves_roles_open_if_a_policy_has_decided(engine, state):
+    membership = grant("role", "", "user:ann", "role:readers")
+    assert states(counted_without_names(engine=engine), membership) == [state]
