@@ -340,7 +340,7 @@ def _chosen_bytes(event: AuditEvent) -> int:
     if event.event_type in CHANGES:
         facts = list(event.details.values())
     else:
-        facts = [event.details.get("client_id"), event.details.get("client_software")]
+        facts = [event.details.get(name) for name in ("client_id", "client_software", "scope")]
     texts = [event.resource, event.request_id]
     if not event.principal:
         texts += event.tenant, event.namespace, event.mechanism, event.reason

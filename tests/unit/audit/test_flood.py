@@ -35,6 +35,7 @@ FLOODS: dict[str, Callable[[int], AuditEvent]] = {
     "new names": lambda n: decision("user:eve", f"topic:{n}"),
     "long names": lambda n: decision("user:eve", f"topic:{n}" + "\x01" * 1000, client_id="\x02" * 1000),
     "new client ids": lambda n: decision("user:eve", "topic:t", client_id=f"c{n}"),
+    "long scopes": lambda n: decision("user:eve", f"topic:{n}", scope=("s" * 250,) * 60),
     "denials": lambda n: decision("user:eve", f"topic:{n}", "denied"),
     "logins": lambda n: login(n, "user:eve"),
     "failed logins": login,
