@@ -56,7 +56,10 @@ COMPRESSED_LINE_BYTES: Final = 64
 """What a line takes in a compressed file, besides the names that clients choose. Half of it is the hash."""
 
 ACCOUNTS_MAX: Final = 2_000
-"""The most accounts in a group. Further users share one for each kind of event."""
+"""The most accounts of single users in a group."""
+
+SHARED_ACCOUNTS: Final = 256
+"""Further users are spread over so many accounts for each kind of event, so that one blurs few others."""
 
 COUNTS_MAX: Final = 1_000
 """The most counts of a group in an hour, of those with names and of those without."""
@@ -246,7 +249,8 @@ class FloodGuard:
         )
         account = (_user_of(event), *kind)
         if account not in group.held and len(group.held) >= ACCOUNTS_MAX:
-            return group, (WILDCARD, *kind)
+            # The hash of a text differs in each process, so nobody can choose whom it shares with.
+            return group, (hash(_user_of(event)) % SHARED_ACCOUNTS, *kind)
         return group, account
 
     def _room(self) -> int:

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.audit.aggregation import HOUR_MS
 from rivven.audit.events import AuditEvent, encode
-from rivven.audit.flood import TOGETHER, FloodGuard, TrailBudget
+from rivven.audit.flood import ACCOUNTS_MAX, TOGETHER, FloodGuard, TrailBudget
 from rivven.audit.sinks import AuditUnavailable
 from tests.unit.audit.world import ALICE, ALLOW, WRITE, MemorySink, memory_world
 
@@ -172,3 +172,16 @@ async def test_reports_can_neither_flood_the_trail_nor_use_up_the_share_of_other
     world.trail.decided(ALICE, WRITE._replace(resource_name="other"), ALLOW)
     await world.run()
     assert sink.events[-1]["resource"] == "topic:other"
+
+
+def test_flooder_among_thousands_of_users_does_not_blur_those_who_come_later() -> None:
+    guard = FloodGuard(lambda: 0)
+    guard.measured(TrailBudget(64 * BOUND, 0, HOURS * HOUR_MS))
+    for number in range(ACCOUNTS_MAX):
+        guard.admit(decision(f"user:u{number}", "topic:t"))
+    for number in range(1_000):
+        last = guard.admit(FLOODS["long names"](number))
+    assert last is None
+    reads = [decision(f"user:late{number}", "topic:salaries") for number in range(100)]
+    repeats = [guard.admit(read) for read in reads * 2][100:]
+    assert sum(repeat is read for repeat, read in zip(repeats, reads, strict=True)) >= 90
