@@ -23,7 +23,8 @@ remove nothing. Beyond that, an account has a small floor, and what is repaid.
 | less than its limit | written once an hour for each resource; repeats are counted, without client ids |
 | more | counted by the hour and the action, without names; a line says at once that this has begun |
 
-Changes are never counted. Once the room is gone, a user whose changes hold much of it must wait instead.
+Changes are never counted. A user must wait instead, once its changes hold more than the room that is left,
+and more than its group's changes lack of a quarter of the bound.
 """
 
 from __future__ import annotations
@@ -196,12 +197,14 @@ class FloodGuard:
             self._charge(*self._account_of(event), event)
 
     def must_wait(self, change: AuditEvent) -> bool:
-        """Whether this user's changes have filled the trail so far that more would push out older lines."""
+        """Whether this user's changes take so much that more would crowd out the lines of others."""
         budget = self._budget
-        if budget is None or not budget.removes or not change.principal or self._room() > 0:
+        if budget is None or not budget.removes or not change.principal:
             return False
         group, account = self._account_of(change)
-        limit = max(budget.bound_bytes // 128, budget.bound_bytes // 4 - group.total)
+        # The floor shrinks with the number of users, so that all floors together take a sixteenth at most.
+        floor = max(1, budget.bound_bytes // 128 // (len(group.held) + 1))
+        limit = max(floor, self._room(), budget.bound_bytes // 4 - group.total)
         return group.held.get(account, 0) >= limit
 
     @property

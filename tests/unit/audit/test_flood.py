@@ -185,3 +185,25 @@ def test_flooder_among_thousands_of_users_does_not_blur_those_who_come_later() -
     reads = [decision(f"user:late{number}", "topic:salaries") for number in range(100)]
     repeats = [guard.admit(read) for read in reads * 2][100:]
     assert sum(repeat is read for repeat, read in zip(repeats, reads, strict=True)) >= 90
+
+
+def change_until_refused(trail: GuardedTrail, who: str) -> None:
+    change = AuditEvent("config_change", "alter", "topic:t", "intent", who, details={"value": "x" * 1000})
+    while not trail.guard.must_wait(change):
+        trail.offer(change)
+        trail.measure()
+
+
+def test_changes_of_one_user_leave_room_for_the_reads_of_others() -> None:
+    trail = GuardedTrail()
+    change_until_refused(trail, "user:eve")
+    reads = [decision("user:bob", f"topic:{number}") for number in range(50)]
+    assert [trail.offer(read) for read in reads] == reads
+
+
+def test_changes_of_many_users_push_nothing_out_and_a_further_user_may_still_act() -> None:
+    trail = GuardedTrail()
+    for number in range(60):
+        change_until_refused(trail, f"user:eve{number}")
+    assert trail.size < BOUND * 7 // 8, "from here on, files are removed"
+    assert not trail.guard.must_wait(AuditEvent("user_change", "delete", "user:eve0", "intent", "user:admin"))
