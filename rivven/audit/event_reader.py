@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct
 
+from rivven.audit.aggregation import COUNTED_SINCE
 from rivven.audit.closed_files import closed_files, first_sequence, open_lines
 from rivven.audit.events import AUTHENTICATION, CHANGES, DENIED, FAILURE, INTENT, VIEW_AS
 from rivven.audit.spans import LineSpan, lines_backwards, lines_of, spans_since
@@ -65,13 +66,19 @@ class EventFilter(Struct, frozen=True):
         if isinstance(number, int) and number <= self.after:
             return False
         at = str(event.get("timestamp") or "")
-        if (self.since and at < self.since) or (self.until and at >= self.until):
+        if (self.since and at < self.since) or (self.until and _began(event, at) >= self.until):
             return False
         for name in _PATTERN_FIELDS:
             pattern = getattr(self, name)
             if pattern and not fnmatchcase(str(event.get(name) or ""), pattern):
                 return False
         return True
+
+
+def _began(event: Event, at: str) -> str:
+    """When the first event of a line took place. A count by the hour is written up to an hour later."""
+    details = event.get("details")
+    return str(details.get(COUNTED_SINCE) or at) if isinstance(details, dict) else at
 
 
 def is_notable(event: Event) -> bool:

@@ -126,3 +126,15 @@ def test_patterns_match_names_that_a_line_escapes(pattern: str) -> None:
     trail = Written(empty_disk())
     trail.add(1, AuditEvent("authorization", "describe", 'topic:a"b/\\üx'))
     assert len(list(events_of(trail.store().files, [LOG], EventFilter(resource=pattern)))) == 1
+
+
+@pytest.mark.parametrize(("until_minute", "found"), [(30, 1), (5, 0)])
+def test_search_within_an_hour_finds_the_count_that_was_written_at_its_end(
+    until_minute: int, found: int
+) -> None:
+    times = {"counted_since": timestamp(START_MS + 600_000), "counted_until": timestamp(START_MS + HOUR)}
+    trail = Written(empty_disk())
+    trail.add(1, AuditEvent("authorization", "consume", "topic:salaries", details=times), apart_ms=HOUR)
+    wanted = EventFilter(since=timestamp(START_MS), until=timestamp(START_MS + until_minute * 60_000))
+    assert len(list(events_of(trail.store().files, [LOG], wanted))) == found
+    assert len(search_page(trail.files, LOG, wanted, 10).items) == found
