@@ -140,8 +140,10 @@ def events_of(
     """The wanted events of the files, in order. Invalid lines are skipped. Raises OSError."""
     wanted = wanted or EventFilter()
     sieve = _Sieve(wanted)
+    # Reading the older files may take minutes, in which a rotation would give the last name to another file.
+    last = open_lines(files, paths[-1]) if paths else None
     for path in paths:
-        file = open_lines(files, path)
+        file = last if last is not None and path == paths[-1] else open_lines(files, path)
         for span in spans_since(file, wanted.since):
             for data, whole in lines_of(file, span):
                 event = parse(data) if whole and sieve.may_match(data) else None

@@ -138,3 +138,12 @@ def test_search_within_an_hour_finds_the_count_that_was_written_at_its_end(
     wanted = EventFilter(since=timestamp(START_MS), until=timestamp(START_MS + until_minute * 60_000))
     assert len(list(events_of(trail.store().files, [LOG], wanted))) == found
     assert len(search_page(trail.files, LOG, wanted, 10).items) == found
+
+
+def test_search_misses_no_line_when_the_log_rotates_while_it_reads_older_files() -> None:
+    trail = trail_of_days(1).store()
+    events = events_of(trail.files, chain_files(trail.files, LOG))
+    found = [next(events)]
+    trail.files.rename(LOG, f"{LOG}.{400:020d}")
+    trail.files.open(LOG, "new")
+    assert [*found, *events] == [json.loads(line) for line in trail.lines]
