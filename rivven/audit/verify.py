@@ -152,11 +152,19 @@ class Verifier:
                 if not whole:
                     self._find(path, number, UNFINISHED)
                     return
+                if number == 1:
+                    self._check_name(path, data)
                 self.check_line(path, number, data)
             if isinstance(file, CompressedFile):
                 file.check_index()
         except DamagedFile as error:
             self._find(path, number + 1, str(error.strerror))
+
+    def _check_name(self, path: str, first_line: bytes) -> None:
+        """Searches find a closed file by the number in its name, so a wrong one would hide its lines."""
+        named, line = first_sequence(path), numbered(first_line)
+        if named is not None and line is not None and line.sequence != named:
+            self._find(path, 1, f"the file was renamed: it begins with the line {line.sequence}, not {named}")
 
     def check_line(self, path: str, number: int, data: bytes) -> None:
         """Check the next line. For lines that are in no file, `verify` without paths gives the report."""

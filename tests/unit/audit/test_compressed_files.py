@@ -9,6 +9,7 @@ import pytest
 from rivven.audit import closed_files
 from rivven.audit.closed_files import COMPRESSED, chain_files, open_lines
 from rivven.audit.compressed import BLOCK_BYTES, first_member
+from rivven.audit.event_reader import EventFilter, search_page
 from rivven.audit.file_sink import SIZE_RULE, FileRules, FileSink
 from rivven.audit.spans import lines_of
 from rivven.audit.verify import Verifier
@@ -183,3 +184,12 @@ def test_size_bound_removes_the_oldest_files_after_a_signed_line_that_verify_sho
     )
     files.remove(paths[0])
     assert "no record says" in Verifier(files, PUBLIC).verify(paths[1:]).findings[0].reason
+
+
+def test_closed_file_under_a_wrong_number_is_a_finding_because_searches_skip_it() -> None:
+    trail = trail_with_closed_file(5)
+    compress_all(compressing_sink(trail.files))
+    trail.files.rename(FIRST + COMPRESSED, f"{LOG}.{999:020d}{COMPRESSED}")
+    assert len(search_page(trail.files, LOG, EventFilter(), 100).items) == 3
+    (finding,) = Verifier(trail.files).verify(chain_files(trail.files, LOG)).findings
+    assert finding.reason == "the file was renamed: it begins with the line 0, not 999"
