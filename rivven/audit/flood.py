@@ -83,6 +83,8 @@ class TrailBudget(NamedTuple):
     compressed: bool = False
     removes: bool = True
     """Whether lines are removed at the bound. Otherwise it only shares out the disk."""
+    writers: int = 1
+    """The nodes that write into the trail. The sizes above are the part of one."""
 
     @property
     def hourly_bytes(self) -> int:
@@ -204,7 +206,8 @@ class FloodGuard:
         group, account = self._account_of(change)
         # The floor shrinks with the number of users, so that all floors together take a sixteenth at most.
         floor = max(1, budget.bound_bytes // 128 // (len(group.held) + 1))
-        limit = max(floor, self._room(), budget.bound_bytes // 4 - group.total)
+        # An administrator's changes may all come through one node, so the room of all writers counts.
+        limit = max(floor, self._room() * budget.writers, budget.bound_bytes // 4 - group.total)
         return group.held.get(account, 0) >= limit
 
     @property

@@ -207,3 +207,12 @@ def test_changes_of_many_users_push_nothing_out_and_a_further_user_may_still_act
         change_until_refused(trail, f"user:eve{number}")
     assert trail.size < BOUND * 7 // 8, "from here on, files are removed"
     assert not trail.guard.must_wait(AuditEvent("user_change", "delete", "user:eve0", "intent", "user:admin"))
+
+
+def test_large_series_of_changes_through_one_of_many_writers_is_not_refused_while_there_is_room() -> None:
+    guard = FloodGuard(lambda: 0)
+    change = AuditEvent("topic_create", "create", "topic:t", "intent", "user:ci")
+    for _ in range(BOUND // 600):
+        guard.measured(TrailBudget(BOUND, BOUND // 12, HOURS * HOUR_MS, writers=12))
+        guard.charge_change(change)
+    assert not guard.must_wait(change)

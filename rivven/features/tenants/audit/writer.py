@@ -149,7 +149,8 @@ class TenantTrails:
     def _budget(self, tenant: str, stored_bytes: int) -> TrailBudget:
         limits = self._limits(tenant)
         writers = max(1, len(self._s.metadata.image.nodes.by_id))
-        return TrailBudget(limits.audit_bytes // writers, stored_bytes // writers, limits.audit_days * DAY_MS)
+        keep_ms = limits.audit_days * DAY_MS
+        return TrailBudget(limits.audit_bytes // writers, stored_bytes // writers, keep_ms, writers=writers)
 
     def _take(self, event: AuditEvent, topic: str | None) -> _Outbox | None:
         if topic is None:
