@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,6 +21,7 @@ from rivven.log.files import OsFiles
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
+from rivven_cli.audit_remote import RemoteSearch, remote_events
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
@@ -229,6 +232,24 @@ def grow(broker: ShippedBroker, files: int, file_bytes: int) -> None:
         path.write_bytes(
             b"".join(chain.append(use, now_ms).data + b"\n" for _ in range(file_bytes // 60_000))
         )
+
+
+def test_remote_search_without_since_says_how_far_it_has_looked_when_it_gives_up(
+    own_directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with ShippedBroker(own_directory) as broker:
+        with Client(broker.connection()) as client:
+            client.create_topic("payments")
+        assert broker.stop() == 0
+        grow(broker, 6, MIB)
+        broker.start()
+        # No time at all, so that the search gives up after its first page on any machine.
+        session: Any = SimpleNamespace(admin=api_of(broker), timeout_s=0.0)
+        creation = {"event_type": "[t]opic_create", "result": "[s]uccess"}
+        assert list(remote_events(session, (), RemoteSearch(creation, 10))) == []
+        assert re.search(r"may be missing: it was searched only back to \d{4}-", capsys.readouterr().err)
+        (event,) = remote_events(session, (), RemoteSearch(creation | {"since": "1h"}, 10))
+        assert (event["resource"], capsys.readouterr().err) == ("topic:payments", "")
 
 
 def test_trail_that_fills_the_disk_is_warned_of_and_a_bound_frees_the_space(own_directory: Path) -> None:
