@@ -19,93 +19,137 @@ from rivven_keys.owners import why_denied, with_cure
 
 SECTIONS = {
     "Everyday": {
-        "server": CommandPlace("rivven_cli.server", "server", "Run a broker, or prepare one (server init)."),
-        "topic": CommandPlace(
-            "rivven_cli.topic", "topic", "Create, list, describe, alter and delete topics."
+        "server": CommandPlace(
+            "rivven_cli.commands.server", "server", "Run a broker, or prepare one (server init)."
         ),
-        "produce": CommandPlace("rivven_cli.produce", "produce", "Write records to a topic."),
-        "consume": CommandPlace("rivven_cli.consume", "consume", "Read records from topics."),
-        "group": CommandPlace("rivven_cli.group", "group", "Manage groups, and send dead letters back."),
-        "query": CommandPlace("rivven_cli.query", "query", "Run SQL in which topics are tables."),
-        "schema": CommandPlace("rivven_cli.schema", "schema", "Create, check, describe and delete schemas."),
-        "demo": CommandPlace("rivven_cli.demo", "demo", "Fill a development broker with examples."),
+        "topic": CommandPlace(
+            "rivven_cli.commands.topic", "topic", "Create, list, describe, alter and delete topics."
+        ),
+        "produce": CommandPlace("rivven_cli.produce.commands", "produce", "Write records to a topic."),
+        "consume": CommandPlace("rivven_cli.consume.commands", "consume", "Read records from topics."),
+        "group": CommandPlace(
+            "rivven_cli.commands.group", "group", "Manage groups, and send dead letters back."
+        ),
+        "query": CommandPlace("rivven_cli.query.commands", "query", "Run SQL in which topics are tables."),
+        "schema": CommandPlace(
+            "rivven_cli.schema.commands", "schema", "Create, check, describe and delete schemas."
+        ),
+        "demo": CommandPlace("rivven_cli.commands.demo", "demo", "Fill a development broker with examples."),
     },
     "Setup": {
-        "profile": CommandPlace("rivven_cli.profile", "profile", "Keep addresses and logins under names."),
-        "config": CommandPlace("rivven_cli.config", "config", "Check and show configuration."),
-        "apply": CommandPlace("rivven_cli.apply", "apply", "Make topics, users and rights match a file."),
-        "export": CommandPlace("rivven_cli.apply", "export", "Print such a file of all that there is."),
-        "completion": CommandPlace(
-            "rivven_cli.completion", "completion", "Print the completion script of a shell."
+        "profile": CommandPlace(
+            "rivven_cli.commands.profile", "profile", "Keep addresses and logins under names."
         ),
-        "version": CommandPlace("rivven_cli.version", "version", "Print the version."),
+        "config": CommandPlace("rivven_cli.commands.config", "config", "Check and show configuration."),
+        "apply": CommandPlace(
+            "rivven_cli.commands.apply", "apply", "Make topics, users and rights match a file."
+        ),
+        "export": CommandPlace(
+            "rivven_cli.commands.apply", "export", "Print such a file of all that there is."
+        ),
+        "completion": CommandPlace(
+            "rivven_cli.commands.completion", "completion", "Print the completion script of a shell."
+        ),
+        "version": CommandPlace("rivven_cli.commands.version", "version", "Print the version."),
     },
     "Diagnosis": {
         "doctor": CommandPlace(
-            "rivven_cli.doctor", "doctor", "Find out why a client cannot work, and the cure."
+            "rivven_cli.doctor.commands", "doctor", "Find out why a client cannot work, and the cure."
         ),
-        "debug": CommandPlace("rivven_cli.debug", "debug", "Write a support bundle; change log levels."),
-        "top": CommandPlace("rivven_cli.top", "top", "Watch topics, groups with lag, and connections."),
-        "bench": CommandPlace("rivven_cli.bench", "bench", "Measure what a cluster takes and gives."),
-        "log": CommandPlace("rivven_cli.log", "log", "Verify and dump log files of a stopped broker."),
+        "debug": CommandPlace(
+            "rivven_cli.debug.commands", "debug", "Write a support bundle; change log levels."
+        ),
+        "top": CommandPlace(
+            "rivven_cli.commands.top", "top", "Watch topics, groups with lag, and connections."
+        ),
+        "bench": CommandPlace(
+            "rivven_cli.bench.commands", "bench", "Measure what a cluster takes and gives."
+        ),
+        "log": CommandPlace(
+            "rivven_cli.commands.log", "log", "Verify and dump log files of a stopped broker."
+        ),
     },
     "Data": {
         "rules": CommandPlace(
-            "rivven_cli.rules", "rules", "Validate records, mask fields, find personal data."
+            "rivven_cli.rules.commands", "rules", "Validate records, mask fields, find personal data."
         ),
-        "queue": CommandPlace("rivven_cli.queue", "queue", "Create a work queue."),
+        "queue": CommandPlace("rivven_cli.commands.queue", "queue", "Create a work queue."),
         "cache": CommandPlace(
-            "rivven_cli.cache", "cache", "Create caches; get, put and remove their entries."
+            "rivven_cli.commands.cache", "cache", "Create caches; get, put and remove their entries."
         ),
         "transaction": CommandPlace(
-            "rivven_cli.transaction", "transaction", "List and abort transactions, and delete ids."
+            "rivven_cli.commands.transaction", "transaction", "List and abort transactions, and delete ids."
         ),
-        "transform": CommandPlace("rivven_cli.transform", "transform", "Deploy Wasm modules between topics."),
-        "wasm": CommandPlace("rivven_cli.wasm", "wasm", "Sign, import and revoke the modules of transforms."),
-        "source": CommandPlace("rivven_cli.source", "source", "Show the state and lag of sources."),
-        "connect": CommandPlace("rivven_cli.connect", "connect", "Run signed transforms and sources."),
+        "transform": CommandPlace(
+            "rivven_cli.transform.commands", "transform", "Deploy Wasm modules between topics."
+        ),
+        "wasm": CommandPlace(
+            "rivven_cli.commands.wasm", "wasm", "Sign, import and revoke the modules of transforms."
+        ),
+        "source": CommandPlace("rivven_cli.commands.source", "source", "Show the state and lag of sources."),
+        "connect": CommandPlace(
+            "rivven_cli.commands.connect", "connect", "Run signed transforms and sources."
+        ),
     },
     "Users and logins": {
-        "whoami": CommandPlace("rivven_cli.rbac", "whoami", "Show whom the broker takes you for."),
-        "user": CommandPlace("rivven_cli.user", "user", "Create, change, list and delete users."),
+        "whoami": CommandPlace("rivven_cli.commands.rbac", "whoami", "Show whom the broker takes you for."),
+        "user": CommandPlace("rivven_cli.commands.user", "user", "Create, change, list and delete users."),
         "auth": CommandPlace(
-            "rivven_cli.auth", "auth", "Hash passwords; create, list and revoke API tokens."
+            "rivven_cli.auth.commands", "auth", "Hash passwords; create, list and revoke API tokens."
         ),
-        "session": CommandPlace("rivven_cli.sessions", "session", "List and end the sessions of clients."),
-        "revocation": CommandPlace("rivven_cli.revocation", "revocation", "Revoke certificates and JWTs."),
+        "session": CommandPlace(
+            "rivven_cli.commands.sessions", "session", "List and end the sessions of clients."
+        ),
+        "revocation": CommandPlace(
+            "rivven_cli.commands.revocation", "revocation", "Revoke certificates and JWTs."
+        ),
     },
     "Rights": {
-        "role": CommandPlace("rivven_cli.role", "role", "Create roles; give them to users and groups."),
-        "acl": CommandPlace("rivven_cli.acl", "acl", "Create, list and delete ACLs."),
+        "role": CommandPlace(
+            "rivven_cli.commands.role", "role", "Create roles; give them to users and groups."
+        ),
+        "acl": CommandPlace("rivven_cli.commands.acl", "acl", "Create, list and delete ACLs."),
         "authz": CommandPlace(
-            "rivven_cli.authz", "authz", "Explain decisions: why, who, and what somebody may."
+            "rivven_cli.authz.commands", "authz", "Explain decisions: why, who, and what somebody may."
         ),
         "policy": CommandPlace(
-            "rivven_cli.policy", "policy", "Check Cedar policies, and list those in force."
+            "rivven_cli.commands.policy", "policy", "Check Cedar policies, and list those in force."
         ),
     },
     "Tenants and quotas": {
-        "tenant": CommandPlace("rivven_cli.tenant", "tenant", "Create, list, suspend and erase tenants."),
-        "namespace": CommandPlace("rivven_cli.namespace", "namespace", "Create, list and delete namespaces."),
-        "rbac": CommandPlace("rivven_cli.rbac", "rbac", "Manage a tenant's policies, and who has its roles."),
-        "quota": CommandPlace("rivven_cli.quota", "quota", "Alter, list and delete quotas."),
+        "tenant": CommandPlace(
+            "rivven_cli.tenant.commands", "tenant", "Create, list, suspend and erase tenants."
+        ),
+        "namespace": CommandPlace(
+            "rivven_cli.commands.namespace", "namespace", "Create, list and delete namespaces."
+        ),
+        "rbac": CommandPlace(
+            "rivven_cli.commands.rbac", "rbac", "Manage a tenant's policies, and who has its roles."
+        ),
+        "quota": CommandPlace("rivven_cli.commands.quota", "quota", "Alter, list and delete quotas."),
     },
     "Clusters": {
-        "cluster": CommandPlace("rivven_cli.cluster", "cluster", "Show, grow, shrink and repair a cluster."),
+        "cluster": CommandPlace(
+            "rivven_cli.cluster.commands", "cluster", "Show, grow, shrink and repair a cluster."
+        ),
         "bridge": CommandPlace(
-            "rivven_cli.bridge", "bridge", "Copy topics and offsets from another cluster."
+            "rivven_cli.bridge.commands", "bridge", "Copy topics and offsets from another cluster."
         ),
         "remote": CommandPlace(
-            "rivven_cli.remote", "remote", "Show and verify tiered storage and the backup."
+            "rivven_cli.commands.remote", "remote", "Show and verify tiered storage and the backup."
         ),
     },
     "Encryption and audit": {
-        "tls": CommandPlace("rivven_cli.tls", "tls", "Make, show and check certificates."),
+        "tls": CommandPlace("rivven_cli.tls.commands", "tls", "Make, show and check certificates."),
         "keys": CommandPlace(
-            "rivven_cli.keys", "keys", "Keys of encrypted storage: rotate, re-encrypt, shred."
+            "rivven_cli.keys.commands", "keys", "Keys of encrypted storage: rotate, re-encrypt, shred."
         ),
-        "erase": CommandPlace("rivven_cli.erase", "erase", "Erase one person's records, with a certificate."),
-        "audit": CommandPlace("rivven_cli.audit", "audit", "Verify, follow, search and export audit logs."),
+        "erase": CommandPlace(
+            "rivven_cli.erase.commands", "erase", "Erase one person's records, with a certificate."
+        ),
+        "audit": CommandPlace(
+            "rivven_cli.audit.commands", "audit", "Verify, follow, search and export audit logs."
+        ),
     },
 }
 """The commands under the headings of --help."""

@@ -21,7 +21,6 @@ from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity
 from rivven.identity.users import check_user_name
 from rivven.protocol.scram import ScramMechanism
 from rivven.text import is_address
-from rivven_cli.acl import rules_of_words
 from rivven_cli.actions import RESOURCE_TYPES, parse_principal
 from rivven_cli.applying.things import (
     ApplySite,
@@ -34,6 +33,7 @@ from rivven_cli.applying.things import (
     WantedThing,
     filled,
 )
+from rivven_cli.commands.acl import rules_of_words
 from rivven_cli.output import warn
 from rivven_cli.unheard import revoking
 from rivven_client import rest, security, trials

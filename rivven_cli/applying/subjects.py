@@ -30,8 +30,8 @@ from rivven_cli.applying.things import (
     WantedThing,
 )
 from rivven_cli.output import warn
-from rivven_cli.schema import LEVELS, plain_reason
-from rivven_cli.schema_files import read_schema
+from rivven_cli.schema.commands import LEVELS, plain_reason
+from rivven_cli.schema.files import read_schema
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.registry import RegistryApi, context_of, schema_body
 

@@ -222,7 +222,7 @@ RULES = (
             "rivven_connect.children": "starts each transform and source",
             "rivven_client.process": "starts none: it sends queued records when a worker of the program ends",
             "rivven_client.taskiq": "starts none: it ends a process of `taskiq worker` whose tasks hang",
-            "rivven_cli.cluster_processes": "starts the nodes of a development cluster",
+            "rivven_cli.cluster.processes": "starts the nodes of a development cluster",
         },
     ),
     Rule(

@@ -13,32 +13,32 @@ from tests.architecture.source import ROOT, modules, modules_imported, select
 CLI_MAY_IMPORT = {
     "rivven_cli.amounts": "times and sizes have one parser",
     "rivven_cli.applying": "judges a whole file by the broker's rules before the first change",
-    "rivven_cli.audit": "reads audit logs offline",
-    "rivven_cli.audit_follow": "reads audit logs while they grow",
-    "rivven_cli.audit_tenant": "checks a tenant's trail with the broker's own verifier",
-    "rivven_cli.auth": "makes verifiers offline with the broker's own arithmetic",
-    "rivven_cli.authz_try": "tries rules offline",
-    "rivven_cli.bench_sockets": "encodes requests itself, for more connections than a library can hold",
-    "rivven_cli.cluster_local": "starts nodes, and recovers one offline",
-    "rivven_cli.config": "checks and shows configuration",
-    "rivven_cli.connect": "reads its file as strictly as the broker reads its own",
-    "rivven_cli.doctor_ids": "sends requests that no library makes",
-    "rivven_cli.erase": "checks the certificates of orders offline",
-    "rivven_cli.keys": "makes the first keys and checks erasure certificates offline",
-    "rivven_cli.log": "reads log files offline",
-    "rivven_cli.policy": "checks policies offline",
-    "rivven_cli.rules": "reads a file of rules as strictly as the broker reads its own files",
-    "rivven_cli.schema_records": "decodes and encodes with the formats that the console uses",
+    "rivven_cli.audit.commands": "reads audit logs offline",
+    "rivven_cli.audit.follow": "reads audit logs while they grow",
+    "rivven_cli.audit.tenant": "checks a tenant's trail with the broker's own verifier",
+    "rivven_cli.auth.commands": "makes verifiers offline with the broker's own arithmetic",
+    "rivven_cli.authz.trials": "tries rules offline",
+    "rivven_cli.bench.sockets": "encodes requests itself, for more connections than a library can hold",
+    "rivven_cli.cluster.local": "starts nodes, and recovers one offline",
+    "rivven_cli.commands.config": "checks and shows configuration",
+    "rivven_cli.commands.connect": "reads its file as strictly as the broker reads its own",
+    "rivven_cli.doctor.ids": "sends requests that no library makes",
+    "rivven_cli.erase.commands": "checks the certificates of orders offline",
+    "rivven_cli.keys.commands": "makes the first keys and checks erasure certificates offline",
+    "rivven_cli.commands.log": "reads log files offline",
+    "rivven_cli.commands.policy": "checks policies offline",
+    "rivven_cli.rules.commands": "reads a file of rules as strictly as the broker reads its own files",
+    "rivven_cli.schema.records": "decodes and encodes with the formats that the console uses",
     "rivven_cli.actions": "the words of permissions have one table",
     "rivven_cli.data_directory": "finds the directory for the commands that start or open a broker",
     "rivven_cli.passwords": "generates and judges passwords by the broker's rule",
-    "rivven_cli.remote": "restores, and asks the bucket without a broker",
-    "rivven_cli.server": "starts the broker",
+    "rivven_cli.commands.remote": "restores, and asks the bucket without a broker",
+    "rivven_cli.commands.server": "starts the broker",
     "rivven_cli.sockets": "encodes requests itself",
-    "rivven_cli.tls": "shows offline which principal a certificate names",
-    "rivven_cli.tls_authority": "makes certificates offline",
-    "rivven_cli.tls_files": "reads certificates offline",
-    "rivven_cli.transform_test": "names a missing extra in the broker's words",
+    "rivven_cli.tls.commands": "shows offline which principal a certificate names",
+    "rivven_cli.tls.authority": "makes certificates offline",
+    "rivven_cli.tls.files": "reads certificates offline",
+    "rivven_cli.transform.testing": "names a missing extra in the broker's words",
 }
 
 
@@ -56,16 +56,14 @@ def test_imports_keep_the_contracts() -> None:
 
 
 def test_the_command_line_is_a_client() -> None:
-    select("rivven_client", *CLI_MAY_IMPORT)
+    select("rivven_client")
+    may_import = select(*CLI_MAY_IMPORT)
     for module in modules():
         if module.name.startswith("rivven_client"):
             assert not [
                 name for name in modules_imported(module) if name.split(".")[0] in ("rivven", "rivven_cli")
             ]
-        if (
-            module.name.startswith("rivven_cli")
-            and ".".join(module.name.split(".")[:2]) not in CLI_MAY_IMPORT
-        ):
+        if module.name.startswith("rivven_cli") and module.name not in may_import:
             # `rivven` itself is its version, and how text of strangers is shown has one place.
             broker = {name for name in modules_imported(module) if name.startswith("rivven.")}
             broker -= {"rivven.text"}

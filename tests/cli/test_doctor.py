@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 
-from rivven_cli.doctor import _cluster
-from rivven_cli.findings import CheckReport
+from rivven_cli.doctor.commands import _cluster
+from rivven_cli.doctor.findings import CheckReport
 from rivven_client import rest
 from rivven_client.connection import Connection as ClientConnection
 from rivven_client.profile import Profile

@@ -10,7 +10,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.shards.live_records import INDEX_AFTER_MIN
 from rivven.shards.sharding import shard_of
-from rivven_cli.cluster_status import advice
+from rivven_cli.cluster.status import advice
 from tests.conformance.client import Client, batch
 from tests.conformance.sharing import ACCEPT, Sharer, configure
 from tests.conformance.transactional import Transactional, settled, stable_offset, worst

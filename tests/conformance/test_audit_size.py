@@ -21,7 +21,7 @@ from rivven.log.files import OsFiles
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
-from rivven_cli.audit_remote import RemoteSearch, remote_events
+from rivven_cli.audit.remote import RemoteSearch, remote_events
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute

@@ -96,7 +96,7 @@ def test_another_broker_is_refused_before_connecting(settings, tmp_path, monkeyp
         (tmp_path / folder / "ca.crt").touch()
         (tmp_path / folder / "ca.key").touch()
     (tmp_path / "other").write_text(f"bootstrap.servers=127.0.0.1:1\n{settings}\n")
-    monkeypatch.setattr("rivven_cli.demo.Admin", None)
+    monkeypatch.setattr("rivven_cli.commands.demo.Admin", None)
     assert run(["demo", "--command-config", "other"]) == Exit.REFUSED
     assert "is not a development broker" in capsys.readouterr().err
 

@@ -78,7 +78,7 @@ WAYS = {
     "transform input": Way(),
     "import": Way("POST /v1/exports"),
     "bridge out": Way("rivven.features.bridges.serving.readers"),
-    "log dump": Way("rivven_cli.log", ((ON_READ, "masks on read do not apply"),)),
+    "log dump": Way("rivven_cli.commands.log", ((ON_READ, "masks on read do not apply"),)),
     "fetch from the bucket": Way("rivven.remote.remote_log"),
     "objects in the bucket": Way("rivven.remote.cutting", ((ON_READ, "goes to the bucket unencrypted"),)),
     "restore": Way("rivven.features.tiered_storage.backup.logs"),
@@ -118,7 +118,7 @@ NO_WAYS = {
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.trial",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
     "It only removes records, and serves none.": "rivven.features.erasure.objects",
-    "It is an ordinary client.": "rivven_cli.bench_sockets",
+    "It is an ordinary client.": "rivven_cli.bench.sockets",
     "They name a topic, and neither take nor give a record.": (
         "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"
         " POST /v1/keys/reencrypt, POST /v1/keys/shred, POST /v1/remote/verify, GET /v1/topics/{topic}/tiers,"

@@ -8,7 +8,6 @@ from pathlib import Path
 import click
 import pytest
 
-from rivven_cli.acl import _filters, _operation_names, rules_of_words
 from rivven_cli.actions import (
     ACTION_WORDS,
     RESOURCE_TYPES,
@@ -17,6 +16,7 @@ from rivven_cli.actions import (
     parse_resource,
     types_for,
 )
+from rivven_cli.commands.acl import _filters, _operation_names, rules_of_words
 
 DOCS = Path(__file__).resolve().parents[3] / "docs" / "reference/cli.md"
 

@@ -11,8 +11,8 @@ import pytest
 
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
-from rivven_cli import audit_follow
-from rivven_cli.audit_follow import following
+from rivven_cli.audit import follow as audit_follow
+from rivven_cli.audit.follow import following
 
 
 class Log:

@@ -6,7 +6,7 @@ import pytest
 
 from rivven.audit.chain import Chain, Head
 from rivven.audit.events import AuditEvent
-from rivven_cli import audit_follow
+from rivven_cli.audit import follow as audit_follow
 from rivven_cli.main import run
 
 

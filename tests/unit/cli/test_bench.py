@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rivven_cli.bench import _percentiles
+from rivven_cli.bench.commands import _percentiles
 
 
 @pytest.mark.parametrize(

@@ -9,62 +9,68 @@ ROOT = Path(__file__).resolve().parents[3]
 
 # Offline tools and the server itself; passwords.py and actions.py take only rules and words.
 MAY_IMPORT_THE_BROKER = {
-    "debug_bundle.py",
-    "entry.py",
-    "erase.py",
-    "hints.py",
     "actions.py",
     "amounts.py",
-    "cluster_clocks.py",
-    "version.py",
-    "audit.py",
-    "audit_follow.py",
-    "audit_report.py",
-    "audit_tenant.py",
-    "server.py",
-    "cluster_local.py",
-    "cluster_status.py",
-    "config.py",
-    "connect.py",
+    "audit/commands.py",
+    "audit/follow.py",
+    "audit/remote.py",
+    "audit/report.py",
+    "audit/tenant.py",
+    "auth/commands.py",
+    "auth/token.py",
+    "authz/commands.py",
+    "authz/trials.py",
+    "cluster/clocks.py",
+    "cluster/local.py",
+    "cluster/status.py",
+    "commands/cache.py",
+    "commands/config.py",
+    "commands/connect.py",
+    "commands/log.py",
+    "commands/policy.py",
+    "commands/remote.py",
+    "commands/server.py",
+    "commands/top.py",
+    "commands/version.py",
+    "consume/commands.py",
+    "consume/record_format.py",
     "data_directory.py",
-    "log.py",
-    "authz_try.py",
-    "policy.py",
-    "remote.py",
-    "rules.py",
-    "auth.py",
-    "passwords.py",
+    "debug/bundle.py",
+    "doctor/findings.py",
+    "entry.py",
+    "erase/commands.py",
+    "hints.py",
+    "keys/commands.py",
     "main.py",
-    "tls.py",
-    "tls_authority.py",
-    "tls_files.py",
-    "keys.py",
     "output.py",
-    "cache.py",
-    "consume.py",
-    "findings.py",
-    "query_output.py",
-    "record_format.py",
-    "schema.py",
-    "schema_records.py",
-    "token.py",
-    "top.py",
-    "transform_test.py",
-    "authz.py",
+    "passwords.py",
+    "query/output.py",
+    "rules/commands.py",
+    "schema/commands.py",
+    "schema/records.py",
+    "tls/authority.py",
+    "tls/commands.py",
+    "tls/files.py",
+    "transform/testing.py",
 }
 
 VOCABULARY = ("rivven.core.actions", "rivven.text", "rivven.tls", "rivven.tls.pki")
 """What imports nothing else of the broker: help texts and answers are made of it, and certificates."""
 
 IMPORTED_LATE = (
-    "rivven_cli.bench_batches",
-    "rivven_cli.bench_clients",
-    "rivven_cli.bench_sockets",
-    "rivven_cli.doctor_ids",
+    "rivven_cli.bench.batches",
+    "rivven_cli.bench.clients",
+    "rivven_cli.bench.sockets",
+    "rivven_cli.doctor.ids",
     "rivven_cli.sockets",
 )
 """Clients without commands of their own. They are as heavy as what they import, and come as late."""
 HEAVY = ("confluent_kafka", "rich", "yaml")
+
+
+def is_package_of_the_command(module: str | None) -> bool:
+    parts = (module or "").split(".")
+    return parts[0] == "rivven_cli" and ROOT.joinpath(*parts, "__init__.py").exists()
 
 
 def imports(path: Path) -> list[tuple[str, bool]]:
@@ -83,8 +89,8 @@ def imports(path: Path) -> list[tuple[str, bool]]:
         top = node in tree.body
         if isinstance(node, ast.Import):
             found += [(alias.name, top) for alias in node.names]
-        elif isinstance(node, ast.ImportFrom) and node.module == "rivven_cli":
-            found += [(f"rivven_cli.{alias.name}", top) for alias in node.names]
+        elif isinstance(node, ast.ImportFrom) and is_package_of_the_command(node.module):
+            found += [(f"{node.module}.{alias.name}", top) for alias in node.names]
         elif isinstance(node, ast.ImportFrom) and node.module:
             found.append((node.module, top))
     return found
@@ -99,17 +105,18 @@ def test_the_client_imports_nothing_of_the_broker_and_librdkafka_late() -> None:
 
 def test_the_command_imports_the_broker_late_and_only_where_it_may() -> None:
     seen = set()
-    for path in (ROOT / "rivven_cli").glob("*.py"):
-        if f"rivven_cli.{path.stem}" in IMPORTED_LATE:
-            assert "click" not in dict(imports(path)), path.name
+    for path in (ROOT / "rivven_cli").rglob("*.py"):
+        name = path.relative_to(ROOT / "rivven_cli").as_posix()
+        if name.startswith("applying/"):  # The whole package is imported late, as checked below.
+            continue
+        if "rivven_cli." + name.removesuffix(".py").replace("/", ".") in IMPORTED_LATE:
+            assert "click" not in dict(imports(path)), name
             continue
         for module, top in imports(path):
             if module.split(".")[0] == "rivven":
-                seen.add(path.name)
-                assert path.name in MAY_IMPORT_THE_BROKER, f"{path.name}: {module}"
-                assert not top or module in VOCABULARY, (
-                    f"{path.name}: {module} is imported before it is needed"
-                )
+                seen.add(name)
+                assert name in MAY_IMPORT_THE_BROKER, f"{name}: {module}"
+                assert not top or module in VOCABULARY, f"{name}: {module} is imported before it is needed"
             heavy = module.split(".")[0] in HEAVY or module in IMPORTED_LATE or ".applying" in module
-            assert not (top and heavy), f"{path.name}: {module}"
+            assert not (top and heavy), f"{name}: {module}"
     assert seen == MAY_IMPORT_THE_BROKER

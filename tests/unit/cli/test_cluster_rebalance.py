@@ -5,7 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven_cli import cluster_rebalance, cluster_status
+from rivven_cli.cluster import rebalance as cluster_rebalance
+from rivven_cli.cluster import status as cluster_status
 from rivven_cli.exits import Exit
 from rivven_client.failures import ClientFailed, FailureKind
 

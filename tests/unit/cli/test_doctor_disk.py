@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rivven.telemetry.recent_commits import RecentCommits
-from rivven_cli.doctor_disk import disk_finding
+from rivven_cli.doctor.disk import disk_finding
 
 HOUR = (3600, 0.001, 10)
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from rivven.tls import pki
-from rivven_cli.doctor_network import ServerAddress, examine, places, speaks_tls
+from rivven_cli.doctor.findings import FAILED, OK, WARNING, CheckFinding
+from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
 from rivven_cli.exits import Exit
-from rivven_cli.findings import FAILED, OK, WARNING, CheckFinding
 
 TIMEOUT_S = 10.0
 Listen = Callable[[ssl.SSLContext | None], ServerAddress]

@@ -6,8 +6,8 @@ from io import BytesIO
 import click
 import pytest
 
-from rivven_cli.documents import csv_rows, json_values, with_notice
-from rivven_cli.lines import blocks_of_lines, chunks_of_text
+from rivven_cli.produce.documents import csv_rows, json_values, with_notice
+from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text
 
 ORDERS = [{"id": 1, "note": 'a "b" ], \\ ä 😀'}, [1.5e30, None], -12.25, True, "x y"]
 SAVED = [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")]

@@ -3,7 +3,7 @@
 import click
 import pytest
 
-from rivven_cli.erase_people import identifiers_in, people_of
+from rivven_cli.erase.people import identifiers_in, people_of
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 

@@ -3,8 +3,8 @@
 from inspect import unwrap
 from types import SimpleNamespace
 
-from rivven_cli import keys
 from rivven_cli.certificates import save_certificate
+from rivven_cli.keys import commands as keys
 
 
 def answering(**answer):

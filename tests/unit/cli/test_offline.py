@@ -16,7 +16,7 @@ from rivven.protocol.scram import parse_verifier
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
 from rivven_cli.output import show_one, show_rows, visible
-from rivven_cli.produce import _headers, _split
+from rivven_cli.produce.commands import _headers, _split
 
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "Canary-77-secret"

@@ -7,10 +7,10 @@ import io
 import click
 import pytest
 
-from rivven_cli import lines
-from rivven_cli.json_records import record_from_json
-from rivven_cli.lines import blocks_of_lines, with_warnings
-from rivven_cli.produce import _without_escapes
+from rivven_cli.produce import lines
+from rivven_cli.produce.commands import _without_escapes
+from rivven_cli.produce.json_records import record_from_json
+from rivven_cli.produce.lines import blocks_of_lines, with_warnings
 
 
 @pytest.mark.parametrize(

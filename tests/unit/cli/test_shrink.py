@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rivven_cli.cluster_shrink import _go_on
+from rivven_cli.cluster.shrink import _go_on
 from rivven_cli.exits import CommandFailed
 
 

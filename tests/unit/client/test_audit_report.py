@@ -23,7 +23,7 @@ from rivven.rights.acl import describe_rule
 from rivven.rights.authorizer import Action
 from rivven.rights.roles import member_text
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
-from rivven_cli.audit_report import csv_lines, html_lines, report_of_files, show_report
+from rivven_cli.audit.report import csv_lines, html_lines, report_of_files, show_report
 from rivven_cli.exits import CommandFailed
 from rivven_client import audit_uses
 from rivven_client.audit_report import ReportDraft, month_period, period_of

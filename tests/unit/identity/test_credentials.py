@@ -9,7 +9,7 @@ from rivven.identity.credentials import DEFAULT_SHAPES, SHAPES_MAX, Decoys, Veri
 from rivven.identity.passwords import TYPED_ITERATIONS
 from rivven.protocol import scram
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
-from rivven_cli import user
+from rivven_cli.commands import user
 
 SHA_256, SHA_512 = ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512
 KEY = b"k" * 32

@@ -14,7 +14,7 @@ from rivven.rights.explain import Explainer
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.rights.roles import RoleDirectory
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission
-from rivven_cli import acl, role
+from rivven_cli.commands import acl, role
 from tests.effort import examples
 from tests.unit.rights.world import CLUSTER, PRODUCE, TOPIC, WRITE, World, rule, world_of_policies
 

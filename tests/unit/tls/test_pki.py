@@ -13,7 +13,7 @@ from cryptography.x509.verification import PolicyBuilder, Store, VerificationErr
 
 from rivven.tls import pki
 from rivven.tls.inspection import certificate_facts
-from rivven_cli.tls_authority import KEY_KINDS, PROFILES, REASONS
+from rivven_cli.tls.authority import KEY_KINDS, PROFILES, REASONS
 
 NOW = datetime.now(UTC).replace(microsecond=0)
 DAY = timedelta(days=1)

@@ -17,8 +17,8 @@ from rivven.errors import InvalidRequest
 from rivven.http.admin import cluster, cluster_status, metadata
 from rivven.log.sync_times import SyncDelay
 from rivven.telemetry import Metrics
-from rivven_cli.cluster_clocks import clock_advice
-from rivven_cli.cluster_status import _with_own_disk, advice
+from rivven_cli.cluster.clocks import clock_advice
+from rivven_cli.cluster.status import _with_own_disk, advice
 from rivven_client.failures import ClientFailed, FailureKind
 from tests.unit.cluster.metadata.controller import Controller
 

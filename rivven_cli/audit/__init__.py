@@ -1,0 +1,1 @@
+"""`rivven audit`: reads, verifies and reports on audit trails."""

@@ -1,0 +1,554 @@
+"""`rivven audit`: verify, tail, search, export, report - of audit files, or of the nodes' trails."""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import asdict
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from rivven.text import cell
+from rivven_cli.amounts import AuditMoment, warn_of_empty_range
+from rivven_cli.audit.follow import following_all
+from rivven_cli.audit.remote import RemoteSearch, remote_events, verify_remote
+from rivven_cli.audit.tenant import download, is_tenant, tenant_events
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import done, output_option, show_next, show_one, show_rows, warn
+from rivven_cli.session import CliSession, pass_session, session_of
+from rivven_client import rest
+from rivven_client.failures import ClientFailed
+from rivven_keys.owners import why_failed
+
+if TYPE_CHECKING:
+    from rivven.audit.event_reader import EventFilter
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+DEFAULT_LOG = Path("data/audit/audit.log")
+_COLUMNS = ("timestamp", "event_type", "principal", "action", "resource", "result", "client_ip", "reason")
+
+
+_remote = click.option("--remote", is_flag=True, help="Ask all running nodes instead of reading files.")
+_node = click.option(
+    "--node",
+    "only",
+    multiple=True,
+    type=click.IntRange(0),
+    metavar="ID",
+    help="Ask only this one. Repeatable.",
+)
+_files = click.argument("files", nargs=-1, type=click.Path(path_type=Path, exists=True))
+_keys = click.option(
+    "--key",
+    "keys",
+    multiple=True,
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="The public key (PEM); by default signing.pub beside the log. Better: a copy from elsewhere."
+    " For several trails, give one for each, in the same order.",
+)
+_partial = click.option(
+    "--partial", is_flag=True, help="The first lines may be missing, as in a tenant's older trail."
+)
+_NEW_FILE = click.Path(path_type=Path, dir_okay=False)
+
+
+def _filters(command: Command) -> Command:
+    """Adds the options that filter audit events. Their values may use the wildcards * and ?."""
+    for option in (
+        click.option("--until", type=AuditMoment(), help="Before this time or this long ago."),
+        click.option("--since", type=AuditMoment(), help="From this time on, or since 15m, 7d ...; UTC."),
+        click.option(
+            "--result", metavar="RESULT", help="allowed, denied, success, failure, intent, unknown."
+        ),
+        click.option("--reason", metavar="TEXT", help="'wrong password*' ..."),
+        click.option(
+            "--unknown-user",
+            metavar="NAME",
+            help="Failed logins with this name, which no user had. Asks the broker for its digest.",
+        ),
+        click.option("--resource", metavar="TYPE:NAME", help="topic:orders-*, user:alice ..."),
+        click.option("--action", metavar="ACTION", help="produce, consume, create, login ..."),
+        click.option("--principal", metavar="user:NAME", help="Who did it."),
+        click.option("--type", "event_type", metavar="TYPE", help="authentication, acl_change ..."),
+    ):
+        command = option(command)
+    return command
+
+
+@click.group()
+def audit() -> None:
+    """Verify, follow, search, export and sum up audit logs.
+
+    FILES are audit logs, with the files that were rotated out of them, or directories with an audit.log;
+    without any, ./data/audit/audit.log. The trails of several nodes are merged by time.
+
+    A tenant's administrator names no FILES, and gets the tenant's own trail from the broker.
+    """
+
+
+@audit.command("verify")
+@_files
+@click.option(
+    "--head",
+    "heads",
+    multiple=True,
+    metavar="HASH|FILE",
+    help="A line's hash kept elsewhere, or a file with such hashes: it must be in the chain. Repeatable.",
+)
+@_keys
+@_partial
+@_remote
+@_node
+@output_option
+@pass_session
+def verify(
+    session: CliSession,
+    files: tuple[Path, ...],
+    heads: tuple[str, ...],
+    keys: tuple[Path, ...],
+    partial: bool,
+    remote: bool,
+    only: tuple[int, ...],
+    output: str,
+) -> int:
+    """Check each chain: every edited, removed, added or moved line is found, with its file and line.
+
+    Ends with code 7 when something is wrong. What was cut off at the end, and a whole chain written anew, is
+    only found with --head, or by the signatures while the signing key is safe.
+    """
+    remote = _is_remote(remote, files, only)
+    if _of_tenant(session, files, remote):
+        files, whole = _fetched(session, only)
+        partial = partial or not whole
+    elif remote:
+        if heads or keys:
+            raise click.UsageError("With --remote each node checks itself; --head and --key go with FILES.")
+        return verify_remote(session, only, output)
+    trails = _trails(files)
+    wanted = [found for head in heads for found in _heads(head)]
+    results = _verified(trails, keys, wanted, not partial)
+    intact = all(facts["intact"] for facts in results.values())
+    named = [{"trail": name, **facts} if len(results) > 1 else facts for name, facts in results.items()]
+    if output != "table":
+        show_one(output, {"intact": intact, "trails": named} if len(named) > 1 else named[0])
+    for facts in named if output == "table" else ():
+        findings = facts.pop("findings")
+        show_one(output, facts)
+        if findings:
+            click.echo()
+            show_rows(output, findings, ("file", "line", "reason"))
+        if facts is not named[-1]:
+            click.echo()
+    return Exit.OK if intact else Exit.STORAGE
+
+
+def _verified(
+    trails: dict[str, list[str]], keys: tuple[Path, ...], heads: list[str], whole: bool
+) -> dict[str, dict[str, Any]]:
+    """Verifies each audit trail and returns its report. A head found in no trail counts against all."""
+    from rivven.audit.verify import Verifier
+    from rivven.log.files import OsFiles
+
+    if len(keys) not in (0, 1, len(trails)):
+        raise click.UsageError(f"Give --key once, or once for each of {', '.join(trails)}.")
+    keys, checked = keys * len(trails) if len(keys) == 1 else keys, {}
+    for place, (name, paths) in enumerate(trails.items()):
+        beside = (Path(path).with_name("signing.pub") for path in paths)
+        key = keys[place] if keys else next(filter(Path.exists, beside), None)
+        try:
+            verifier = Verifier(OsFiles(), key.read_bytes() if key else None, heads)
+            checked[name] = key, verifier.verify(paths, whole=whole)
+        except (OSError, ValueError) as error:
+            raise CommandFailed(str(error), "", Exit.STORAGE) from None
+    present = {head for _, report in checked.values() for head in report.hashes}
+    results = {}
+    for name, (key, report) in checked.items():
+        findings = [
+            asdict(found) for found in report.findings if not any(head in found.reason for head in present)
+        ]
+        results[name] = {
+            "intact": not findings,
+            "files": report.files,
+            "lines": report.lines,
+            "first_sequence": report.first_sequence,
+            "next_sequence": report.head.next_sequence,
+            "head": report.head.hash,
+            "key": str(key) if key is not None else None,
+            "checkpoints": report.checkpoints,
+            "unsigned_lines": max(0, report.head.next_sequence - report.signed_below)
+            if key
+            else report.lines,
+            "recoveries": report.recovered,
+            "dropped_events": report.dropped_events,
+            "removed": report.removed or None,
+            "findings": findings,
+        }
+    return results
+
+
+@audit.command("tail")
+@_files
+@click.option("-n", "--limit", "lines", type=click.IntRange(0, 100_000), default=20, show_default=True)
+@click.option("-f", "--follow", is_flag=True, help="Go on with what is written.")
+@_remote
+@_node
+@_filters
+@output_option
+@pass_session
+def tail(
+    session: CliSession,
+    /,
+    files: tuple[Path, ...],
+    lines: int,
+    follow: bool,
+    remote: bool,
+    only: tuple[int, ...],
+    output: str,
+    **filters: str | None,
+) -> None:
+    """Show the last events."""
+    conditions = _conditions(filters)
+    if (asked := _asked(session, files, remote, only, RemoteSearch(conditions, lines, follow))) is not None:
+        for event in asked:
+            _show(output, event)
+        return
+    from rivven_client.nodes import by_time
+
+    wanted, trails = _wanted(conditions), _trails(files)
+    found, ends = {}, {}
+    for name, paths in trails.items():
+        found[name], newest = _last_events(paths, wanted, lines)
+        ends[name] = Path(paths[-1]), newest
+    for event in deque(by_time(found, _label(trails)), maxlen=lines):
+        _show(output, event)
+    if follow:
+        for event in following_all(ends, _label(trails)):
+            if wanted.matches(event):
+                _show(output, event)
+
+
+def _last_events(paths: list[str], wanted: EventFilter, count: int) -> tuple[list[dict[str, Any]], int]:
+    """A trail's last wanted events, oldest first, and the sequence number up to which it was read."""
+    from rivven.audit.event_reader import EventFilter, events_backwards
+    from rivven.log.files import OsFiles
+
+    try:
+        last = next(events_backwards(OsFiles(), paths, EventFilter()), {})
+        events = list(islice(events_backwards(OsFiles(), paths, wanted), count))
+    except OSError as error:
+        raise CommandFailed(str(error), "", Exit.STORAGE) from None
+    # The broker may have written further lines between the two reads.
+    numbers = [event.get("sequence") for event in (last, *events[:1])]
+    return events[::-1], max((number for number in numbers if isinstance(number, int)), default=-1)
+
+
+@audit.command("search")
+@_files
+@click.option("--limit", type=click.IntRange(1), default=1000, show_default=True, help="Events shown.")
+@_remote
+@_node
+@_filters
+@output_option
+@pass_session
+def search(
+    session: CliSession,
+    /,
+    files: tuple[Path, ...],
+    limit: int,
+    remote: bool,
+    only: tuple[int, ...],
+    output: str,
+    **filters: str | None,
+) -> None:
+    """Show events by who, what, on what, with what result, and when.
+
+    With --remote the newest ones. It goes back to --since; without that, a warning says if it has given up.
+    """
+    if _is_remote(remote, files, only):
+        asked = RemoteSearch(_conditions(filters), limit, says_more=True)
+        for event in _asked(session, files, remote, only, asked) or ():
+            _show(output, event)
+        return
+    for number, event in enumerate(_searched(session, files, filters), 1):
+        _show(output, event)
+        if number >= limit:
+            click.echo(f"rivven: only the first {limit} are shown; see --limit", err=True)
+            return
+
+
+@audit.command("export")
+@_files
+@click.option(
+    "-o",
+    "--output",
+    "language",
+    type=click.Choice(["json", "csv", "ocsf"], case_sensitive=False),
+    default="json",
+    show_default=True,
+)
+@_filters
+@pass_session
+def export(session: CliSession, /, files: tuple[Path, ...], language: str, **filters: str | None) -> None:
+    """Write events as JSON lines, CSV, or JSON lines in OCSF 1.5."""
+    from rivven.audit.events import json_line
+    from rivven.audit.export import csv_header, to_csv, to_ocsf
+
+    events = _searched(session, files, filters)
+    if language == "csv":
+        click.echo(csv_header())
+    for event in events:
+        if language == "csv":
+            click.echo(to_csv(event))
+        else:
+            click.echo(json_line(to_ocsf(event) if language == "ocsf" else event).decode())
+
+
+@audit.command("report")
+@_files
+@click.option("--since", type=AuditMoment(), help="From this time on, or since 30d ...; UTC.")
+@click.option("--until", type=AuditMoment(), help="Before this time or this long ago.")
+@click.option("--month", metavar="MONTH", help="last, this or 2026-01, in UTC; instead of these two.")
+@click.option("--csv", "csv_file", type=_NEW_FILE, metavar="FILE", help="Also write it as CSV.")
+@click.option("--html", "html_file", type=_NEW_FILE, metavar="FILE", help="Also write it as one HTML page.")
+@_keys
+@_partial
+@click.option("--json", "as_json", is_flag=True, help="The same as -o json.")
+@output_option
+@pass_session
+def report(
+    session: CliSession,
+    files: tuple[Path, ...],
+    since: str | None,
+    until: str | None,
+    month: str | None,
+    csv_file: Path | None,
+    html_file: Path | None,
+    keys: tuple[Path, ...],
+    partial: bool,
+    as_json: bool,
+    output: str,
+) -> int:
+    """Show who used which topic, and the grants, tokens and users that nobody used.
+
+    Without FILES it reads the trails of all running nodes, or a tenant's own. It ends with code 7 if a chain
+    is broken, and with 10 if one could not be read or checked.
+    """
+    from rivven_cli.audit import report as shown
+    from rivven_client.audit_report import VERIFY_SECONDS, period_of, report_of
+
+    try:
+        period = period_of(since or "", until or "", month or "")
+    except ClientFailed as failure:
+        raise click.UsageError(f"{failure.reason}.") from None
+    if (keys or partial) and not files:
+        raise click.UsageError("--key and --partial go with FILES.")
+    for file in filter(None, (csv_file, html_file)):
+        if file.exists() or csv_file == html_file:
+            raise CommandFailed(f"{file} exists already, or is named twice", "name another file", Exit.EXISTS)
+    if files:
+        trails = _trails(files)
+        lines = {name: _whole_lines(paths) for name, paths in trails.items()}
+        found = shown.report_of_files(lines, _verified(trails, keys, [], not partial), *period)
+    else:
+        found = report_of(session.patient_admin(VERIFY_SECONDS), *period)
+    if csv_file:
+        shown.write_new(csv_file, shown.csv_lines(found))
+    if html_file:
+        shown.write_new(html_file, shown.html_lines(found))
+    if as_json or output != "table":
+        show_one("json" if as_json else output, found)
+    else:
+        shown.show_report(found)
+    return {"intact": Exit.OK, "broken": Exit.STORAGE}.get(found["verdict"], Exit.UNREACHABLE)
+
+
+def _whole_lines(paths: list[str]) -> Iterator[bytes]:
+    from rivven.audit.closed_files import open_lines
+    from rivven.audit.compressed import DamagedFile
+    from rivven.audit.spans import lines_of
+    from rivven.log.files import OsFiles
+
+    for path in paths:
+        with suppress(DamagedFile):  # The verification reports it.
+            yield from (line for line, whole in lines_of(open_lines(OsFiles(), path)) if whole)
+
+
+@audit.command("download")
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
+@output_option
+@pass_session
+def download_(session: CliSession, directory: Path, output: str) -> None:
+    """Save your tenant's trail: for each node a directory with its audit.log and its public keys."""
+    made, whole = _downloaded(session, directory)
+    command = f"rivven audit verify {'' if whole else '--partial '}{' '.join(map(str, made))}"
+    done(output, f"saved; check it with: {command}", {"trails": list(map(str, made)), "whole": whole})
+
+
+def _of_tenant(session: CliSession, files: tuple[Path, ...], remote: bool = False) -> bool:
+    """Whether the command is about a tenant's own trail. Without --remote, only tenant-like profiles ask."""
+    if files or not (remote or session.may_be_a_tenant):
+        return False
+    try:
+        return is_tenant(session)
+    except ClientFailed as failure:
+        if remote or not DEFAULT_LOG.exists():
+            raise
+        # A root user's profile may look like a tenant's, and that user may be reading a stopped broker's
+        # files.
+        warn(f"reading {DEFAULT_LOG}, because the broker gives no tenant's trail: {failure.reason}")
+        return False
+
+
+def _asked(
+    session: CliSession,
+    files: tuple[Path, ...],
+    remote: bool,
+    only: tuple[int, ...],
+    asked: RemoteSearch,
+) -> Iterator[dict[str, Any]] | None:
+    """Returns the newest audit events from the brokers, or None if the command should read files."""
+    if _of_tenant(session, files, _is_remote(remote, files, only)):
+        return tenant_events(session, only, asked)
+    return remote_events(session, only, asked) if remote else None
+
+
+def _fetched(
+    session: CliSession, only: tuple[int, ...] = (), since: str = ""
+) -> tuple[tuple[Path, ...], bool]:
+    """Downloads the tenant's audit trail to a temporary directory that is deleted when the command ends."""
+    from tempfile import TemporaryDirectory
+
+    directory = click.get_current_context().with_resource(TemporaryDirectory(prefix="rivven-audit-"))
+    return _downloaded(session, Path(directory), only, since)
+
+
+def _downloaded(
+    session: CliSession, to: Path, only: tuple[int, ...] = (), since: str = ""
+) -> tuple[tuple[Path, ...], bool]:
+    try:
+        made, whole = download(session.admin, to, only, since)
+    except OSError as error:
+        code = Exit.EXISTS if isinstance(error, FileExistsError) else Exit.STORAGE
+        raise CommandFailed(f"{error.filename}: {why_failed(error)}", "", code) from None
+    if not made and not since:
+        raise CommandFailed("the tenant's trail has no such lines", "", Exit.NOT_FOUND)
+    return tuple(made), whole
+
+
+def _searched(
+    session: CliSession, files: tuple[Path, ...], filters: dict[str, str | None]
+) -> Iterator[dict[str, Any]]:
+    """The wanted events of the files, or of the tenant's trail, merged by time."""
+    from rivven_client.nodes import by_time
+
+    wanted = _wanted(_conditions(filters))
+    if _of_tenant(session, files):
+        files = _fetched(session, since=wanted.since)[0]
+        if not files:
+            return iter(())
+    trails = _trails(files)
+    return by_time({name: _events(paths, wanted) for name, paths in trails.items()}, _label(trails))
+
+
+def _events(paths: list[str], wanted: EventFilter) -> Iterator[dict[str, Any]]:
+    from rivven.audit.event_reader import events_of
+    from rivven.log.files import OsFiles
+
+    try:
+        yield from events_of(OsFiles(), paths, wanted)
+    except OSError as error:
+        raise CommandFailed(str(error), "", Exit.STORAGE) from None
+
+
+def _label(trails: dict[str, list[str]]) -> str | None:
+    """Returns the key under which events name their trail, or None if there is only one trail."""
+    return "trail" if len(trails) > 1 else None
+
+
+def _trails(given: tuple[Path, ...]) -> dict[str, list[str]]:
+    """Returns the files of each audit trail. Warns if another broker process's trail was not named."""
+    from rivven.audit.trails import trails_of
+    from rivven.log.files import OsFiles
+
+    try:
+        trails = trails_of(OsFiles(), log_paths(given))
+    except OSError as error:
+        raise CommandFailed(str(error), "", Exit.STORAGE) from None
+    logs = [Path(name).resolve() for name in trails]
+    for log in logs:
+        in_data = log.parent.parent.glob(f"processes/*/{log.parent.name}/{log.name}")
+        for other in sorted({*in_data, *log.parent.glob(f"processes/*/{log.name}")}.difference(logs)):
+            warn(f"another process of this machine has a trail of its own; name it too: {other}")
+    return trails
+
+
+def log_paths(given: tuple[Path, ...]) -> list[str]:
+    """Returns audit log files, oldest first. A directory means its audit.log; rotated files are included."""
+    from rivven.audit.closed_files import chain_files, first_sequence
+    from rivven.log.files import OsFiles
+
+    paths: dict[str, None] = {}
+    for path in given or (DEFAULT_LOG,):
+        current = path / DEFAULT_LOG.name if path.is_dir() else path
+        if not current.exists():
+            hint = "name the audit log, or ask a running broker with --remote"
+            raise CommandFailed(f"there is no {current}", hint, Exit.NOT_FOUND)
+        paths |= dict.fromkeys(
+            chain_files(OsFiles(), str(current)) if first_sequence(current.name) is None else [str(current)]
+        )
+    return list(paths)
+
+
+def _heads(text: str) -> list[str]:
+    """Returns the chain hashes of one --head value, which is a hash or the path of a file with hashes."""
+    if re.fullmatch(r"[0-9a-f]{64}", text):
+        return [text]
+    try:
+        found = re.findall(r"\b[0-9a-f]{64}\b", Path(text).read_text(encoding="utf-8"))
+    except OSError as error:
+        raise CommandFailed(
+            f"--head {text}: {why_failed(error)}", "a hash of 64 hex digits, or a file"
+        ) from None
+    if not found:
+        raise CommandFailed(f"--head {text}: there is no hash in it", "64 hex digits, lower case")
+    return found
+
+
+def _wanted(conditions: dict[str, Any]) -> EventFilter:
+    from rivven.audit.event_reader import EventFilter
+
+    return EventFilter(**conditions)
+
+
+def _conditions(filters: dict[str, str | None]) -> dict[str, str]:
+    given = {name: value for name, value in filters.items() if value}
+    if typed := given.pop("unknown_user", ""):
+        if "reason" in given:
+            raise click.UsageError("Give --reason or --unknown-user, not both.")
+        admin = session_of(click.get_current_context()).admin
+        given["reason"] = f"*{rest.name_digest(admin, query={'name': typed})['name_digest']}*"
+    warn_of_empty_range(given.get("since"), given.get("until"))
+    return given
+
+
+def _is_remote(remote: bool, files: tuple[Path, ...], only: tuple[int, ...]) -> bool:
+    if remote and files:
+        raise click.UsageError("--remote asks the broker; FILES are read without it.")
+    if only and not remote:
+        raise click.UsageError("--node goes with --remote.")
+    return remote
+
+
+def _show(output: str, event: dict[str, Any]) -> None:
+    """Prints one audit event. Events are streamed, because a log holds millions."""
+    if output != "table":
+        show_next(output, event)
+    else:
+        origin = [f"{name} {event[name]}" for name in ("node", "trail") if name in event]
+        click.echo("  ".join(map(cell, [*(str(event.get(column) or "-") for column in _COLUMNS), *origin])))

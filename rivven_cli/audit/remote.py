@@ -1,0 +1,136 @@
+"""The audit trails of running nodes, through their Admin APIs. Every function raises ClientFailed."""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from rivven.text import cell
+from rivven_cli.audit.follow import FOLLOW_SECONDS
+from rivven_cli.exits import Exit
+from rivven_cli.output import show_one, show_rows, warn
+from rivven_cli.session import CliSession
+from rivven_client import rest
+from rivven_client.failures import ClientFailed
+
+if TYPE_CHECKING:
+    from rivven_client.admin import AdminApi
+    from rivven_client.audit_search import AuditSearch
+    from rivven_client.nodes import NodeFinder
+
+LOOK_AROUND_SECONDS = 15.0
+"""How often --follow checks for nodes that have joined or returned."""
+VERIFY_SECONDS = 120.0
+
+
+class RemoteSearch(NamedTuple):
+    """What a command wants of running nodes: the newest `limit` events that meet the conditions."""
+
+    conditions: dict[str, str]
+    limit: int
+    follow: bool = False
+    says_more: bool = False
+    """Whether to say that older events match too. `tail` does not."""
+
+    @property
+    def query(self) -> dict[str, str]:
+        return {"type" if name == "event_type" else name: value for name, value in self.conditions.items()}
+
+    def say_more(self) -> None:
+        if self.says_more:
+            warn(f"only the newest {self.limit} are shown, and older ones may match too; see --limit")
+
+
+def remote_events(
+    session: CliSession, only: tuple[int, ...], asked: RemoteSearch
+) -> Iterator[dict[str, Any]]:
+    """Yields all nodes' newest matching audit events, oldest first; with `follow`, also all later ones."""
+    from rivven_client.audit_search import PAGE_EVENTS, search_trail
+
+    last: dict[int, int] = {}
+
+    def search(count: float, node: int, admin: AdminApi) -> AuditSearch:
+        found = search_trail(admin, {**asked.query, "after": last.get(node, -1)}, count, session.timeout_s)
+        seen = [event["sequence"] for event in found.events[-1:]]
+        last[node] = max(last.get(node, -1), found.newest, *seen)
+        return found
+
+    def later_events(node: int, admin: AdminApi) -> list[dict[str, Any]]:
+        # Of a node that has just joined or returned, only the newest are wanted.
+        return search(math.inf if node in last else PAGE_EVENTS, node, admin).events
+
+    def forget_if_replaced(node: int, admin: AdminApi) -> None:
+        """Resets the position in a replaced node's trail, whose sequence numbers start again."""
+        if rest.audit_head(admin)["next_sequence"] <= last.get(node, -1):
+            del last[node]
+
+    nodes = _nodes(session.admin, only)
+    searches = nodes.ask(partial(search, max(1, asked.limit)))
+    newest = nodes.by_time({node: found.events for node, found in searches.items()})
+    yield from newest[max(0, len(newest) - asked.limit) :]
+    for node, found in sorted(searches.items()):
+        if found.unsearched and asked.limit:
+            warn(f"older events of node {node} may be missing: {found.unsearched}")
+    if len(newest) > asked.limit or any(found.more for found in searches.values()):
+        asked.say_more()
+    said, looked = _say_missing(nodes, set()), time.monotonic()
+    while asked.follow:
+        sys.stdout.flush()
+        time.sleep(FOLLOW_SECONDS)
+        if nodes.clustered and time.monotonic() - looked > LOOK_AROUND_SECONDS:
+            with suppress(ClientFailed):  # The profile's own node may be the one that is down.
+                nodes = _nodes(session.admin, only)
+                nodes.ask(forget_if_replaced)
+            looked = time.monotonic()
+        yield from nodes.by_time(nodes.ask(later_events))
+        said = _say_missing(nodes, said)
+
+
+def verify_remote(session: CliSession, only: tuple[int, ...], output: str) -> int:
+    """Have each node check its own chain, show the results, and return the exit code."""
+    nodes = _nodes(session.patient_admin(VERIFY_SECONDS), only)
+    reports = nodes.ask(lambda _, admin: rest.verify_audit(admin))
+    trails = [{"node": node, "intact": not report["findings"], **report} for node, report in reports.items()]
+    intact = all(trail["intact"] for trail in trails)
+    if output == "table":
+        show_rows(
+            output, trails, ("node", "intact", "files", "lines", "checkpoints", "dropped_events", "head")
+        )
+        for trail in trails:
+            if trail.get("removed"):
+                click.echo(f"removed on node {trail['node']}: {cell(trail['removed'])}")
+        if not intact:
+            click.echo()
+            findings = [{"node": trail["node"], **found} for trail in trails for found in trail["findings"]]
+            show_rows(output, findings, ("node", "file", "line", "reason"))
+    else:
+        missing = [
+            {"node": node, "reason": failure.reason} for node, failure in sorted(nodes.missing.items())
+        ]
+        show_one(output, {"intact": intact and not missing, "trails": trails, "missing": missing})
+    for trail in trails:
+        if trail["intact"] and not trail["whole"]:
+            warn(
+                f"node {trail['node']} has checked only its newest files; verify the others without --remote"
+            )
+    _say_missing(nodes, set())
+    return Exit.STORAGE if not intact else Exit.UNREACHABLE if nodes.missing else Exit.OK
+
+
+def _nodes(admin: AdminApi, only: tuple[int, ...]) -> NodeFinder:
+    from rivven_client.nodes import NodeFinder
+
+    return NodeFinder(admin, rest.cluster_status(admin), only or None)
+
+
+def _say_missing(nodes: NodeFinder, said: set[int]) -> set[int]:
+    for node in sorted(nodes.missing.keys() - said):
+        warn(f"the audit trail of node {node} is missing: {nodes.missing[node].reason}")
+    return set(nodes.missing)

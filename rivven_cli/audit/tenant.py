@@ -1,0 +1,99 @@
+"""A tenant's own audit trail, through the Admin API. Every function raises ClientFailed."""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+from rivven_cli.audit.follow import FOLLOW_SECONDS
+from rivven_cli.audit.remote import RemoteSearch
+from rivven_cli.output import warn
+from rivven_cli.session import CliSession
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_client.admin import AdminApi
+    from rivven_client.audit_search import AuditSearch
+
+
+def is_tenant(session: CliSession) -> bool:
+    """Whether the profile logs in to a tenant. The root gets 404, as does anybody at an older broker."""
+    try:
+        rest.audit_keys(session.admin)
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.NOT_FOUND:
+            raise
+        return False
+    return True
+
+
+def download(
+    admin: AdminApi, directory: Path, only: tuple[int, ...] = (), since: str = ""
+) -> tuple[list[Path], bool]:
+    """Write `node-ID/audit.log` and `signing.pub` for each node. Also raises OSError.
+
+    Returns those directories, and whether the trail still has its first lines. With `since`, most older lines
+    are left out.
+    """
+    from rivven.audit.tenant_verify import Repeats, pem_of
+
+    page = _first_page(admin, since)
+    end, whole, repeats = page["end"], page["start"] == 0, Repeats()
+    logs: dict[int, BinaryIO] = {}
+    with ExitStack() as opened:
+        while page["items"]:
+            for item in page["items"]:
+                node, line = int(item["node"]), item["line"].encode()
+                if (only and node not in only) or repeats.is_repeat(node, line):
+                    continue
+                if node not in logs:
+                    (directory / f"node-{node}").mkdir(mode=0o700, parents=True)
+                    logs[node] = opened.enter_context((directory / f"node-{node}" / "audit.log").open("xb"))
+                logs[node].write(line + b"\n")
+            if (offset := page["items"][-1]["offset"] + 1) >= end:
+                break
+            page = rest.audit_lines(admin, query={"offset": offset})
+    keys = [(key["node"], key["pem"]) for key in rest.audit_keys(admin)["items"]]
+    for node in logs:
+        (directory / f"node-{node}" / "signing.pub").write_bytes(pem_of(keys, node))
+    return [directory / f"node-{node}" for node in sorted(logs)], whole
+
+
+def _first_page(admin: AdminApi, since: str) -> dict[str, Any]:
+    try:
+        return dict(rest.audit_lines(admin, query={"since": since} if since else {}))
+    except ClientFailed as failure:
+        if not since or failure.kind is not FailureKind.INVALID:
+            raise
+        return dict(rest.audit_lines(admin))  # A node of 0.5.0 or older can only begin at an offset.
+
+
+def tenant_events(
+    session: CliSession, only: tuple[int, ...], asked: RemoteSearch
+) -> Iterator[dict[str, Any]]:
+    """Yields the tenant's newest matching audit events, oldest first; with `follow`, also all later ones."""
+    from rivven_client.audit_search import search_trail
+
+    def of_the_nodes(found: AuditSearch) -> list[dict[str, Any]]:
+        return [event for event in found.events if not only or event["node"] in only]
+
+    found = search_trail(session.admin, asked.query, max(1, asked.limit), session.timeout_s)
+    if asked.limit:
+        yield from of_the_nodes(found)
+        if found.unsearched:
+            warn(f"older events of the tenant's trail may be missing: {found.unsearched}")
+        if found.more:
+            asked.say_more()
+    after = -1
+    while asked.follow:
+        after = max(after, found.newest, *(event["offset"] for event in found.events[-1:]))
+        sys.stdout.flush()
+        time.sleep(FOLLOW_SECONDS)
+        found = search_trail(session.admin, {**asked.query, "after": after}, math.inf, session.timeout_s)
+        yield from of_the_nodes(found)

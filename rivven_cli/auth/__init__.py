@@ -1,0 +1,1 @@
+"""`rivven auth`: password hashes and API tokens."""

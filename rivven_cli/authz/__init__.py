@@ -1,0 +1,1 @@
+"""`rivven authz`: explains decisions about rights, and tries rules offline."""

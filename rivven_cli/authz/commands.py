@@ -1,0 +1,217 @@
+"""`rivven authz`: why somebody may or may not do something, over the Admin API.
+
+`test` and `replay`, which need no broker, are in `authz_try`.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import click
+
+from rivven.text import shell_word, span_text, visible
+from rivven_cli.amounts import AuditMoment
+from rivven_cli.authz.trials import replay, test
+from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+_KEPT_SECONDS = 86_400
+
+
+@click.group()
+def authz() -> None:
+    """Explain decisions: why, who, and what somebody may; try other ACLs, roles and policies."""
+
+
+authz.add_command(test)
+authz.add_command(replay)
+
+
+@authz.command("denials")
+@click.argument("principal", metavar="[user:NAME]", required=False)
+@click.option(
+    "--since",
+    type=AuditMoment(),
+    default="1h",
+    show_default=True,
+    help="From this time on, or since 15m, 2h ...; nodes remember a day.",
+)
+@click.option("--by-address", is_flag=True, help="Advise ACLs that hold only for the client's address.")
+@output_option
+@pass_session
+def denials(session: CliSession, principal: str | None, since: str, by_address: bool, output: str) -> None:
+    """Show what was lately refused on any node, and the narrowest commands that would allow it.
+
+    It grants nothing. Without Describe on the cluster, you see only your own denials.
+    """
+    seconds = max(1, min(round(time.time() - AuditMoment.ms_of(since) / 1000), _KEPT_SECONDS))
+    query = {"seconds": str(seconds), "by_address": str(by_address).lower()}
+    if principal is not None:
+        query["principal"] = principal if ":" in principal else f"user:{principal}"
+    answer = rest.denials(session.admin, query=query)
+    if output != "table":
+        show_one(output, answer)
+    elif answer["items"]:
+        # Everything but the commands is a comment, and names are quoted there too.
+        click.echo("\n\n".join("\n".join(map(visible, _denial(each))) for each in answer["items"]))
+    else:
+        click.echo(
+            f"No denial in the last {span_text(seconds * 1000)}, or since the broker's start.", err=True
+        )
+    if not answer["complete"]:
+        click.echo("Older denials are left out: name a user, or shorten --since.", err=True)
+    if silent := answer["silent_nodes"]:
+        nodes = ", ".join(map(str, silent))
+        reason = f"the denials of node {nodes} are missing: it does not answer, or runs an older version"
+        raise ClientFailed(reason, FailureKind.UNREACHABLE)
+
+
+def _denial(denial: dict[str, Any]) -> Iterator[str]:
+    who, advice = shell_word(denial["principal"]), denial["advice"]
+    where = f" in {denial['realm']}" if "realm" in denial else ""
+    times = "once" if denial["count"] == 1 else f"{denial['count']} times"
+    ago = span_text(max(0, time.time_ns() // 1_000_000 - denial["last_at_ms"]))
+    client = f", client {shell_word(denial['client_id'])}" if denial["client_id"] else ""
+    yield (
+        f"# {who} was refused {denial['action']} on {shell_word(denial['resource'])}{where}:"
+        f" {times}, last {ago} ago from {denial['address']}{client}"
+    )
+    if denial["disabled"]:
+        yield "# The user is disabled, and can do nothing until it is enabled."
+    if advice["allowed"]:
+        yield "# It is allowed now."
+        return
+    for purpose, operation in _choices(advice):
+        for obstacle in operation["denials"]:
+            said = shell_word(f"{obstacle['engine']}: {obstacle['reason']}")
+            yield f"# No grant lets it {purpose or 'do this'}. In the way: {said}"
+        if note := operation["note"] or operation["warning"]:
+            yield f"# {note}"
+        for remedy in operation["remedies"][:1]:
+            if purpose:
+                yield f"# To {purpose}:"
+            yield remedy["command"]
+
+
+def _choices(operation: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
+    """An operation and those that may come next, each after its purpose."""
+    following = [(each["purpose"], each) for each in operation["next"]]
+    if not following:
+        return [("", operation)]
+    if operation["operation"] == "DESCRIBE":
+        return [*following, ("only see it, and nothing else", operation)]
+    return [(f"{operation['operation'].lower()} it", operation), *following]
+
+
+@authz.command("explain")
+@click.option("--principal", metavar="user:NAME", help="About whom; yourself by default.")
+@click.option("--action", required=True, metavar="ACTION", help="produce, consume, ... or Kafka's operation.")
+@click.option("--resource", required=True, metavar="TYPE:NAME", help="topic:NAME, group:NAME, cluster, ...")
+@click.option("--from-address", metavar="IP", help="Where the request would come from.")
+@click.option("--group", "groups", multiple=True, metavar="NAME", help="A group from elsewhere; repeatable.")
+@click.option("--listener", metavar="NAME", help="Where it would arrive, for policies.")
+@click.option("--mechanism", metavar="NAME", help="How it logged in, for policies.")
+@click.option("--client-id", metavar="ID", help="What the client says of itself, for policies.")
+@output_option
+@pass_session
+def explain(
+    session: CliSession,
+    principal: str | None,
+    action: str,
+    resource: str,
+    from_address: str | None,
+    groups: tuple[str, ...],
+    listener: str | None,
+    mechanism: str | None,
+    client_id: str | None,
+    output: str,
+) -> None:
+    """Show the decision, every engine's verdict, and what would change it."""
+    query: list[tuple[str, str]] = [("action", action), ("resource", resource)]
+    query += [("groups", group) for group in groups]
+    given = {
+        "principal": principal,
+        "address": from_address,
+        "listener": listener,
+        "mechanism": mechanism,
+        "client_id": client_id,
+    }
+    query += [(name, value) for name, value in given.items() if value is not None]
+    answer = rest.explain(session.admin, query=query)
+    if output == "table":
+        _print_explanation(answer)
+    else:
+        show_one(output, answer)
+
+
+@authz.command("who-can")
+@click.argument("action")
+@click.argument("resource", metavar="TYPE:NAME")
+@click.option("--from-address", metavar="IP", help="Where the request would come from.")
+@output_option
+@pass_session
+def who_can(session: CliSession, action: str, resource: str, from_address: str | None, output: str) -> None:
+    """List the users and groups that may: rivven authz who-can produce topic:orders."""
+    query = {"action": action, "resource": resource}
+    if from_address is not None:
+        query["address"] = from_address
+    answer = rest.who_can(session.admin, query=query)
+    if output == "table":
+        show_rows(output, answer["holders"], ("principal", "decided_by", "rule"))
+        if not answer["complete"]:
+            click.echo("There are more users than were looked at.", err=True)
+    else:
+        show_one(output, answer)
+
+
+@authz.command("describe")
+@click.argument("principal", metavar="user:NAME|group:NAME", required=False)
+@output_option
+@pass_session
+def describe(session: CliSession, principal: str | None, output: str) -> None:
+    """List what ACLs, roles and policies say about somebody; yourself by default."""
+    query = {} if principal is None else {"principal": principal}
+    answer = rest.permissions(session.admin, query=query)
+    if output != "table":
+        show_one(output, answer)
+        return
+    facts = {name: answer.get(name) for name in ("principal", "realm", "groups", "roles", "scope")}
+    facts["disabled"] = answer.get("disabled") or None
+    show_one(output, {name: value for name, value in facts.items() if value is not None})
+    show_rows(output, answer["effects"], ("effect", "operation", "resource", "host", "via"))
+    if answer["not_listed"]:
+        asked = ", ".join(answer["not_listed"])
+        click.echo(f"{asked} decides too and can only be asked: see `rivven authz explain`.", err=True)
+
+
+def _print_explanation(answer: dict[str, Any]) -> None:
+    decision = "ALLOWED" if answer["allowed"] else "DENIED"
+    question = f"{answer['principal']} {answer['action']} {answer['resource']} from {answer['address']}"
+    where = f" in {answer['realm']}" if "realm" in answer else ""
+    click.echo(visible(f"{decision}: {question}{where}"))
+    if answer.get("disabled"):
+        click.echo("  the user is disabled, and can do nothing until `rivven user enable`")
+    for name in ("groups", "roles", "scope"):
+        if answer[name]:
+            click.echo(visible(f"  {name}: {', '.join(answer[name])}"))
+    for operation in answer["operations"]:
+        word = "allowed" if operation["allowed"] else "denied"
+        click.echo(visible(f"  {operation['operation']}: {word}: {operation['reason']}"))
+        for verdict in operation["verdicts"]:
+            click.echo(visible(f"    {verdict['engine']}: {verdict['verdict']}: {verdict['reason']}"))
+        for denial in operation["denials"]:
+            click.echo(visible(f"    in the way: {denial['engine']}: {denial['reason']}"))
+        for remedy in operation["remedies"]:
+            click.echo(visible(f"    would allow it: {remedy['command']}"))
+        if note := operation.get("note") or operation.get("warning"):
+            click.echo(visible(f"    {note}"))
+        for following in operation.get("next", ()):
+            lead = f"    next, to {following['purpose']}"
+            for denial in following["denials"]:
+                click.echo(visible(f"{lead}: in the way: {denial['engine']}: {denial['reason']}"))
+            for remedy in following["remedies"]:
+                click.echo(visible(f"{lead}: {remedy['command']}"))

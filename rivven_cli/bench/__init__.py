@@ -1,0 +1,1 @@
+"""`rivven bench`: measures a cluster's throughput and latency."""

@@ -1,0 +1,1 @@
+"""`rivven bridge`: mirrors topics from another cluster."""

@@ -1,0 +1,225 @@
+"""`rivven bridge`: mirrors topics and group offsets from another cluster."""
+
+from __future__ import annotations
+
+from functools import cache, partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from rivven_cli.amounts import DURATION_MS
+from rivven_cli.bridge.consents import allow, consents, revoke
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    warn,
+    would,
+    yes_option,
+)
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import bridges, rest
+
+_COLUMNS = ("name", "state", "address", "into", "topics", "groups", "mirrors")
+_PARTITION_COLUMNS = ("topic", "partition", "leader", "end", "source_end", "lag", "stopped", "problem")
+
+
+def _patterns(_context: click.Context, _option: click.Parameter, given: tuple[str, ...]) -> list[str] | None:
+    return [word for each in given for word in map(str.strip, each.split(",")) if word] if given else None
+
+
+def _counted(found: dict[str, Any]) -> dict[str, Any]:
+    return found | {"mirrors": len(found["mirrors"])}
+
+
+_source_option = partial(
+    click.option,
+    "--from",
+    "source",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    metavar="FILE",
+    help="The source's address and login, as properties of Java or librdkafka.",
+)
+_pattern_option = partial(click.option, multiple=True, metavar="PATTERN", callback=_patterns)
+_topics_option = partial(
+    _pattern_option, "--topics", help="Names, or patterns such as 'orders*'; repeatable."
+)
+_groups_option = _pattern_option("--groups", help="The groups whose offsets are copied; repeatable.")
+
+
+@click.group()
+def bridge() -> None:
+    """Copy topics with their offsets from another Rivven or from Apache Kafka."""
+
+
+@bridge.command("create")
+@click.argument("name")
+@_source_option(required=True)
+@_topics_option(required=True)
+@_groups_option
+@click.option("--into", metavar="TENANT/NAMESPACE", help="Where the mirrors go; by default the root.")
+@click.option("--source-region", metavar="REGION", help="Where the source lies.")
+@dry_run_option
+@output_option
+@pass_session
+def create(session: CliSession, /, source: Path, dry_run: bool, output: str, **given: Any) -> None:
+    """Try the source, and create the bridge NAME. Its topics refuse producers until it is promoted."""
+    if session.admin.realm:
+        raise click.UsageError("Bridges are the operator's: name the namespace with --into.")
+    body = {key: value for key, value in given.items() if value is not None}
+    body |= {"properties": bridges.source_properties(source), "validate_only": dry_run}
+    made = rest.create_bridge(session.admin, body=body)
+    if made["note"]:
+        warn(made["note"])
+    what = f"the bridge {made['name']} from cluster {made['source_cluster']} at {made['address']}"
+    done(output, f"{'would create' if dry_run else 'created'} {what}", made)
+
+
+@bridge.command("alter")
+@click.argument("name")
+@_source_option()
+@_topics_option()
+@_groups_option
+@output_option
+@pass_session
+def alter(session: CliSession, /, name: str, source: Path | None, output: str, **given: Any) -> None:
+    """Replace the credentials or the patterns of the bridge NAME. The copy goes on where it is."""
+    given["properties"] = source and bridges.source_properties(source)
+    if all(value is None for value in given.values()):
+        raise click.UsageError("Give --from, --topics or --groups.")
+    changed = rest.change_bridge(session.admin, name, body=given)
+    if changed["note"]:
+        warn(changed["note"])
+    done(output, f"updated the bridge {name}", changed)
+
+
+@bridge.command("list")
+@output_option
+@pass_session
+def list_bridges(session: CliSession, output: str) -> None:
+    """List the bridges into this cluster."""
+    found = list(rest.list_bridges(session.admin))
+    show_rows(output, [*map(_counted, found)] if output == "table" else found, _COLUMNS)
+
+
+@bridge.command("describe", short_help="Show the lag and the problems of the bridge NAME.")
+@click.argument("name")
+@output_option
+@pass_session
+def describe(session: CliSession, name: str, output: str) -> None:
+    """Show the lag of each partition of the bridge NAME, and all that does not follow."""
+    found = rest.get_bridge(session.admin, name)
+    if output != "table":
+        show_one(output, found)
+        return
+    shown = (
+        *_COLUMNS,
+        "source_cluster",
+        "source_region",
+        "copied_groups",
+        "lag",
+        "problem",
+        "waiting",
+        "note",
+    )
+    show_one(output, {key: _counted(found)[key] for key in shown if found[key] != ""})
+    if found["partitions"]:
+        click.echo()
+        show_rows(output, found["partitions"], _PARTITION_COLUMNS)
+    if gaps := [row | {"gap": gap} for row in found["partitions"] for gap in row.get("gaps", ())]:
+        click.echo()
+        show_rows(output, gaps, ("topic", "partition", "gap"))
+    for kind in ("topic", "group"):
+        if rows := [{kind: key, "problem": text} for key, text in found[f"{kind}_problems"].items()]:
+            click.echo()
+            show_rows(output, rows, (kind, "problem"))
+
+
+@bridge.command("pause")
+@click.argument("name")
+@output_option
+@pass_session
+def pause(session: CliSession, name: str, output: str) -> None:
+    """Copy nothing until the bridge NAME is resumed. Its topics can be read meanwhile."""
+    done(output, f"paused the bridge {name}", rest.pause_bridge(session.admin, name))
+
+
+@bridge.command("resume")
+@click.argument("name")
+@_pattern_option(
+    "--accept-gaps", help="Topics whose stopped partitions go on although records are missing; repeatable."
+)
+@output_option
+@pass_session
+def resume(session: CliSession, name: str, accept_gaps: list[str] | None, output: str) -> None:
+    """Let the bridge NAME go on, and try its stopped partitions again."""
+    done(output, f"resumed the bridge {name}", bridges.resume(session.admin, name, accept_gaps or ()))
+
+
+@bridge.command("export")
+@_source_option(required=True)
+@click.option("-o", "--output", type=click.Choice(("yaml", "json"), case_sensitive=False), default="yaml")
+@pass_session
+def export(session: CliSession, source: Path, output: str) -> None:
+    """Print the ACLs and quotas of a source as a file for `rivven apply`."""
+    found = bridges.source_access(session.admin, source)
+    for warning in found.pop("warnings"):
+        warn(warning)
+    show_one(output, found)
+
+
+@bridge.command("promote")
+@click.argument("name")
+@click.option("--force", is_flag=True, help="Do not wait for the source. What is not copied is lost here.")
+@click.option(
+    "--within",
+    "wait_ms",
+    type=DURATION_MS,
+    default="10m",
+    show_default=True,
+    help="How long to wait for the promotion.",
+)
+@dry_run_option
+@output_option
+@pass_session
+def promote(session: CliSession, name: str, force: bool, wait_ms: int, dry_run: bool, output: str) -> None:
+    """Make the topics of the bridge NAME writable once all is copied. Stop the source's producers first."""
+    if dry_run:
+        rest.promote_bridge(session.admin.dry_run(), name, force)
+        lag = rest.get_bridge(session.admin, name)["lag"]
+        would(
+            output,
+            f"promote the bridge {name}, whose lag is {'unknown' if lag is None else lag}",
+            {"name": name, "lag": lag},
+        )
+        return
+    tell = cache(lambda text: warn(text) if text and output == "table" else None)
+    found = bridges.promote(session.admin, name, force, wait_ms / 1000, tell)
+    if found["note"]:
+        warn(found["note"])
+    done(output, f"promoted the bridge {name}: its topics take producers", found)
+
+
+@bridge.command("delete")
+@click.argument("name")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
+    """Delete the bridge NAME. Its mirrors become ordinary topics, with the records that they have."""
+    if dry_run:
+        rest.delete_bridge(session.admin.dry_run(), name)
+        would(output, f"delete the bridge {name}, and make its mirrors ordinary topics", {"name": name})
+        return
+    confirm(f"Delete the bridge {name}? Its mirrors stay, take producers, and never follow again.", yes)
+    bridges.delete(session.admin, name, session.timeout_s)
+    done(output, f"deleted the bridge {name}; its topics stay", {"name": name})
+
+
+for _command in (allow, consents, revoke):
+    bridge.add_command(_command)

@@ -1,0 +1,1 @@
+"""`rivven cluster`: shows, grows, shrinks and repairs a cluster."""

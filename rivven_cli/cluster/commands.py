@@ -1,0 +1,210 @@
+"""`rivven cluster`: the group, and the commands that change a running cluster."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from rivven_cli.cluster.clocks import trust_clock
+from rivven_cli.cluster.local import dev, join, recover, secret
+from rivven_cli.cluster.rebalance import rebalance, throttle_option
+from rivven_cli.cluster.shrink import shrink
+from rivven_cli.cluster.status import fetch, listed, node_in, status, watch, within_option
+from rivven_cli.commands.remote import restore
+from rivven_cli.completing import topics
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import confirm, done, dry_run_option, output_option, show_one, show_rows, yes_option
+from rivven_cli.progress import Progress
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
+
+_node = click.argument("node", type=click.IntRange(0))
+
+
+@click.group(commands=[dev, join, rebalance, recover, restore, secret, shrink, status, trust_clock])
+def cluster() -> None:
+    """Show, grow, shrink and repair a cluster."""
+
+
+@cluster.command("describe")
+@output_option
+@pass_session
+def describe(session: CliSession, output: str) -> None:
+    """Show cluster id, controller and nodes."""
+    from rivven_client.topics import cluster_info
+
+    found = cluster_info(session.connection)
+    nodes = [{"id": number, "address": address} for number, address in found.nodes]
+    facts = {"cluster_id": found.cluster_id, "controller": found.controller}
+    if output != "table":
+        show_one(output, {**facts, "nodes": nodes})
+        return
+    show_one(output, facts)
+    click.echo()
+    show_rows(output, nodes, ("id", "address"))
+
+
+@cluster.command()
+@_node
+@click.option(
+    "--fingerprint", metavar="KEY", help="The key in the node's own log. With it, nothing is asked."
+)
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def admit(
+    session: CliSession, node: int, fingerprint: str | None, yes: bool, dry_run: bool, output: str
+) -> None:
+    """Approve a node that waits to join. It can then read all metadata and change it."""
+    waiting = node_in(fetch(session), node)
+    if waiting["state"] != "waiting":
+        raise CommandFailed(f"node {node} does not wait: it is {waiting['state']}", "", Exit.REFUSED)
+    key = waiting["fingerprint"] if fingerprint is None else fingerprint
+    if fingerprint is None and not dry_run:
+        confirm(f"Node {node} at {waiting['address']} has the key {key}. Does its log show the same?", yes)
+    rest.admit_node(session.admin, node, body={"fingerprint": key, "dry_run": dry_run})
+    facts = {"node": node, "fingerprint": key, "admitted": not dry_run}
+    done(output, f"node {node} {_is(dry_run)} admitted with the key {key}", facts)
+
+
+@cluster.command()
+@_node
+@click.option("--undo", is_flag=True, help="Let the node take partitions again.")
+@click.option(
+    "--no-wait/--wait",
+    default=False,
+    help="Return once the leaderships have moved, or wait for the replicas too (the default).",
+)
+@throttle_option
+@within_option
+@dry_run_option
+@output_option
+@pass_session
+def drain(
+    session: CliSession,
+    node: int,
+    undo: bool,
+    no_wait: bool,
+    throttle: int | None,
+    within: float | None,
+    dry_run: bool,
+    output: str,
+) -> None:
+    """Move a node's leaderships and replicas to the others, and wait until it is empty."""
+    if within is not None and (undo or no_wait):
+        raise click.UsageError("--within does not go with --undo or --no-wait.")
+    if undo and throttle is not None:
+        raise click.UsageError("--throttle does not go with --undo.")
+    copies = _with_further(fetch(session), node)["copies"]
+    rate = {} if throttle is None else {"throttle": throttle}
+    rest.drain_node(session.admin, node, body={"draining": not undo, "dry_run": dry_run, **rate})
+    if undo:
+        message = f"node {node} {_is(dry_run)} in use again; `rivven cluster rebalance` gives it its share"
+    elif dry_run or no_wait:
+        message = f"node {node} {_is(dry_run)} draining; {copies} replicas have to move"
+    else:
+        _wait_until_empty(session, node, copies, within)
+        copies, message = 0, f"node {node} is empty; next: rivven cluster remove {node}"
+    done(output, message, {"node": node, "draining": not undo, "copies": copies, "dry_run": dry_run})
+
+
+def _with_further(found: dict[str, Any], node: int) -> dict[str, Any]:
+    """Returns a node's status, with the replicas of its machine's other processes, which drain with it."""
+    meant = [each for each in found["nodes"] if node in (each["id"], each.get("beside"))]
+    return node_in(found, node) | {key: sum(each[key] for each in meant) for key in ("copies", "stranded")}
+
+
+def _wait_until_empty(session: CliSession, node: int, copies: int, within: float | None) -> None:
+    with Progress("replicas moved") as progress:
+        for found in watch(session, within):
+            own = _with_further(found, node)
+            progress.update(max(0, copies - own["copies"]), copies)
+            if not own["draining"]:
+                raise CommandFailed(f"somebody has ended the draining of node {node}")
+            if not own["copies"]:
+                return
+            if own["stranded"] >= own["copies"]:
+                raise CommandFailed(
+                    f"no node can take these replicas of node {node} now: {listed(**found['stranded'])}",
+                    f"they move once you add or start a node; or: rivven cluster drain {node} --undo",
+                    Exit.REFUSED,
+                )
+
+
+@cluster.command()
+@_node
+@click.option("--force", is_flag=True, help="Even if it has replicas. Their partitions then have one less.")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def remove(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
+    """Take a drained node out of the cluster for good. If it runs, it ends."""
+    rest.remove_node(session.admin, node, body={"force": force, "dry_run": True})
+    if not dry_run:
+        confirm(f"Remove node {node} for good{', with all records that only it has' if force else ''}?", yes)
+        rest.remove_node(session.admin, node, body={"force": force})
+    done(output, f"node {node} {_is(dry_run)} removed", {"node": node, "removed": not dry_run})
+
+
+@cluster.command()
+@_node
+@click.option("--force", is_flag=True, help="Even if it has the only in-sync replica of a partition.")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
+    """Give up the disk of a node that is down. It may then join with an empty one, or with a backup."""
+    rest.replace_node(session.admin, node, body={"force": force, "dry_run": True})
+    if not dry_run:
+        confirm(
+            f"Give up the disk of node {node}{', with all records that only it has' if force else ''}?", yes
+        )
+        rest.replace_node(session.admin, node, body={"force": force})
+    message = f"node {node} {_is(dry_run)} replaced; it can then be started with `rivven cluster join`"
+    done(output, message, {"node": node, "replaced": not dry_run})
+
+
+@cluster.command()
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def upgrade(session: CliSession, yes: bool, dry_run: bool, output: str) -> None:
+    """Raise the cluster to the newest level that all nodes know. Older versions then cannot join."""
+    levels = rest.upgrade_cluster(session.admin, body={"dry_run": True})
+    if levels["before"] != levels["after"] and not dry_run:
+        confirm(f"Raise the level to {levels['after']}? It cannot be lowered again.", yes)
+        levels = rest.upgrade_cluster(session.admin)
+    message = f"the cluster {_is(dry_run)} at level {levels['after']}, the newest that all nodes know"
+    done(output, message, levels)
+
+
+@cluster.command()
+@click.option("--topic", metavar="NAME", shell_complete=topics, help="Only this topic.")
+@click.option("--unclean", is_flag=True, help="Let any replica lead where none does. Records may be lost.")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def elect(
+    session: CliSession, topic: str | None, unclean: bool, yes: bool, dry_run: bool, output: str
+) -> int:
+    """Give the first replicas their leaderships back now, or end an outage with --unclean."""
+    if unclean and topic is None:
+        raise click.UsageError("--unclean needs --topic.")
+    if unclean and not dry_run:
+        confirm(f"Give up the records of {topic} that only the missing replicas have?", yes)
+    counts = rest.elect_leaders(session.admin, body={"topic": topic, "unclean": unclean, "dry_run": dry_run})
+    message = f"{counts['elected']} partitions {'would have' if dry_run else 'have'} a new leader"
+    if counts["impossible"]:
+        message += f"; for {counts['impossible']} the node that should lead is not available"
+    done(output, message, counts)
+    return Exit.REFUSED if counts["impossible"] else Exit.OK
+
+
+def _is(dry_run: bool) -> str:
+    return "would be" if dry_run else "is"

@@ -1,0 +1,157 @@
+"""The commands of `rivven cluster` that work on this machine: secret, join, recover, dev."""
+
+from __future__ import annotations
+
+import gc
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from rivven_cli.amounts import Time
+from rivven_cli.cluster.status import listed
+from rivven_cli.commands.server import processes_option, ready_file_option, serve, start_failures
+from rivven_cli.data_directory import data_dir_option, load_with_data
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
+
+if TYPE_CHECKING:
+    from rivven.config.models import Config
+
+_config = click.option(
+    "--config",
+    "config_path",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    required=True,
+    help="This node's configuration file.",
+)
+
+_LOSSES = """\
+Node {node} goes on alone from entry {index} of the metadata. Nodes {others} must be stopped.
+What may be lost:
+- Later changes of the metadata. Deleted users and revoked tokens may be valid again.
+- Topics that this node does not know. They are DELETED on every node that returns.
+- Records that only other nodes have. They are cut off on every node that returns.
+Partitions that stay offline because this node has no in-sync replica: {offline}"""
+
+
+@click.command()
+@output_option
+def secret(output: str) -> None:
+    """Print a new secret for cluster.secret. Every node needs the same one."""
+    from rivven.peers.secret import Secret, new_secret
+
+    made = new_secret()
+    done(output, made, {"secret": made, "id": Secret(made).id})
+
+
+@click.command()
+@click.argument("members", metavar="HOST:PORT...", nargs=-1, required=True)
+@_config
+@data_dir_option
+@ready_file_option
+@processes_option
+def join(
+    members: tuple[str, ...],
+    config_path: Path,
+    data_dir: Path | None,
+    ready_file: Path | None,
+    processes: int | None,
+) -> int:
+    """Run this machine as a node, in the foreground. HOST:PORT is the cluster listener of a member.
+
+    Later starts may use this command or `rivven server`.
+    """
+    from rivven.config.values import parse_address
+
+    try:
+        addresses = [str(parse_address(member)) for member in members]
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="HOST:PORT") from None
+    gc.disable()  # The server turns it on again once it has started.
+    config = _of_node(config_path, data_dir)
+    assert config.cluster is not None
+    section = config.cluster.model_copy(update={"join": [*addresses, *config.cluster.join]})
+    return serve(config.model_copy(update={"cluster": section}), config_path, ready_file, processes)
+
+
+@click.command()
+@_config
+@data_dir_option
+@yes_option
+@dry_run_option
+@output_option
+def recover(config_path: Path, data_dir: Path | None, yes: bool, dry_run: bool, output: str) -> None:
+    """Make this stopped node the only voter, after most voters were lost for good.
+
+    Stop all nodes first. Recover only one: that for which --dry-run names the highest entry.
+    """
+    from rivven.app.engine import require_engine
+
+    config = _of_node(config_path, data_dir)
+    with start_failures():
+        require_engine()
+        from rivven.app import cluster_setup
+
+        found = cluster_setup.recover(config, dry_run=True)
+        losses = _LOSSES.format(
+            node=config.node.id,
+            index=found.last_index,
+            others=found.other_nodes,
+            offline=listed(len(found.without_synced_copy), found.without_synced_copy),
+        )
+        click.echo(losses, err=not dry_run or output != "table")
+        message = "nothing was changed"
+        if not dry_run:
+            confirm(f"Recover the cluster from node {config.node.id}?", yes)
+            found = cluster_setup.recover(config, dry_run=False)
+            message = "recovered; start this node, then the survivors, and replace or remove the lost nodes"
+    facts = {
+        "recovered": not dry_run,
+        "last_index": found.last_index,
+        "other_nodes": found.other_nodes,
+        "without_synced_copy": found.without_synced_copy,
+    }
+    done(output, message, facts)
+
+
+@click.command()
+@click.option("--nodes", type=click.IntRange(1, 9), help="How many: 3, or as many as the last time.")
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65_000),
+    default=9092,
+    show_default=True,
+    help="Node 1 takes this port and the next two. Each further node begins 10 higher.",
+)
+@click.option(
+    "--data-dir",
+    type=click.Path(path_type=Path, file_okay=False),
+    default="data-cluster",
+    show_default=True,
+    metavar="DIR",
+    help="Where all nodes keep their data.",
+)
+@click.option(
+    "--restart-after",
+    type=Time("s"),
+    default=15,
+    show_default=True,
+    help="When a node that you have killed starts again.",
+)
+def dev(nodes: int | None, port: int, data_dir: Path, restart_after: float) -> None:
+    """Run a secure cluster on this machine until Ctrl-C. A second run goes on with its data."""
+    from rivven.app.dev_cluster import dev_cluster
+    from rivven_cli.cluster.processes import run_nodes
+
+    with start_failures(), dev_cluster(data_dir, nodes, port) as (directories, lines):
+        run_nodes(directories, lines, restart_after)
+
+
+def _of_node(path: Path, data_dir: Path | None) -> Config:
+    config = load_with_data(path, data_dir)
+    if config.cluster is None:
+        hint = "add cluster.listener and cluster.secret, and give each node its own node.id"
+        raise CommandFailed(f"{path} has no section cluster", hint, Exit.CONFIG)
+    return config

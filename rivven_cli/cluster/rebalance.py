@@ -1,0 +1,159 @@
+"""`rivven cluster rebalance`: it asks for a plan, and begins a few of its moves at a time."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from rivven_cli.amounts import Size
+from rivven_cli.cluster.status import Status, fetch, is_passing, listed, watch, within_option
+from rivven_cli.exits import Exit
+from rivven_cli.output import confirm, done, dry_run_option, output_option, show_rows, warn, yes_option
+from rivven_cli.progress import Progress
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+PLAN_ATTEMPTS = 3
+RETURN_SECONDS = 30.0
+"""How long the last moves wait for a node that is down. A restart takes less."""
+
+throttle_option = click.option(
+    "--throttle",
+    type=Size(0),
+    metavar="SIZE",
+    help="Bytes a second that each node sends, and gets, for these moves. 0 lifts the limit.",
+)
+
+
+@click.command()
+@click.option(
+    "--at-once",
+    type=click.IntRange(1, 100),
+    default=8,
+    show_default=True,
+    help="Partitions that move at a time.",
+)
+@throttle_option
+@within_option
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def rebalance(
+    session: CliSession,
+    at_once: int,
+    throttle: int | None,
+    within: float | None,
+    yes: bool,
+    dry_run: bool,
+    output: str,
+) -> int:
+    """Spread replicas, bytes and leaders evenly over racks and machines.
+
+    After Ctrl-C, a new run does the rest. Its --throttle also applies to the moves that are under way.
+    """
+    answer = _plan(session)
+    plan, left = answer["items"], []
+    details = zip(plan, answer.get("bytes", ()), answer.get("reasons", ()), strict=False)
+    shown = [move | {"bytes": size, "reason": reason} for move, size, reason in details] or plan
+    if plan and output == "table":
+        show_rows(output, shown, tuple(shown[0]))
+    if plan and not dry_run:
+        confirm(f"Move {len(plan)} partitions?", yes)
+    if not dry_run and (plan or fetch(session)["clustered"]):
+        left = _Rebalance(session, plan, at_once, throttle).carry_out(within)
+    message = f"{len(plan) - len(left)} partitions {'would move' if dry_run else 'have moved'}"
+    if left:
+        warn(f"not moved: {listed(len(left), left)}; see `rivven cluster status`, then run this again")
+    facts = {"moves": shown, "moved": not dry_run, "left": left}
+    done(output, message if plan else "no replica has to move", facts)
+    return Exit.REFUSED if left else Exit.OK
+
+
+def _plan(session: CliSession) -> Any:
+    admin = session.patient_admin(120)
+    for _ in range(PLAN_ATTEMPTS - 1):
+        try:
+            return rest.plan_rebalance(admin)
+        except ClientFailed as failure:
+            if failure.kind is not FailureKind.TIMEOUT:
+                raise
+    return rest.plan_rebalance(admin)
+
+
+def _name(move: Any) -> str:
+    return f"{move['topic']}-{move['partition']}"
+
+
+class _Rebalance:
+    """Executes a rebalance plan. Requests are idempotent, so unanswered ones are retried at the next poll."""
+
+    def __init__(self, session: CliSession, plan: list[Any], at_once: int, throttle: int | None) -> None:
+        self._session = session
+        self._plan = plan
+        self._waiting = list(plan)
+        self._refused: list[str] = []
+        self._at_once = at_once
+        self._rate = {} if throttle is None else {"throttle": throttle}
+        self._rate_is_set = throttle is None
+        self._idle_since: float | None = None
+
+    def carry_out(self, within: float | None) -> list[str]:
+        """Returns the partitions that have not moved."""
+        with Progress("partitions moved") as progress:
+            for found in watch(self._session, within):
+                unfinished = len(self._waiting) + found["moving"]["count"]
+                progress.update(max(0, len(self._plan) - unfinished), len(self._plan))
+                try:
+                    if self._step(found):
+                        rest.elect_leaders(self._session.patient_admin(120))
+                        break
+                except ClientFailed as failure:
+                    if not is_passing(failure):
+                        raise
+        begun = set(map(_name, self._plan)).intersection(found["moving"]["names"])
+        return sorted(begun.union(self._refused, map(_name, self._waiting)))
+
+    def _step(self, found: Status) -> bool:
+        """Starts the moves that can start. Returns whether there is nothing more to wait for."""
+        if not self._rate_is_set:
+            rest.rebalance(self._session.admin, body={"items": [], **self._rate})
+            self._rate_is_set = True
+        moving = found["moving"]["count"]
+        if not self._plan or not (self._waiting or moving):
+            return True
+        running = moving - found.get("stalled", {}).get("count", 0)
+        some = list(filter(_can_begin(found), self._waiting))[: max(0, self._at_once - running)]
+        if some:
+            self._begin(some)
+        if some or running:
+            self._idle_since = None
+            return False
+        self._idle_since = self._idle_since or time.monotonic()
+        return time.monotonic() - self._idle_since >= RETURN_SECONDS
+
+    def _begin(self, moves: list[Any]) -> None:
+        """Starts the moves, and skips any that a concurrent change has made invalid."""
+        try:
+            rest.rebalance(self._session.admin, body={"items": moves, **self._rate})
+        except ClientFailed as failure:
+            if failure.kind not in (FailureKind.INVALID, FailureKind.NOT_FOUND):
+                raise
+            if len(moves) > 1:
+                for move in moves:
+                    self._begin([move])
+                return
+            warn(f"{_name(moves[0])} is left out: {failure.reason}")
+            self._refused.append(_name(moves[0]))
+        for move in moves:
+            self._waiting.remove(move)
+
+
+def _can_begin(found: Status) -> Callable[[Any], bool]:
+    up = {node["id"] for node in found["nodes"] if node["state"] == "up" and not node["draining"]}
+    full = {node["id"] for node in found["nodes"] if node.get("disk_full")}
+    return lambda move: up.issuperset(move["after"]) and full.isdisjoint({*move["after"]} - {*move["before"]})

@@ -1,0 +1,143 @@
+"""`rivven cluster shrink`: drains and removes the nodes with the highest ids, before their machines go."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from rivven_cli.cluster.status import Status, listed, watch, within_option
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import confirm, done, dry_run_option, output_option, yes_option
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+_PASSING = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.TLS)
+"""Failures that are retried, because the node being asked may just have been removed."""
+
+
+@click.command()
+@click.option(
+    "--to", "last", type=click.IntRange(0), metavar="N", required=True, help="The highest id that stays."
+)
+@click.option("--if-installed", is_flag=True, help="Do nothing if the host of --admin-url has no address.")
+@click.option(
+    "--if-exists",
+    type=click.Path(path_type=Path, readable=False),
+    metavar="FILE",
+    help="Do nothing unless FILE exists, such as the configuration of node N+1.",
+)
+@within_option
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def shrink(
+    session: CliSession,
+    last: int,
+    if_installed: bool,
+    if_exists: Path | None,
+    within: float | None,
+    yes: bool,
+    dry_run: bool,
+    output: str,
+) -> None:
+    """Drain the nodes with higher ids than N, and remove them once all are empty."""
+    if if_installed and not _has_address(session.admin_url):
+        done(output, f"nothing is installed at {session.admin_url}", {"nodes": [], "removed": False})
+        return
+    if if_exists is not None and _is_missing(if_exists):
+        message = f"no node has a higher id than {last}, because there is no {if_exists}"
+        done(output, message, {"nodes": [], "removed": False})
+        return
+    ids: list[int] = []
+    marked: set[int] = set()
+    for found in watch(session, within):
+        leaving = [node for node in found["nodes"] if found["clustered"] and _machine(node) > last]
+        if not leaving:
+            break
+        staying = [node for node in found["nodes"] if node not in leaving and node["version"]]
+        if not ids:
+            _check_room(found, staying)
+            ids = [node["id"] for node in leaving]
+            if dry_run:
+                break
+            confirm(f"Drain nodes {ids}, and remove them for good?", yes)
+        try:
+            if all(node["state"] == "up" for node in staying):
+                _go_on(session, found, leaving, marked)
+        except ClientFailed as failure:
+            if failure.kind not in _PASSING and "there is no node" not in failure.reason:
+                raise
+    message = f"nodes {ids} {'would be' if dry_run else 'are'} drained and removed"
+    facts = {"nodes": ids, "removed": bool(ids) and not dry_run}
+    done(output, message if ids else f"no node has a higher id than {last}", facts)
+
+
+def _is_missing(file: Path) -> bool:
+    """A folder that cannot be read proves nothing."""
+    try:
+        file.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
+
+
+def _has_address(url: str | None) -> bool:
+    """Returns False only if DNS says that the URL's host does not exist. A DNS timeout proves nothing."""
+    import socket
+    from urllib.parse import urlsplit
+
+    try:
+        if not (host := urlsplit(url or "").hostname):
+            raise ValueError
+        socket.getaddrinfo(host, None)
+    except ValueError:
+        raise click.UsageError("--if-installed needs --admin-url https://HOST:PORT.") from None
+    except OSError as error:
+        return error.errno != socket.EAI_NONAME
+    return True
+
+
+def _machine(node: dict[str, Any]) -> int:
+    return int(node["id"] if node.get("beside") is None else node["beside"])
+
+
+def _check_room(found: Status, staying: list[dict[str, Any]]) -> None:
+    machines = len({_machine(node) for node in staying if not node["draining"]})
+    if not machines:
+        raise CommandFailed("no node would stay", "see `rivven cluster status`", Exit.REFUSED)
+    # An older broker omits `replicas_max`. The drain then finds the replicas stranded.
+    if (most := found.get("replicas_max", 0)) > machines:
+        raise CommandFailed(
+            f"only {machines} nodes would stay, and topics have {most} replicas: "
+            + listed(**found["most_copies"]),
+            f"keep {most} nodes, or first: rivven topic alter NAME --replication-factor {machines}",
+            Exit.REFUSED,
+        )
+
+
+def _go_on(session: CliSession, found: Status, leaving: list[dict[str, Any]], marked: set[int]) -> None:
+    """Takes the next drain or removal step. All leaving nodes drain at once, so no replica moves to one.
+
+    If replicas are stranded, only the drains in `marked`, which this command began, are undone.
+    """
+    copies = sum(node["copies"] for node in leaving)
+    if unmarked := [node for node in leaving if not node["draining"]]:
+        for node in unmarked:
+            marked.add(node["id"])
+            rest.drain_node(session.admin, node["id"], body={"draining": True})
+    elif not copies:
+        for node in sorted(leaving, key=lambda node: node.get("beside") is None):
+            rest.remove_node(session.admin, node["id"], body={})
+    elif sum(node["stranded"] for node in leaving) >= copies:
+        for node in leaving:
+            if node["id"] in marked:
+                rest.drain_node(session.admin, node["id"], body={"draining": False})
+        raise CommandFailed(
+            f"these partitions have no leader, or no node to go to: {listed(**found['stranded'])}",
+            "the nodes stay as they were; see `rivven cluster status`",
+            Exit.REFUSED,
+        )

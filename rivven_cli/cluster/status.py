@@ -1,0 +1,363 @@
+"""`rivven cluster status`: the nodes, what is wrong and what to do. Other commands wait with `watch`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from rivven.text import visible
+from rivven_cli.amounts import Time
+from rivven_cli.cluster.clocks import clock_advice
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_client.nodes import NodeFinder
+
+Status = dict[str, Any]
+
+POLL_SECONDS = 0.25
+NAMES_SHOWN = 5
+STALLING_MS = 2_000
+"""Syncs that take this long can cost a node its quorum."""
+FOLLOWING_LEVEL = 9
+"""From this cluster level on, internal topics follow the voters."""
+
+_COLUMNS = ("id", "state", "role", "address", "rack", "version", "leads", "replicas", "secret_ids", "clients")
+_NO_ANSWER = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT)
+_OF_NODES = {
+    "silent": ("node {id} sends no heartbeats", "see its log; it will soon count as down"),
+    "down": ("node {id} is down", "start it; if its disk is lost: rivven cluster replace {id}"),
+    "cut off": (
+        "node {id} runs, but is cut off from the others",
+        "mend the network to {address}; see its log",
+    ),
+    "joining": ("node {id} has joined but does not serve yet", "see its log, or: rivven cluster remove {id}"),
+    "excluded": (
+        "node {id} has had no place since a recovery or replacement",
+        "start it; if its log asks: rivven cluster admit {id}; if it is lost: rivven cluster replace {id}",
+    ),
+    "waiting": ("node {id} waits for approval, with key {fingerprint}", "rivven cluster admit {id}"),
+    "replaced": ("node {id} was replaced", "start it with: rivven cluster join"),
+}
+_OF_DISKS = {
+    "slow": (
+        "the disk of node {id} is slow: a sync takes {seconds:.1f} s",
+        "see its device, and what else uses that",
+    ),
+    "hanging": (
+        "the disk of node {id} hangs: a sync has not returned for {seconds:.0f} s",
+        "see its device and the kernel's log; the node goes on by itself once the disk answers",
+    ),
+}
+_OF_PARTITIONS = {
+    "offline": (
+        "partitions without a leader",
+        "start their nodes, or accept a loss of records: rivven cluster elect --unclean --topic NAME",
+    ),
+    "under_replicated": ("partitions with a replica that is not in sync", "wait before you stop a node"),
+    "moving": ("partitions that are being moved", "rivven cluster status --wait"),
+    "stalled": ("moves that wait for a node that is down", "start that node"),
+    "stranded": (
+        "partitions that cannot leave a drained node",
+        "add or start a node, or keep fewer replicas: rivven topic alter NAME --replication-factor N",
+    ),
+    "bear_fewer": (
+        "topics that bear fewer losses than the cluster",
+        "wait for their replicas, lower their min.insync.replicas, or:"
+        " rivven topic alter NAME --replication-factor {voters}",
+    ),
+    "few_copies": (
+        "topics with fewer than three replicas",
+        "with three machines: rivven topic alter NAME --replication-factor 3",
+    ),
+}
+_OF_BALANCING = {
+    "waiting": "nothing; it goes on by itself",
+    "paused": "it goes on once that has ended; a node that is lost for good: rivven cluster remove NODE",
+    "blocked": "start or add a node, or make room",
+}
+_SHARED_SETTINGS = {
+    "enrolment": ("cluster.enrolment", "new nodes need approval"),
+    "default_factor": ("default.replication.factor", "that of the controller applies"),
+}
+
+within_option = click.option(
+    "--within",
+    type=Time("s"),
+    help="Stop waiting after this time, with exit code 15. The cluster goes on with what it has begun.",
+)
+
+
+@click.command()
+@click.option(
+    "--wait/--no-wait", default=False, help="First wait until all nodes are up and all replicas are in sync."
+)
+@click.option("--nodes", type=click.IntRange(1), metavar="N", help="With --wait: until N nodes have joined.")
+@within_option
+@output_option
+@pass_session
+def status(session: CliSession, wait: bool, nodes: int | None, within: float | None, output: str) -> None:
+    """Show the nodes, what needs attention, and what to do next."""
+    if within is not None and not wait:
+        raise click.UsageError("--within goes with --wait.")
+    if nodes is not None and not wait:
+        raise click.UsageError("--nodes goes with --wait.")
+    found = _whole(session, nodes or 1, within) if wait else fetch(session)
+    others = _others(session, found)
+    found["nodes"] = [_with_own_disk(node, others) for node in found["nodes"]]
+    notes = [{"problem": problem, "next": step} for problem, step in advice(found, others)]
+    if output != "table":
+        show_one(output, found | {"advice": notes})
+        return
+    facts = {key: found[key] for key in ("cluster_id", "whole", "level", "partitions")}
+    if found.get("bears_losses") is not None:
+        facts["bears_losses"] = found["bears_losses"]
+        if found["bear_fewer"]["count"]:
+            facts["topics_that_bear_fewer"] = listed(**found["bear_fewer"])
+    if (balance := found.get("balance")) and balance["state"] != "off":
+        facts["balance"] = balance["state"]
+    show_one(output, facts)
+    click.echo()
+    show_rows(output, [_row(node, found["leader"]) for node in found["nodes"]], _COLUMNS)
+    for note in notes:
+        click.echo(f"\n{visible(note['problem'])}\n  next: {visible(note['next'])}")
+
+
+def _whole(session: CliSession, nodes: int, within: float | None) -> Status:
+    return next(
+        seen
+        for seen in watch(session, within)
+        if seen["whole"] and sum(node["state"] == "up" for node in seen["nodes"]) >= nodes
+    )
+
+
+def fetch(session: CliSession) -> Status:
+    found: Status = rest.cluster_status(session.admin)
+    if "nodes" not in found:
+        raise CommandFailed("this broker's version has no clusters", "upgrade it", Exit.REFUSED)
+    return found
+
+
+def _others(session: CliSession, found: Status) -> NodeFinder | None:
+    """Queries the nodes that this node cannot reach. Only they know whether they run and have a quorum."""
+    from rivven_client.nodes import NodeFinder
+
+    if not found["quorum"]:
+        return NodeFinder(session.admin, found)
+    unheard = [
+        node["id"] for node in found["nodes"] if node["state"] in ("silent", "down") and node["version"]
+    ]
+    return NodeFinder(session.admin, found, unheard) if unheard else None
+
+
+def _with_own_disk(node: dict[str, Any], others: NodeFinder | None) -> dict[str, Any]:
+    """Adds what a node says of its own disk, if no heartbeat has told."""
+    if others is None or node.get("disk") or node["id"] not in others.statuses:
+        return node
+    own: Status = next(
+        (each for each in others.statuses[node["id"]]["nodes"] if each["id"] == node["id"]), {}
+    )
+    if not (_stalls(own) or others.statuses[node["id"]]["quorum"]):
+        return node  # The node is cut off, whatever its disk does.
+    return node | {key: own[key] for key in ("disk", "sync_ms") if key in own}
+
+
+def _stalls(node: dict[str, Any]) -> bool:
+    return (node.get("sync_ms") or 0) >= STALLING_MS
+
+
+def node_in(found: Status, node_id: int) -> dict[str, Any]:
+    for node in found["nodes"]:
+        if node["id"] == node_id:
+            return dict(node)
+    raise CommandFailed(f"there is no node {node_id}", "see `rivven cluster status`", Exit.NOT_FOUND)
+
+
+def is_passing(failure: ClientFailed) -> bool:
+    """Whether the failure may be transient: caused by a restart, an election or a slow node."""
+    return failure.kind in _NO_ANSWER or (failure.kind is FailureKind.TLS and "EOF" in failure.reason)
+
+
+def watch(session: CliSession, within: float | None) -> Iterator[Status]:
+    """Yield the status again and again, also across restarts and elections. Raises CommandFailed."""
+    began = said_at = time.monotonic()
+    said = ""
+    while True:
+        asked = time.monotonic()
+        try:
+            found = fetch(session)
+        except ClientFailed as failure:
+            if not is_passing(failure):
+                raise
+            reason = failure.reason
+        else:
+            if found["quorum"]:
+                yield found
+            reason = next(advice(found), ("the voters or the internal topics are not complete", ""))[0]
+        now = time.monotonic()
+        if within is not None and now - began >= within:
+            raise CommandFailed(
+                f"not done after {within:g} s: {reason}", "see `rivven cluster status`", Exit.TIMEOUT
+            )
+        if reason != said and now - said_at > 5:
+            said, said_at = reason, now
+            click.echo(visible(f"waiting: {reason}"), err=True)
+        time.sleep(max(POLL_SECONDS, min(now - asked, 2)))  # A large cluster is asked less often.
+
+
+def advice(found: Status, others: NodeFinder | None = None) -> Iterator[tuple[str, str]]:
+    """Each problem with the next step, the most urgent first. `others` are the nodes that were asked too."""
+    nodes = found["nodes"]
+    full = [
+        (
+            f"the disk of node {node['id']} is full: it has less room than log.dir.reserve.bytes,"
+            " and takes no records",
+            "make room on it, shorten a retention, or delete a topic",
+        )
+        for node in nodes
+        if node.get("disk_full")
+    ]
+    lagging = {node["id"]: node for node in nodes if node.get("disk") in _OF_DISKS}
+    for number, node in lagging.items():
+        problem, step = _OF_DISKS[node["disk"]]
+        yield problem.format(id=number, seconds=node["sync_ms"] / 1000), step
+    stalled = [node["id"] for node in nodes if _stalls(node)]
+    if not found["clustered"]:
+        if not found["whole"] and nodes[0].get("disk") != "hanging" and not nodes[0].get("loading"):
+            yield "the data directory or a partition is offline", "see the broker's log"
+        yield from _loading(nodes)
+        yield from full
+        yield from clock_advice(nodes, found["leader"])
+        yield "this is a single node", "to grow it, add the section cluster to its configuration"
+        return
+    if not found["quorum"]:
+        yield _without_quorum(found, others, stalled)
+        if others is not None and any(seen["quorum"] for seen in others.statuses.values()):
+            yield from full
+            return  # A node that is cut off has a stale view, so advise no repairs from it.
+    yield from full
+    yield from clock_advice(nodes, found["leader"])
+    for node in nodes:
+        state = "excluded" if node["state"] == "waiting" and node["version"] else node["state"]
+        if others is not None and state in ("silent", "down") and node["id"] in others.statuses:
+            # A node that is only slow has a quorum. Replacing its disk would help in neither case.
+            state = "silent" if others.statuses[node["id"]]["quorum"] else "cut off"
+        if node["id"] in lagging and state in ("silent", "down", "cut off"):
+            continue  # The disk explains it.
+        if state in _OF_NODES:
+            problem, step = _OF_NODES[state]
+            yield problem.format(**node), step.format(**node)
+    for key, (problem, step) in _OF_PARTITIONS.items():
+        repeats = key == "bear_fewer" and found.get(key) == found.get("few_copies")
+        if key == "bear_fewer" and found["level"] < FOLLOWING_LEVEL and len(found.get("voters", ())) > 3:
+            step = f"for internal topics: rivven cluster upgrade; for others, {step}"
+        if found.get(key, {}).get("count") and not repeats:
+            yield f"{problem}: {listed(**found[key])}", step.format(voters=len(found.get("voters", ())))
+    yield from _loading(nodes)
+    if (balance := found.get("balance")) and balance["state"] in _OF_BALANCING:
+        yield (
+            f"automatic balancing is {balance['state']}: {balance['reason']}",
+            _OF_BALANCING[balance["state"]],
+        )
+    yield from _upkeep(nodes, found["level"])
+
+
+def _loading(nodes: list[Status]) -> Iterator[tuple[str, str]]:
+    for node in nodes:
+        if count := node.get("loading"):
+            yield (
+                f"node {node['id']} is still loading the groups or transactions of {count} of its partitions",
+                "wait before you stop another node: rivven cluster status --wait",
+            )
+
+
+def _without_quorum(found: Status, others: NodeFinder | None, stalled: list[int]) -> tuple[str, str]:
+    """Returns the problem and advice for a lost quorum. Recovery beside a live majority would split the
+    cluster, so it is advised only if most voters do not answer."""
+    own, by_id = found["node_id"], {node["id"]: node for node in found["nodes"]}
+    problem = f"node {own} has no quorum: nothing can be changed, and its view may be outdated"
+    if others is None:
+        return problem, "see `rivven cluster status`"
+    if majority := sorted(key for key, seen in others.statuses.items() if seen["quorum"]):
+        url = next((by_id[key]["admin"] for key in majority if by_id.get(key, {}).get("admin")), "URL")
+        cause, mend = ("it waits for its disk", "disk") if own in stalled else ("it is cut off", "network")
+        return (
+            f"node {own} has no quorum because {cause}, and its view is outdated;"
+            f" the cluster goes on with {_named(majority)}",
+            f"mend its {mend}, and meanwhile ask another: rivven --admin-url {url} cluster status",
+        )
+    # A node that refuses the login or the certificate is running, so it does not count as silent.
+    silent = [key for key, failure in others.missing.items() if failure.kind in _NO_ANSWER]
+    voters = found.get("voters") or list(by_id)
+    if 2 * len(set(voters).difference(silent)) > len(voters):
+        running = sorted(set(voters).difference(silent))
+        if 2 * len(set(running).difference(stalled)) <= len(voters):
+            return (
+                f"{problem}; most voters run, but too many wait for their disks",
+                f"mend the disk of {_named(stalled)}",
+            )
+        return (
+            f"{problem}; most voters run ({_named(running)}),"
+            " but are cut off from each other or hold an election",
+            "mend the network between their cluster listeners; see their logs",
+        )
+    return (
+        f"{problem}; no answer comes from {_named(silent)} either",
+        "see on their machines whether they run, and start them or mend the network;"
+        " only if most voters are lost for good: rivven cluster recover",
+    )
+
+
+def _named(nodes: list[int]) -> str:
+    return f"node{'s' if len(nodes) != 1 else ''} {', '.join(map(str, nodes))}"
+
+
+def _upkeep(nodes: list[dict[str, Any]], level: int) -> Iterator[tuple[str, str]]:
+    members = [node for node in nodes if node["version"]]
+    machines = sum(node.get("beside") is None for node in members)
+    for node in members:
+        number = node["id"]
+        if node["draining"] and not node["copies"]:
+            yield f"node {number} is drained", f"rivven cluster remove {number}"
+        elif not node["copies"] and node["state"] == "up" and (machines >= 3 or machines < len(members)):
+            yield f"node {number} has no partitions", "rivven cluster rebalance"
+    if machines < 3:
+        what = "nodes" if machines == len(members) else "machines"
+        yield f"fewer than three {what} cannot bear the loss of one", "add nodes with: rivven cluster join"
+    if len({node["version"] for node in members}) > 1:
+        yield "the nodes run different versions", "restart the older ones with the new version, one by one"
+    if min((node["newest_level"] for node in members), default=level) > level:
+        yield "all nodes know a newer level", "rivven cluster upgrade"
+    for key, (name, meanwhile) in _SHARED_SETTINGS.items():
+        if other := next((node for node in members if node[key] != members[0][key]), None):
+            values = (f"{node[key] or 'unset'} on node {node['id']}" for node in (members[0], other))
+            yield f"{name} is {' and '.join(values)}", f"restart them with one value; until then {meanwhile}"
+    secrets = {tuple(node["secret_ids"]) for node in members if node["secret_ids"]}
+    if len(secrets) > 1:
+        yield "the nodes have different secrets", "finish this step of the rotation on all before the next"
+    elif any(len(ids) > 1 for ids in secrets):
+        yield "the running nodes accept two secrets", "go on with the next step of the rotation"
+
+
+def listed(count: int, names: list[str]) -> str:
+    """Formats a count with the first few names, as in `7 (a, b, ...)`."""
+    shown = names[:NAMES_SHOWN]
+    return f"{count} ({', '.join(shown)}{', ...' if count > len(shown) else ''})" if shown else str(count)
+
+
+def _row(node: dict[str, Any], leader: int | None) -> dict[str, Any]:
+    role = "controller" if node["id"] == leader else "voter" if node["voter"] else None
+    if node.get("beside") is not None:
+        role = f"beside {node['beside']}"
+    marks = [mark for mark, key in (("draining", "draining"), ("disk-full", "disk_full")) if node.get(key)]
+    marks += [f"disk-{node['disk']}"] if node.get("disk") in _OF_DISKS else []
+    clients = list(node.get("clients", {}).values())
+    state = ",".join([node["state"], *marks])
+    return node | {"role": role, "state": state, "replicas": node["copies"], "clients": clients}

@@ -1,0 +1,149 @@
+"""`rivven config`: check, show, defaults, sample, unit."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from rivven_cli.data_directory import has_data, load_config, load_with_data
+from rivven_cli.exits import CommandFailed, Exit, complain
+from rivven_cli.output import output_option, show_one, warn
+
+if TYPE_CHECKING:
+    from rivven.config.models import Config
+
+_file = click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
+_dev = click.option("--dev", is_flag=True, help="Start from the development profile.")
+
+
+@click.group()
+def config() -> None:
+    """Check and show configuration."""
+
+
+@config.command("check")
+@_file
+@_dev
+@click.option(
+    "--keys-only", is_flag=True, help="Leave out the files that it names, where they are elsewhere."
+)
+@output_option
+def check(file: Path | None, dev: bool, keys_only: bool, output: str) -> None:
+    """Check FILE with the RIVVEN_* variables as `rivven server` would, without starting anything.
+
+    Certificates, users, roles, policies and whatever else it names are read too. For Kafka's
+    server.properties, it says what to write for each line.
+    """
+    if file is not None and file.suffix == ".properties":
+        _advise(file)
+    loaded = load_config(file, dev)
+    if not keys_only:
+        _check_start(loaded if has_data(loaded.data_dir) else load_with_data(file, None, dev=dev))
+    for warning in loaded.authorization.warnings():
+        warn(warning)
+    facts = {
+        "valid": True,
+        "listeners": [f"{listener.protocol}://{listener.bind}" for listener in loaded.listeners],
+    }
+    if loaded.insecure:
+        facts["warning"] = "insecure: true - anybody who reaches a listener may do everything"
+    show_one(output, facts)
+
+
+@config.command("describe")
+@_file
+@_dev
+@output_option
+def describe(file: Path | None, dev: bool, output: str) -> None:
+    """Show the configuration in force: FILE, RIVVEN_* variables and defaults. Secrets stay references."""
+    data: dict[str, Any] = load_config(file, dev).model_dump(mode="json", by_alias=True)
+    if output == "table":
+        for key, value in _flat(data):
+            click.echo(f"{key} = {value}")
+    else:
+        show_one(output, data)
+
+
+@config.command("defaults")
+@output_option
+def defaults(output: str) -> None:
+    """Print every key and Kafka setting with its default; the table form is a commented YAML file."""
+    from rivven.config.documentation import default_file, default_values
+
+    if output == "table":
+        click.echo(default_file(), nl=False)
+    else:
+        show_one(output, default_values())
+
+
+@config.command("sample")
+@output_option
+def sample(output: str) -> None:
+    """Print a commented configuration for a server, to begin with."""
+    _print_file("config/production.yaml", output)
+
+
+@config.command("unit")
+@output_option
+def unit(output: str) -> None:
+    """Print the systemd unit."""
+    _print_file("deploy/rivven.service", output)
+
+
+def _print_file(name: str, output: str) -> None:
+    """Prints a bundled file, which lies inside `rivven_cli` in a wheel and beside it in a checkout."""
+    package = Path(__file__).parents[1]
+    file = package / name if (package / name).exists() else package.parent / name
+    text = file.read_text(encoding="utf-8")
+    if output == "table":
+        click.echo(text, nl=False)
+    else:
+        show_one(output, {"name": file.name, "text": text})
+
+
+def _advise(file: Path) -> None:
+    """If the file is a Kafka properties file, prints advice for each setting and raises CommandFailed."""
+    from rivven.config.broker_settings import BROKER_SETTINGS
+    from rivven.config.server_properties import instead_of
+    from rivven.text import visible
+    from rivven_client.profile import read_text
+    from rivven_client.properties import properties
+
+    try:
+        found = list(properties(read_text(file, otherwise="latin-1")))
+    except ValueError:
+        return  # The reader of YAML says what is wrong.
+    if not any("." in each.name for each in found):  # Rivven's top-level keys have no dot.
+        return
+    for line, name, _ in found:
+        advice = "put it under broker:" if name in BROKER_SETTINGS else instead_of(name)
+        click.echo(visible(f"rivven: {file}:{line}: {name}: {advice}"), err=True)
+    hint = "write a YAML file with the lines above; `rivven config defaults` prints one to begin with"
+    raise CommandFailed(f"{file} is in Kafka's format, which the broker does not read", hint, Exit.CONFIG)
+
+
+def _check_start(loaded: Config) -> None:
+    from rivven.app.start_check import start_problems
+
+    *others, last = [None, *start_problems(loaded)]
+    for failure in others:
+        if failure is not None:
+            complain(f"rivven: {failure.reason}")
+    if last is not None:
+        raise CommandFailed(last.reason, last.hint, Exit.CONFIG)
+
+
+def _flat(value: Any, path: str = "") -> list[tuple[str, str]]:
+    if isinstance(value, dict) and value:
+        return [
+            row for key, inner in value.items() for row in _flat(inner, f"{path}.{key}" if path else str(key))
+        ]
+    if isinstance(value, list) and value and isinstance(value[0], dict):
+        return [row for index, inner in enumerate(value) for row in _flat(inner, f"{path}[{index}]")]
+    if isinstance(value, bool):
+        return [(path, "true" if value else "false")]
+    if isinstance(value, list):
+        return [(path, ", ".join(map(str, value)))]
+    return [(path, "" if value is None or value == {} else str(value))]

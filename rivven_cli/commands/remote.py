@@ -1,0 +1,174 @@
+"""`rivven remote` shows and verifies the bucket; `rivven cluster restore` restores a cluster from it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import click
+
+from rivven_cli.commands.server import start_failures
+from rivven_cli.data_directory import data_dir_option, load_config, load_with_data
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, warn
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
+from rivven_client.failures import ClientFailed
+
+_FILE = click.Path(path_type=Path, dir_okay=False)
+_OF_THE_NODE = ("node", "partitions", "remote_bytes", "waiting_bytes")
+
+
+def _time(milliseconds: int | None) -> str | None:
+    return (
+        milliseconds and f"{datetime.fromtimestamp(milliseconds // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    ) or None
+
+
+@contextmanager
+def _needing_a_bucket() -> Iterator[None]:
+    """Gives the "no storage.remote" error its own hint, since the usual not-found hint is about a name."""
+    try:
+        yield
+    except ClientFailed as failure:
+        if "has no storage.remote" not in failure.reason:
+            raise
+        hint = "name a bucket under storage.remote in the broker's configuration, and restart it"
+        raise CommandFailed(failure.reason, hint, Exit.NOT_FOUND) from None
+
+
+@click.group()
+def remote() -> None:
+    """Show and verify tiered storage and the backup."""
+
+
+@remote.command()
+@click.option(
+    "--config", "path", type=_FILE, metavar="FILE", help="Ask the bucket of this file, and no node."
+)
+@output_option
+@pass_session
+def status(session: CliSession, path: Path | None, output: str) -> None:
+    """Say how old the backup is, and which KEKs a restore needs."""
+    if path is None:
+        from rivven_client.remote import ANSWER_SECONDS
+
+        with _needing_a_bucket():
+            found = rest.remote_status(session.patient_admin(ANSWER_SECONDS))
+    else:
+        from rivven.features.tiered_storage.backup.restore import offline_status
+
+        with start_failures():
+            found = offline_status(load_config(path, False, {}))
+    if output == "table":
+        _show_status(found)
+    else:
+        show_one(output, found)
+    if problem := found.get("problem"):
+        raise CommandFailed(f"the bucket cannot be read: {problem}", "check storage.remote", Exit.STORAGE)
+    if _has_fault(found, "foreign_prefix"):
+        warn("the prefix is another cluster's, and so is any backup that is shown here")
+    if _has_fault(found, "superseded"):
+        warn("this is an old copy or a clone, and it uploads nothing; --config shows the newer copy's backup")
+
+
+def _has_fault(found: dict[str, Any], reason: str) -> bool:
+    return any(fault["reason"] == reason for fault in found.get("faults", ()))
+
+
+def _show_status(found: dict[str, Any]) -> None:
+    age = found["age_seconds"]
+    lacking = "not complete yet" if found["key_stores"] or found.get("backup") else "none"
+    if _has_fault(found, "superseded") or _has_fault(found, "foreign_prefix"):
+        lacking = "none of this node"
+    facts = {
+        "cluster_id": found["cluster_id"],
+        "generation": found["generation"],
+        "backup": "unknown" if found.get("problem") else lacking if age is None else f"{age:.0f} s old",
+        "complete_until": _time(found["complete_ms"]),
+        "keks": found["keks"],
+    }
+    show_one("table", facts | {name: found[name] for name in _OF_THE_NODE if name in found})
+    if stores := found["key_stores"]:
+        click.echo()
+        times = [
+            {"heartbeat": _time(row["heartbeat_ms"]), "complete_until": _time(row["complete_ms"])} | row
+            for row in stores
+        ]
+        show_rows("table", times, ("node", "generation", "heartbeat", "stopped", "complete_until", "keks"))
+    if faults := found.get("faults"):
+        click.echo()
+        show_rows("table", faults, ("reason", "subject", "message"))
+
+
+@remote.command()
+@click.option("--topic", metavar="NAME", help="Only this topic.")
+@click.option("--quick", is_flag=True, help="Check sizes and footers, and download no records.")
+@output_option
+@pass_session
+def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> None:
+    """Find missing, altered and unknown objects. Nothing is deleted."""
+    from rivven_client.remote import ANSWER_SECONDS, verified
+
+    with _needing_a_bucket():
+        found = verified(session.patient_admin(ANSWER_SECONDS), topic, quick)
+    findings = found["findings"]
+    if findings and output == "table":
+        show_rows(output, findings, ("problem", "key", "topic", "detail"))
+    done(output, f"{found['objects']} objects with {found['bytes']} bytes were checked", found)
+    if count := found["unauthenticated"]:
+        warn(f"this node has no key for the signatures of {count} manifests; ask a node with their replicas")
+    if damaged := sum(each["problem"] != "unknown" for each in findings):
+        raise CommandFailed(f"{damaged} objects are missing or altered", "put them back", Exit.STORAGE)
+
+
+@click.command()
+@click.option("--config", "path", type=_FILE, metavar="FILE", required=True, help="The founding node's file.")
+@data_dir_option
+@click.option(
+    "--keyring",
+    "keyrings",
+    type=click.Path(path_type=Path, dir_okay=False, exists=True),
+    multiple=True,
+    metavar="FILE",
+    help="The keyring of another old node; repeatable.",
+)
+@click.option("--without", multiple=True, metavar="TOPIC", help="Leave a topic out; repeatable.")
+@click.option("--force", is_flag=True, help="Go on although the old cluster still writes, and fence it.")
+@dry_run_option
+@output_option
+def restore(
+    path: Path,
+    data_dir: Path | None,
+    keyrings: tuple[Path, ...],
+    without: tuple[str, ...],
+    force: bool,
+    dry_run: bool,
+    output: str,
+) -> None:
+    """Fill an empty data directory from the backup in the bucket, to found the cluster again."""
+    from rivven.features.tiered_storage.backup import restore
+
+    config = load_with_data(path, data_dir)
+    with start_failures():
+        found = restore.restore(config, restore.RestoreOptions(dry_run, force, keyrings, without))
+    until, others = _time(found["complete_ms"]), ", ".join(map(str, found["other_nodes"]))
+    if found["left_out"]:
+        warn(f"left out: {', '.join(found['left_out'])}")
+    if unknown := found["unknown"]:
+        warn(f"{len(unknown)} objects or folders belong to no topic, such as {unknown[0]}; they are kept")
+    if until:
+        warn(f"revocations, denials, masks and erasures after {until} may not be in force: repeat them")
+    else:
+        warn(
+            f"revocations, denials and masks after {_time(found['metadata_ms'])}, and trims and tombstones of"
+            " any time, may not be in force: repeat them"
+        )
+    verb = "can be" if dry_run else "is"
+    message = f"cluster {found['cluster_id']} with {found['topics']} topics {verb} restored"
+    message += f", complete until {until}" if until else ", from a backup that was never complete"
+    steps = f"start this node, then let nodes {others} join or remove them" if others else "start this node"
+    done(output, f"{message}; {'nothing was changed' if dry_run else steps}", found)

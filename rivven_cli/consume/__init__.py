@@ -1,0 +1,1 @@
+"""`rivven consume`: prints the records of topics."""

@@ -1,0 +1,222 @@
+"""`rivven consume`: records as text lines, JSON lines or YAML documents."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from rivven.text import json_shown, json_text, visible
+from rivven_cli import completing
+from rivven_cli.amounts import Instant
+from rivven_cli.consume.record_format import RecordFormat
+from rivven_cli.output import output_option, show_next, text_or_base64, warn
+from rivven_cli.progress import Progress
+from rivven_cli.session import CliSession, pass_session
+
+if TYPE_CHECKING:
+    from rivven_client.consuming import Received, Start
+
+Ids = Mapping[str, int | str]
+"""The schemas by which the `key` and the `value` of a record were decoded."""
+_NO_IDS: Ids = {}
+
+
+@click.command()
+@click.argument("topics", nargs=-1, required=True, shell_complete=completing.topics)
+@click.option("--from-beginning", is_flag=True, help="Start at the oldest record.")
+@click.option(
+    "--offset", type=int, help="Start at this offset of every partition; -3 is three before its end."
+)
+@click.option(
+    "--since", type=Instant(), help="Start at a time: 15m (ago), 2026-01-31T12:00:00Z or milliseconds."
+)
+@click.option(
+    "--group",
+    metavar="NAME",
+    shell_complete=completing.groups,
+    help="Read as a member of this group, and commit what was shown.",
+)
+@click.option("--partition", "-p", type=click.IntRange(0), help="Read only this partition.")
+@click.option("--count", "-n", type=click.IntRange(1), help="End after this many records.")
+@click.option(
+    "--exit-at-end", is_flag=True, help="End at the records that exist now, or at an open transaction."
+)
+@click.option("--follow", is_flag=True, help="Wait for new records (the default without --exit-at-end).")
+@click.option(
+    "--grep", metavar="PATTERN", help="Only records whose value or key has this regular expression."
+)
+@click.option(
+    "--format",
+    "-f",
+    "form",
+    metavar="FORMAT",
+    help=r"Print as kcat does: %s value, %k key, %h headers, %t topic, %p partition, %o offset, %T time, "
+    r"%S and %K sizes, \n line break.",
+)
+@click.option("--keys", is_flag=True, help="Show keys.")
+@click.option("--headers", is_flag=True, help="Show headers.")
+@click.option(
+    "--decode/--raw",
+    default=None,
+    help="Show keys and values that name a schema as JSON. The default for plain lines on a terminal.",
+)
+@click.option(
+    "--context", default="", metavar="NAME", help="The context of the registry that has their schemas."
+)
+@output_option
+@pass_session
+def consume(
+    session: CliSession,
+    topics: tuple[str, ...],
+    from_beginning: bool,
+    offset: int | None,
+    since: int | None,
+    group: str | None,
+    partition: int | None,
+    count: int | None,
+    exit_at_end: bool,
+    follow: bool,
+    grep: str | None,
+    form: str | None,
+    keys: bool,
+    headers: bool,
+    decode: bool | None,
+    context: str,
+    output: str,
+) -> None:
+    """Show the records of TOPICS: from now on, unless told where to start."""
+    if sum((from_beginning, offset is not None, since is not None)) > 1:
+        raise click.UsageError("--from-beginning, --offset and --since exclude each other.")
+    if follow and exit_at_end:
+        raise click.UsageError("--follow and --exit-at-end exclude each other.")
+    if group is not None and (partition is not None or offset is not None or since is not None):
+        raise click.UsageError(
+            "--group reads from its committed offsets: no --partition, --offset or --since."
+        )
+    if form is not None and (keys or headers or output != "table"):
+        raise click.UsageError("--format says all about the output: no -o, --keys or --headers.")
+    show = _shower(output, form, keys, headers)
+    wanted = _pattern(grep)
+    start = _start(from_beginning, offset, since)
+    decoder = None
+    if decode or (decode is None and sys.stdout.isatty() and output == "table" and form is None):
+        from rivven_cli.schema.records import SchemaDecoder
+
+        decoder = SchemaDecoder(session, context, asked_for=bool(decode))
+    elif context:
+        raise click.UsageError("--context goes with --decode.")
+    parts = ("key", "value") if keys or grep or form is not None or output != "table" else ("value",)
+    from rivven_client.consuming import RecordReader
+
+    reader = RecordReader(
+        session.connection, topics, start=start, group=group, partition=partition, to_the_end=exit_at_end
+    )
+    shown = 0
+    progress = Progress("records", wanted=not sys.stdout.isatty())
+    try:
+        for stored in reader:
+            _warn_of_lost_headers(stored)
+            record, ids = (stored, _NO_IDS) if decoder is None else decoder(stored, parts)
+            if wanted is None or _has(record, wanted):
+                show(record, ids)
+                sys.stdout.flush()  # Show each record at once, also in a pipe.
+                shown += 1
+                progress.update(shown, count)
+            if decode and decoder is not None and decoder.failure is not None:
+                raise decoder.failure  # Raise only after showing the record: a group commits it.
+            if count is not None and shown >= count:
+                break
+    finally:
+        progress.end()
+        reader.close()
+
+
+def _warn_of_lost_headers(record: Received) -> None:
+    if record.headers_lost:
+        place = f"{record.topic}-{record.partition}, offset {record.offset}"
+        warn(f"{place}: its headers are left out, because a name is not UTF-8")
+
+
+def _start(from_beginning: bool, offset: int | None, since: int | None) -> Start:
+    from rivven_client.consuming import Start
+
+    if from_beginning:
+        return Start("earliest")
+    if offset is not None:
+        return Start("offset", offset) if offset >= 0 else Start("before_end", -offset)
+    if since is not None:
+        return Start("time", since)
+    return Start("latest")
+
+
+def _shower(output: str, form: str | None, keys: bool, headers: bool) -> Callable[[Received, Ids], None]:
+    """Return the function that prints a record."""
+    if form is not None:
+        made = RecordFormat(form, escaped=sys.stdout.isatty())
+        return lambda record, _: _write(made(record))
+    if output == "table":
+        return lambda record, _: _write_line(record, keys, headers)
+    return lambda record, ids: (
+        _show_decoded(output, record, ids) if ids else show_next(output, _facts(record))
+    )
+
+
+def _show_decoded(output: str, record: Received, ids: Ids) -> None:
+    """Prints a record with its decoded key or value as JSON, not as a string, followed by the schema id."""
+    members = {}
+    for name, value in _facts(record).items():
+        members[name] = value if name in ids else json_text(value)
+        if name in ids:
+            members[f"{name}_schema_id"] = json_text(ids[name])
+    line = "{" + ", ".join(f'"{name}": {text}' for name, text in members.items()) + "}"
+    click.echo(json_shown(line)) if output == "json" else show_next(output, json.loads(line))
+
+
+def _pattern(text: str | None) -> re.Pattern[bytes] | None:
+    """Compiles the --grep pattern as a bytes regex, because records need not be text."""
+    try:
+        return None if text is None else re.compile(text.encode())
+    except re.error as error:
+        raise click.UsageError(f"--grep: {text!r} is no regular expression: {error}.") from None
+
+
+def _has(record: Received, wanted: re.Pattern[bytes]) -> bool:
+    return bool(wanted.search(record.value or b"") or wanted.search(record.key or b""))
+
+
+def _write_line(record: Received, keys: bool, headers: bool) -> None:
+    parts = []
+    if headers:
+        parts.append(",".join(f"{name}={_text(value)}" for name, value in record.headers).encode())
+    if keys:
+        parts.append(record.key if record.key is not None else b"null")
+    parts.append(record.value if record.value is not None else b"null")
+    if sys.stdout.isatty():  # Other people's bytes must not control the terminal.
+        parts = [visible(part.decode(errors="backslashreplace")).encode() for part in parts]
+    _write(b"\t".join(parts) + b"\n")
+
+
+def _write(content: bytes) -> None:
+    sys.stdout.buffer.write(content)
+
+
+def _facts(record: Received) -> dict[str, Any]:
+    """Everything about a record; bytes that are not UTF-8 stand as base64 under NAME_base64."""
+    return {
+        "topic": record.topic,
+        "partition": record.partition,
+        "offset": record.offset,
+        "timestamp_ms": record.timestamp_ms,
+        **text_or_base64("key", record.key),
+        **text_or_base64("value", record.value),
+        "headers": [{"name": name, **text_or_base64("value", value)} for name, value in record.headers],
+    }
+
+
+def _text(value: bytes | None) -> str:
+    return "null" if value is None else value.decode(errors="backslashreplace")

@@ -1,0 +1,1 @@
+"""`rivven debug`: support bundles and log levels."""

@@ -1,0 +1,1 @@
+"""`rivven doctor`: finds out why a client cannot work."""

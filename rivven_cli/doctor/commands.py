@@ -1,0 +1,265 @@
+"""`rivven doctor`: checks each step that a client needs, in order, until one fails.
+
+It works with any Kafka cluster. It deletes its test topic, and reports a topic that it could not delete.
+"""
+
+from __future__ import annotations
+
+import time
+import uuid
+from dataclasses import replace
+from functools import cache, partial
+from itertools import chain
+from typing import TYPE_CHECKING
+
+import click
+
+from rivven_cli.completing import topics
+from rivven_cli.doctor.disk import disk_findings
+from rivven_cli.doctor.findings import FAILED, SKIPPED, WARNING, CheckFinding, CheckReport
+from rivven_cli.doctor.network import ServerAddress, examine, places, speaks_tls
+from rivven_cli.doctor.rules import check_rules
+from rivven_cli.doctor.trail import space_findings, trail_findings
+from rivven_cli.exits import Exit, from_client
+from rivven_cli.hints import login_hint
+from rivven_cli.output import output_option
+from rivven_cli.session import CliSession, pass_session
+from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_client.connection import Connection
+    from rivven_client.nodes import NodeFinder
+
+CLOCKS_APART_MS = 1_000
+"""The clock skew above which tokens, certificates and offset look-ups by time begin to go wrong."""
+
+_CURES = {
+    "certificate required": "the broker wants a client certificate: set ssl.certificate.location",
+    "alert unknown ca": "the broker does not trust the authority of the client certificate",
+    "alert certificate": "the broker refuses the client certificate; see it with `rivven tls inspect`",
+    "mechanisms:": "set sasl.mechanism to one of those that the broker supports",
+}
+"""Advice for a refused login, keyed by words in librdkafka's error."""
+
+
+@click.command()
+@click.option(
+    "--topic",
+    metavar="NAME",
+    shell_complete=topics,
+    help="Write the test record to this topic, where it stays.",
+)
+@output_option
+@pass_session
+def doctor(session: CliSession, topic: str | None, output: str) -> int:
+    """Find out what keeps a client from working, and the cure.
+
+    Tries name, port, TLS, login, metadata, the brokers that the metadata names, a record there and back, and
+    the clocks. The record goes to a topic made and removed for it, or to --topic. It also tries the
+    rights on the file's group.id and transactional.id, without disturbing the clients that use them.
+
+    For an administrator it also shows how long each node's syncs take, says when a disk is the limit, and
+    searches the audit trail for live tokens.
+    """
+    connection = session.connection
+    ids, profile = session.client_ids(), connection.profile
+    # With the client's transactional id, the test record would fence that client.
+    settings = {name: value for name, value in profile.settings.items() if name not in ids}
+    connection.profile = replace(profile, settings=settings)
+    report = CheckReport(output)
+    if _servers(connection, report) and _cluster(connection, report):
+        _record(connection, topic, report)
+        if ids:
+            from rivven_cli.doctor.ids import id_findings
+
+            for finding in id_findings(connection, ids):
+                report.add(finding)
+        check_rules(session, report)
+        nodes = cache(partial(_find_nodes, session))
+        for finding in chain(
+            disk_findings(session, nodes), space_findings(session, nodes), trail_findings(session, nodes)
+        ):
+            report.add(finding)
+    return report.end()
+
+
+def _find_nodes(session: CliSession) -> NodeFinder:
+    from rivven_client import rest
+    from rivven_client.nodes import NodeFinder
+
+    return NodeFinder(session.admin, rest.cluster_status(session.admin))
+
+
+def _servers(connection: Connection, report: CheckReport) -> bool:
+    """Whether one of the servers of the profile can be talked to."""
+    usable = False
+    for place in places(connection.profile.servers):
+        found = [
+            report.add(finding)
+            for finding in examine(place, connection.profile.settings, connection.timeout_s)
+        ]
+        usable = usable or found[-1].result != FAILED
+    return usable
+
+
+def _cluster(connection: Connection, report: CheckReport) -> bool:
+    """Log in, ask for the metadata, and look whether the brokers it names can be reached from here."""
+    settings = connection.profile.settings
+    mechanism = settings.get("sasl.mechanism", settings.get("sasl.mechanisms"))
+    who = settings.get("sasl.username", mechanism) if mechanism else None
+    try:
+        metadata = connection.call(connection.admin().list_topics)
+    except ClientFailed as failure:
+        # librdkafka drops the bootstrap address once it knows advertised ones, often before our response.
+        named = [place for address in sorted(connection.unreached) for place in places(address)]
+        usable = [_advertised(connection, place, report) for place in named]
+        if all(usable):
+            report.add(_no_login(connection, failure, f"{who} with {mechanism}" if who else "without a user"))
+        return False
+    if who:
+        report.add(CheckFinding("login", f"{who} with {mechanism}", found="accepted"))
+    brokers = {ServerAddress(broker.host or "", broker.port or 0) for broker in metadata.brokers.values()}
+    text = f"{len(brokers)} broker{'s' if len(brokers) != 1 else ''}, {len(metadata.topics)} topics"
+    report.add(CheckFinding("metadata", "cluster", found=text))
+    offline = sum(part.leader < 0 for topic in metadata.topics.values() for part in topic.partitions.values())
+    if offline:
+        report.add(
+            CheckFinding(
+                "metadata", "partitions", WARNING, f"{offline} without a leader", "start their brokers"
+            )
+        )
+    usable = [_advertised(connection, place, report) for place in sorted(brokers)]  # reports every broker
+    return all(usable)
+
+
+def _advertised(connection: Connection, place: ServerAddress, report: CheckReport) -> bool:
+    """Returns whether an advertised broker address works. Clients switch to it after bootstrap."""
+    if place in places(connection.profile.servers):
+        return True
+    last = [*examine(place, connection.profile.settings, connection.timeout_s)][-1]
+    if last.result != FAILED:
+        report.add(CheckFinding("broker", str(place), last.result, last.found, last.cure))
+        return True
+    cure = (
+        f"the cluster sends clients there: set its advertised listeners to what they can reach; {last.cure}"
+    )
+    report.add(CheckFinding("broker", str(place), FAILED, last.found, cure, last.code))
+    return False
+
+
+def _no_login(connection: Connection, failure: ClientFailed, who: str) -> CheckFinding:
+    protocol = connection.profile.settings.get("security.protocol", "PLAINTEXT").upper()
+    cure = next((cure for words, cure in _CURES.items() if words in failure.reason), "")
+    if cure:
+        return CheckFinding("login", who, FAILED, failure.reason, cure, Exit.AUTHENTICATION)
+    cure = (
+        login_hint(connection.profile) if failure.kind is FailureKind.AUTHENTICATION else failure.kind.value
+    )
+    if failure.kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
+        cure = f"is security.protocol={protocol} what this port speaks?"
+        if not protocol.startswith("SASL_"):
+            cure += f" With a login it is SASL_{protocol}"
+        first = places(connection.profile.servers)[0]
+        if not protocol.endswith("SSL") and speaks_tls(first, connection.timeout_s):
+            cure = "this port speaks TLS: set security.protocol=SASL_SSL, or SSL without a user"
+    return CheckFinding("login", who, FAILED, failure.reason, cure, from_client(failure).code)
+
+
+def _record(connection: Connection, topic: str | None, report: CheckReport) -> None:
+    """Produces and consumes one test record, in `topic` or else in a temporary topic."""
+    from rivven_client.own_rights import may
+    from rivven_client.topics import create_topic, partition_numbers
+
+    if topic is not None:
+        try:
+            partition_numbers(connection, topic)  # This look-up does not auto-create the topic.
+        except ClientFailed as failure:
+            report.add(_refused(topic, failure, FAILED))
+            return
+        _round_trip(connection, topic, report, refusal=FAILED)
+        return
+    made = f"rivven-doctor-{uuid.uuid4().hex[:12]}"
+    try:
+        if not may(connection, "create", f"topic:{made}"):
+            raise ClientFailed("the user may not create one", FailureKind.DENIED)
+        create_topic(connection, made, 1, {"message.timestamp.type": "LogAppendTime"}, validate_only=False)
+    except ClientFailed as failure:
+        report.add(_refused("a topic for a test", failure, SKIPPED))
+        return
+    try:
+        _round_trip(connection, made, report, refusal=SKIPPED)
+    finally:
+        _remove(connection, made, report)
+
+
+def _remove(connection: Connection, topic: str, report: CheckReport) -> None:
+    from rivven_client.topics import delete_topic
+
+    try:
+        delete_topic(connection, topic)
+    except ClientFailed as failure:
+        report.add(CheckFinding("record", f"removing {topic}", WARNING, failure.reason, "delete this topic"))
+
+
+def _round_trip(connection: Connection, topic: str, report: CheckReport, refusal: str) -> None:
+    from rivven_client.consuming import RecordReader, Start
+    from rivven_client.producing import RecordWriter
+
+    value = f"rivven doctor {uuid.uuid4()}".encode()
+    try:
+        writer = RecordWriter(connection, topic)
+        before = _now_ms()
+        writer.write(value, None, ())
+        writer.close()
+        after = _now_ms()
+        assert writer.last is not None
+        partition, offset = writer.last
+        start = Start("offset", offset)
+        reader = RecordReader(connection, [topic], start=start, partition=partition, to_the_end=True)
+        try:
+            received = next(iter(reader), None)
+        finally:
+            reader.close()
+    except ClientFailed as failure:
+        report.add(_refused(f"to {topic} and back", failure, refusal))
+        return
+    if received is None or received.value != value:
+        cure = "does something delete or change records there?"
+        report.add(
+            CheckFinding("record", f"to {topic} and back", FAILED, "another came back", cure, Exit.FAILED)
+        )
+        return
+    report.add(CheckFinding("record", f"to {topic} and back", found="the same"))
+    report.add(_clock(connection, topic, received.timestamp_ms, before, after))
+
+
+def _refused(tried: str, failure: ClientFailed, refusal: str) -> CheckFinding:
+    """Turns a failure into a finding. A denial gets the result `refusal`, FAILED only with --topic."""
+    if failure.kind is FailureKind.DENIED:
+        needed = "the user needs produce and consume on this topic; `rivven authz describe` lists its rights"
+        cure = needed if refusal == FAILED else "name one for the test with --topic"
+        return CheckFinding("record", tried, refusal, failure.reason, cure, Exit.DENIED)
+    return CheckFinding(
+        "record", tried, FAILED, failure.reason, failure.kind.value, from_client(failure).code
+    )
+
+
+def _clock(connection: Connection, topic: str, stamp: int, before: int, after: int) -> CheckFinding:
+    """Checks the broker's clock: `stamp` is its time for a record sent between `before` and `after`."""
+    from rivven_client.own_rights import visible_settings
+
+    try:
+        by = visible_settings(connection, topic).get("message.timestamp.type")
+    except ClientFailed:
+        by = None
+    if by != "LogAppendTime":
+        return CheckFinding("clock", "the broker's", SKIPPED, f"{topic} keeps the times of its producers")
+    apart = stamp - min(max(stamp, before), after)
+    if abs(apart) < CLOCKS_APART_MS:
+        return CheckFinding("clock", "the broker's", found="as here, to the second")
+    text = f"{abs(apart) / 1000:.1f} s {'ahead of' if apart > 0 else 'behind'} this machine's"
+    return CheckFinding("clock", "the broker's", WARNING, text, "set both by NTP")
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

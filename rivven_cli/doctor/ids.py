@@ -1,0 +1,90 @@
+"""The check of `rivven doctor` for a client's `group.id` and `transactional.id`.
+
+Joining the group would start a rebalance, and taking the id would fence the producer that has it. So it sends
+requests that need the same rights, from a member and a producer that do not exist.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import NamedTuple
+
+from rivven.errors import ErrorCode
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
+from rivven.protocol.exceptions import ProtocolError
+from rivven_cli.doctor.findings import FAILED, SKIPPED, CheckFinding
+from rivven_cli.exits import Exit
+from rivven_cli.hints import denial_hint
+from rivven_cli.sockets import SocketDialler
+from rivven_client import rest
+from rivven_client.admin import AdminApi
+from rivven_client.connection import Connection
+from rivven_client.discovery import find_admin_url
+from rivven_client.failures import ClientFailed
+
+_DENIED = (ErrorCode.GROUP_AUTHORIZATION_FAILED, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+
+
+class _IdUse(NamedTuple):
+    check: str
+    kind: str
+    action: str
+    words: str
+
+
+_USES = {
+    "group.id": _IdUse("group", "group", "consume", "join it"),
+    "transactional.id": _IdUse("txn", "transactional-id", "produce", "write in its transactions"),
+}
+
+
+def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[CheckFinding]:
+    """One finding for each of the settings in `ids`."""
+    for setting, name in ids.items():
+        use, tried = _USES[setting], f"{setting}={name}"
+        need = use.action, f"{use.kind}:{name}"
+        if "${" in name:
+            yield CheckFinding(
+                use.check, tried, SKIPPED, "it has a variable", "write the value into the file"
+            )
+            continue
+        try:
+            allowed = _tried(connection, use, name)
+        except (OSError, ValueError, ProtocolError, ClientFailed):  # Such as with OAUTHBEARER.
+            try:
+                allowed = _asked(connection, *need)
+            except ClientFailed as failure:
+                found = f"with this login only the Admin API can tell: {failure.reason}"
+                yield CheckFinding(use.check, tried, SKIPPED, found, "give --admin-url")
+                continue
+        if allowed:
+            yield CheckFinding(use.check, tried, found=f"the user may {use.words}")
+        else:
+            cure = denial_hint(connection.profile, connection.timeout_s / 3, [need])
+            cure = cure or "its rights allow it, so see the log and the level of the cluster"
+            yield CheckFinding(use.check, tried, FAILED, f"the user may not {use.words}", cure, Exit.DENIED)
+
+
+def _tried(connection: Connection, use: _IdUse, name: str) -> bool:
+    """Whether the request is authorised. Any node checks that first, even if it is not the coordinator."""
+    settings = connection.profile.settings
+    dialler = SocketDialler(settings, settings.get("client.id", connection.program), connection.timeout_s)
+    link = dialler.bootstrap()
+    with link.socket:
+        if use.kind == "group":
+            beat = m.HeartbeatRequest(group_id=name, generation_id=-1, member_id="rivven-doctor")
+            answer = link.call(ApiKey.HEARTBEAT, 2, beat)
+        else:
+            end = m.EndTxnRequest(transactional_id=name, producer_id=-1, producer_epoch=-1, committed=False)
+            answer = link.call(ApiKey.END_TXN, 1, end)
+    return answer.error_code not in _DENIED
+
+
+def _asked(connection: Connection, action: str, resource: str) -> bool:
+    profile, timeout_s = connection.profile, connection.timeout_s
+    api = AdminApi(
+        replace(profile, admin_url=profile.admin_url or find_admin_url(profile, timeout_s)), timeout_s
+    )
+    return bool(rest.explain(api, query={"action": action, "resource": resource})["allowed"])

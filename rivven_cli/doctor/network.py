@@ -1,0 +1,163 @@
+"""The network checks of `rivven doctor`: DNS, the TCP port, and TLS with its certificates.
+
+They send only the TLS handshake, and explain certificate errors in more detail than OpenSSL does.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
+
+from cryptography import x509
+
+from rivven_cli.doctor.findings import FAILED, WARNING, CheckFinding
+from rivven_cli.exits import Exit
+
+KAFKA_PORT = 9092
+ENDS_SOON = timedelta(days=14)
+_UNKNOWN_AUTHORITY = (2, 18, 19, 20, 21)
+_OTHER_NAME = (62, 64)
+"""OpenSSL's X509_V_ERR codes."""
+
+
+class ServerAddress(NamedTuple):
+    """Where a server listens."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+def places(servers: str) -> list[ServerAddress]:
+    """Parses a `bootstrap.servers` value into addresses."""
+    found = []
+    for server in filter(None, (part.strip() for part in servers.split(","))):
+        address = server.rpartition("://")[2]
+        host, colon, port = address.rpartition(":")
+        if not colon or address.endswith("]"):
+            host, port = address, ""
+        found.append(ServerAddress(host.strip("[]"), int(port) if port.isdigit() else KAFKA_PORT))
+    return found
+
+
+def examine(place: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> Iterator[CheckFinding]:
+    """Name, port and, where the settings say so, TLS of one server; ends at the first that fails."""
+    try:
+        found = socket.getaddrinfo(place.host, place.port, type=socket.SOCK_STREAM)
+    except OSError as error:
+        reason = error.strerror or str(error)
+        cure = "check the name, /etc/hosts and the DNS servers of this machine"
+        yield CheckFinding("name", place.host, FAILED, reason, cure, Exit.UNREACHABLE)
+        return
+    addresses = ", ".join(dict.fromkeys(str(entry[4][0]) for entry in found))
+    yield CheckFinding("name", place.host, found=addresses)
+    began = time.monotonic()
+    try:
+        with socket.create_connection(place, timeout_s):
+            yield CheckFinding("port", str(place), found=f"answers after {_ms(began)} ms")
+    except OSError as error:
+        yield _unanswered(place, error)
+        return
+    if settings.get("security.protocol", "").upper().endswith("SSL"):
+        yield _tls(place, settings, timeout_s)
+
+
+def speaks_tls(place: ServerAddress, timeout_s: float) -> bool:
+    """Whether a server answers a TLS handshake, whatever its certificate."""
+    try:
+        ssl.get_server_certificate(place, timeout=timeout_s)
+    except OSError:
+        return False
+    return True
+
+
+def _unanswered(place: ServerAddress, error: OSError) -> CheckFinding:
+    if isinstance(error, ConnectionRefusedError):
+        reason, cure = "nothing listens there", "is the broker running, and is this its port?"
+    elif isinstance(error, TimeoutError):
+        reason, cure = "no answer", "a firewall or a wrong address: packets are dropped on the way"
+    else:
+        reason, cure = error.strerror or str(error), "check the route to this address"
+    return CheckFinding("port", str(place), FAILED, reason, cure, Exit.UNREACHABLE)
+
+
+def _tls(place: ServerAddress, settings: Mapping[str, str], timeout_s: float) -> CheckFinding:
+    from rivven_client.handshake import shake_hands, tls_context
+
+    if settings.get("enable.ssl.certificate.verification", "true").lower() == "false":
+        cure = "remove enable.ssl.certificate.verification, and name the authority as ssl.ca.location"
+        return CheckFinding("tls", str(place), WARNING, "the profile trusts whoever answers", cure)
+    try:
+        context = tls_context(settings)
+    except OSError as error:  # This includes ssl.SSLError.
+        reason = f"the certificate files of the profile: {error.strerror or error}"
+        cure = "check ssl.ca.location, ssl.certificate.location and ssl.key.location"
+        return CheckFinding("tls", str(place), FAILED, reason, cure, Exit.CONFIG)
+    try:
+        shown = shake_hands(place.host, place.port, context, timeout_s)
+    except ssl.SSLCertVerificationError as error:
+        reason, cure = _refused(place, error, timeout_s)
+        return CheckFinding("tls", str(place), FAILED, reason, cure, Exit.AUTHENTICATION)
+    except OSError as error:
+        reason, cure = _ended(error)
+        return CheckFinding("tls", str(place), FAILED, reason, cure, Exit.AUTHENTICATION)
+    text = f"{shown.version}, certificates until {shown.ends:%Y-%m-%d}"
+    if shown.ends - datetime.now(UTC) < min(
+        ENDS_SOON, (shown.ends - shown.begins) / 4
+    ):  # Some certificates last only a day.
+        return CheckFinding("tls", str(place), WARNING, text, "renew the server's certificate before it ends")
+    return CheckFinding("tls", str(place), found=text)
+
+
+def _ended(error: OSError) -> tuple[str, str]:
+    """Returns the reason and the remedy for a TLS handshake failure other than certificate verification."""
+    reason = getattr(error, "reason", None) or str(error)
+    if "ALERT" in reason:
+        words = reason.lower().replace("_", " ")
+        return f"the server refuses ({words})", "does it want a client certificate, ssl.certificate.location?"
+    if isinstance(error, TimeoutError):
+        return "no answer to the handshake", "is it a port with TLS, and is the server at work? See its log"
+    cure = "is it a port with TLS? If not, security.protocol is without SSL, or another port is meant"
+    return "the server does not speak TLS", cure
+
+
+def _refused(place: ServerAddress, error: ssl.SSLCertVerificationError, timeout_s: float) -> tuple[str, str]:
+    """Fetches the certificate that failed verification, and returns the reason and the remedy."""
+    shown = x509.load_pem_x509_certificate(ssl.get_server_certificate(place, timeout=timeout_s).encode())
+    if error.verify_code in _UNKNOWN_AUTHORITY:
+        issuer = shown.issuer.rfc4514_string()
+        return (
+            f"signed by {issuer}, whom the profile does not trust",
+            "name the certificate of that authority as ssl.ca.location",
+        )
+    if error.verify_code in _OTHER_NAME:
+        return (
+            f"the certificate is for {', '.join(_names(shown)) or 'nobody'}, not for {place.host}",
+            "connect to one of its names, or have one issued for this one",
+        )
+    if shown.not_valid_after_utc < datetime.now(UTC):
+        ended = f"the certificate ended on {shown.not_valid_after_utc:%Y-%m-%d}"
+        return ended, "renew it on the server; if it is young, look at this machine's clock"
+    if shown.not_valid_before_utc > datetime.now(UTC):
+        begins = f"the certificate is valid from {shown.not_valid_before_utc:%Y-%m-%dT%H:%MZ} on"
+        return begins, "look at the clocks of this machine and of the one that issued it"
+    return error.verify_message, "`rivven tls inspect` tells more about certificate files"
+
+
+def _names(certificate: x509.Certificate) -> list[str]:
+
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return []
+    return [*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress))]
+
+
+def _ms(began: float) -> int:
+    return round(1000 * (time.monotonic() - began))

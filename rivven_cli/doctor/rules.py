@@ -1,0 +1,73 @@
+"""The check of `rivven doctor` for stored ACLs, roles and scopes that can never match."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding, CheckReport
+from rivven_cli.session import CliSession
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.security import allowed_on_cluster, list_rules
+from rivven_keys.rule_names import (
+    doubt_about_principal,
+    doubt_about_resource,
+    doubt_about_scope,
+    never_matches,
+)
+
+NAMED_MAX = 100
+"""The most findings of one kind."""
+
+Doubted = Iterator[tuple[str, str]]
+"""Rules as people know them, each with the reason why it never matches, or an empty one."""
+
+
+def check_rules(session: CliSession, report: CheckReport) -> None:
+    """Names the rules of the caller's realm that never match, if the caller may list rules."""
+    from confluent_kafka.admin import AclOperation
+
+    try:
+        if AclOperation.DESCRIBE not in allowed_on_cluster(session.connection):  # Asking leaves no denial.
+            return
+    except ClientFailed:
+        return
+    kinds = [("ACLs", _acls(session), "create what was meant, then `rivven acl delete` this one")]
+    if session.connection.profile.admin_url:
+        kinds.append(("roles", _roles(session), "correct the role, or `rivven role revoke` the member"))
+        kinds.append(("tokens", _scopes(session), "make a token with the scope that was meant"))
+    for what, rules, cure in kinds:
+        doubted = ((rule, doubt) for rule, doubt in rules if doubt)
+        try:
+            for rule, doubt in islice(doubted, NAMED_MAX):
+                report.add(CheckFinding("rules", rule, WARNING, never_matches(doubt), cure))
+            if more := sum(1 for _ in doubted):
+                report.add(CheckFinding("rules", what, WARNING, f"{more} more would never match"))
+        except ClientFailed as failure:
+            report.add(CheckFinding("rules", what, SKIPPED, failure.reason))
+            if failure.kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
+                return
+
+
+def _acls(session: CliSession) -> Doubted:
+    for rule in list_rules(session.connection, [{}]):
+        resource = f"{rule.resource_type}:{rule.resource}{'*' if rule.pattern == 'prefixed' else ''}"
+        yield f"ACL {rule.permission} {rule.principal} {rule.operation} {resource}", rule.doubt()
+
+
+def _roles(session: CliSession) -> Doubted:
+    from rivven_cli.applying.things import ApplySite
+
+    site = ApplySite(session)
+    for role in rest.list_roles(site.api, realm=site.realm):
+        for permit in role["permissions"]:
+            yield f"role {role['name']} on {permit['resource']}", doubt_about_resource(permit["resource"])
+        for each in rest.list_members(site.api, role["name"], realm=site.realm):
+            yield f"member {each['member']} of role {role['name']}", doubt_about_principal(each["member"])
+
+
+def _scopes(session: CliSession) -> Doubted:
+    for token in rest.list_tokens(session.admin):
+        for entry in token["scope"] or () if token["state"] == "active" else ():
+            yield f"scope {entry} of token {token['id']}", doubt_about_scope(entry)

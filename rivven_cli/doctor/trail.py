@@ -1,0 +1,91 @@
+"""The checks of `rivven doctor` for audit trails: their size, and live tokens, which 0.4.0 wrote there."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING
+
+from rivven_cli.audit.tenant import is_tenant
+from rivven_cli.doctor.findings import SKIPPED, WARNING, CheckFinding
+from rivven_cli.session import CliSession
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_client.admin import AdminApi
+    from rivven_client.nodes import NodeFinder
+
+_TRIED = "live tokens in the audit trail"
+_CURES = {
+    "token": ("API token {}", "revoke it: rivven auth token revoke {}"),
+    "invitation": (
+        "the invitation of tenant {}",
+        "use it at once, or replace it by a new one for {}",
+    ),
+    "jwt": ("the unexpired JWT of {}", "revoke {} with `rivven revocation create`, unless you have"),
+}
+
+
+def space_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
+    """Warns of each node whose trail threatens to fill its volume."""
+    if not session.connection.profile.admin_url:
+        return
+    try:
+        heads = find_nodes().ask(lambda _, admin: rest.audit_head(admin))
+    except ClientFailed:
+        return  # A tenant or an ordinary user may not ask, and other checks name a node that does not answer.
+    for node, head in sorted(heads.items()):
+        space = head.get("space")  # Nodes of 0.5.0 and older do not measure it.
+        if space and space["warning"]:
+            cure = (
+                "set audit.retention.max_bytes and audit.rotation.compress, or give the trail a larger volume"
+            )
+            yield CheckFinding(
+                "audit", "size of the audit trail", WARNING, f"node {node}: {space['warning']}", cure
+            )
+
+
+def trail_findings(session: CliSession, find_nodes: Callable[[], NodeFinder]) -> Iterator[CheckFinding]:
+    """Searches all nodes' trails, or the tenant's. It yields nothing for a profile without the Admin API."""
+    from rivven_client.own_rights import may
+
+    if not session.connection.profile.admin_url:
+        return
+    search, missing = partial(_search, time.monotonic() + session.timeout_s), {}
+    try:
+        if not may(session.connection, "alter", "cluster"):
+            raise ClientFailed("only an administrator may search for them", FailureKind.DENIED)
+        if own := session.may_be_a_tenant and is_tenant(session):
+            results = [search(0, session.admin)]
+        else:
+            nodes = find_nodes()
+            results, missing = list(nodes.ask(search).values()), nodes.missing
+    except ClientFailed as failure:
+        yield CheckFinding("audit", _TRIED, SKIPPED, failure.reason)
+        return
+    for node, why in sorted(missing.items()):
+        yield CheckFinding("audit", _TRIED, SKIPPED, f"node {node}: {why.reason}", "start or upgrade it")
+    if partly := not all(whole for _, whole in results):
+        yield CheckFinding(
+            "audit", _TRIED, SKIPPED, "older lines are not searched", "give a longer --timeout"
+        )
+    exposed = sorted({each for found, _ in results for each in found})
+    for kind, name, tenant in exposed:
+        what, cure = (text.format(name) for text in _CURES[kind])
+        whose = f", as an administrator of the tenant {tenant}" if tenant and not own else ""
+        yield CheckFinding("audit", _TRIED, WARNING, what, cure + whose)
+    if not (exposed or missing or partly):
+        yield CheckFinding("audit", _TRIED, found="none")
+
+
+def _search(deadline: float, _node: int, admin: AdminApi) -> tuple[set[tuple[str, str, str]], bool]:
+    """The kind, name and tenant of each live token in one trail, and whether all of it was searched."""
+    found: set[tuple[str, str, str]] = set()
+    after = ""
+    while True:
+        page = rest.exposed_tokens(admin, query={"after": after})
+        found |= {(each["kind"], each["id"], each["tenant"]) for each in page["items"]}
+        if not (after := page["next"]) or time.monotonic() > deadline:
+            return found, not after

@@ -1,0 +1,1 @@
+"""`rivven erase`: erases people's records."""

@@ -1,0 +1,1 @@
+"""`rivven keys`: manages the keys of encrypted storage."""

@@ -1,0 +1,1 @@
+"""`rivven produce`: writes records from arguments, files and standard input."""

@@ -1,0 +1,398 @@
+"""`rivven produce`: records from arguments, or from the lines of standard input and of files."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import cache, partial
+from io import BufferedIOBase
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
+import click
+
+from rivven_cli.completing import topics
+from rivven_cli.exits import CommandFailed, from_client
+from rivven_cli.output import done, output_option, warn
+from rivven_cli.produce.documents import csv_rows, json_values, with_notice
+from rivven_cli.produce.json_records import record_from_json
+from rivven_cli.produce.lines import blocks_of_lines, chunks_of_text, with_warnings
+from rivven_cli.progress import Progress
+from rivven_cli.session import CliSession, pass_session
+from rivven_client.failures import ClientFailed
+
+if TYPE_CHECKING:
+    from rivven_cli.schema.records import RecordEncoders
+    from rivven_client.bulk import Record
+
+
+@click.command()
+@click.argument("topic", shell_complete=topics)
+@click.argument("values", nargs=-1)
+@click.option(
+    "--file",
+    "files",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    multiple=True,
+    metavar="FILE",
+    help="Take the lines of a file instead of standard input; repeatable.",
+)
+@click.option(
+    "--input-format",
+    type=click.Choice(["lines", "json", "csv"], case_sensitive=False),
+    help="What a record is: a line (the default), a JSON value or array element, or a CSV row as JSON.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Each line is a record as `consume -o json` prints it.")
+@click.option(
+    "--keep-partitions", is_flag=True, help="With --json: write each record to the partition it names."
+)
+@click.option("--key", "-k", help="The key of every record.")
+@click.option(
+    "--key-separator",
+    metavar="TEXT",
+    help=r"Split each record into key and value at its first TEXT; \t is a tab.",
+)
+@click.option("--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header; repeatable.")
+@click.option("--partition", "-p", type=click.IntRange(0), help="Write to this partition.")
+@click.option(
+    "--compression",
+    type=click.Choice(["none", "gzip", "snappy", "lz4", "zstd"], case_sensitive=False),
+    default="none",
+    show_default=True,
+)
+@click.option("--tombstone", is_flag=True, help="Write one record with --key and no value.")
+@click.option("--encode", is_flag=True, help="Values are JSON: encode them by the schema of TOPIC-value.")
+@click.option("--subject", metavar="NAME", help="The same by the schema of this subject.")
+@click.option(
+    "--schema-version", type=click.IntRange(1), help="The version for values; by default the latest."
+)
+@click.option("--encode-keys", is_flag=True, help="Keys are JSON: encode them by the schema of TOPIC-key.")
+@click.option("--key-subject", metavar="NAME", help="The same by the schema of this subject.")
+@click.option(
+    "--context", default="", metavar="NAME", help="The context of the registry that has the schemas."
+)
+@output_option
+@pass_session
+def produce(
+    session: CliSession,
+    /,
+    topic: str,
+    values: tuple[str, ...],
+    files: tuple[Path, ...],
+    input_format: str | None,
+    as_json: bool,
+    keep_partitions: bool,
+    key: str | None,
+    key_separator: str | None,
+    headers: tuple[str, ...],
+    partition: int | None,
+    compression: str,
+    tombstone: bool,
+    output: str,
+    **schemas: Any,
+) -> None:
+    """Write VALUES, or the lines of standard input, to TOPIC and wait until they are acknowledged."""
+    if key is not None and key_separator is not None:
+        raise click.UsageError("--key and --key-separator exclude each other.")
+    if key_separator == "":
+        raise click.UsageError("--key-separator must not be empty.")
+    if tombstone and (key is None or values):
+        raise click.UsageError("--tombstone needs --key and takes no value.")
+    if files and (values or tombstone):
+        raise click.UsageError("--file takes no values beside it.")
+    if as_json and (values or tombstone or headers or (key, key_separator) != (None, None)):
+        raise click.UsageError("With --json the lines say what keys, values and headers there are.")
+    if keep_partitions and (not as_json or partition is not None):
+        raise click.UsageError("--keep-partitions goes with --json, and without --partition.")
+    source = _Input(values, files, input_format, keyed=key_separator is not None)
+    pairs = _headers(headers)
+    from rivven_client.bulk import ANY_PARTITION, record
+
+    place = ANY_PARTITION if partition is None else partition
+    encoders, chosen = _encoders(session, topic, as_json, **schemas)
+    blocks: Iterator[list[Record]]
+    if encoders is None:
+        records_of = _from_lines(_encoded(key), key_separator, place, pairs)
+        blocks = map(records_of, source.blocks())
+    elif as_json:
+        blocks = _line_by_line(source, _from_json(place, keep_partitions, encoders), each_file=chosen)
+    else:
+        made = _by_schema(_encoded(key), key_separator, place, pairs, encoders)
+        blocks = _line_by_line(source, made, each_file=True)
+    if tombstone:
+        own_key = (
+            _encoded(key) if encoders is None else encoders.encoded("key", _encoded(key), pairs, "--key")
+        )
+        blocks = iter([[record(None, own_key, partition=place, headers=pairs)]])
+    try:
+        _write(session, topic, blocks, compression, output)
+    except ClientFailed as failure:
+        if "max.message.bytes" in failure.reason:
+            raise _too_large(session, topic, failure) from None
+        if "failed to validate record" not in failure.reason:
+            raise
+        # librdkafka drops the broker's text, which names the rule and the field.
+        hint = (
+            f"a compacted topic needs keys; `rivven rules test --topic {topic} --value V` names a broken rule"
+        )
+        raise CommandFailed(failure.reason, hint, from_client(failure).code) from None
+
+
+def _too_large(session: CliSession, topic: str, failure: ClientFailed) -> CommandFailed:
+    """Returns a "too large" error that names the topic's limit, since librdkafka drops the broker's text."""
+    from rivven_client.own_rights import visible_settings
+
+    try:
+        limit = visible_settings(session.connection, topic)["max.message.bytes"]
+        reason = f"{topic}: Message size too large: a batch may have {limit} bytes (max.message.bytes)"
+    except (ClientFailed, KeyError):  # The user may write, but not read the settings.
+        reason = failure.reason
+    hint = f"raise it with `rivven topic alter {topic} --set max.message.bytes=SIZE`, or use --compression"
+    return CommandFailed(reason, hint, from_client(failure).code)
+
+
+def _write(
+    session: CliSession, topic: str, blocks: Iterator[list[Record]], compression: str, output: str
+) -> None:
+    """Produces the blocks of records and prints the result. An empty block means that the input paused."""
+    from rivven_client.bulk import BulkWriter
+
+    with Progress("records", wanted=output == "table") as progress:
+        writer = BulkWriter(
+            session.connection,
+            topic,
+            compression=compression,
+            progress=progress.update,
+        )
+        try:
+            for records in blocks:
+                writer.write(records) if records else writer.pause()
+        except click.UsageError as error:  # The next input line is invalid.
+            writer.close()
+            written = f"{error.message} {writer.acknowledged} records before it are written."
+            raise click.UsageError(written, error.ctx) from None
+        except _NoSchema as lacking:
+            writer.close()
+            reason = f"{lacking.reason}; {writer.acknowledged} records before it are written"
+            raise CommandFailed(reason, lacking.hint, lacking.code) from None
+        writer.close()
+    facts = {"topic": topic, "records": writer.acknowledged}
+    if writer.last is not None:
+        facts |= {"partition": writer.last[0], "offset": writer.last[1]}
+    done(output, _sentence(topic, writer.acknowledged, writer.last), facts)
+
+
+class _NoSchema(CommandFailed):
+    """The schema that an input line names could not be fetched."""
+
+
+def _encoders(
+    session: CliSession,
+    topic: str,
+    as_json: bool,
+    *,
+    encode: bool,
+    subject: str | None,
+    schema_version: int | None,
+    encode_keys: bool,
+    key_subject: str | None,
+    context: str,
+) -> tuple[RecordEncoders | None, bool]:
+    """Returns the schema encoders, or None if none can be needed, and whether an option chose a schema."""
+    values, keys = encode or bool(subject or schema_version), encode_keys or bool(key_subject)
+    if "" in (subject, key_subject):
+        raise click.UsageError("The name of a subject must not be empty.")
+    if not (values or keys or as_json):
+        if context:
+            raise click.UsageError("--context goes with --encode, --encode-keys or --json.")
+        return None, False
+    from rivven_cli.schema.records import RecordEncoders
+
+    encoders = RecordEncoders(session, topic, context)
+    if values:
+        encoders.choose("value", subject, schema_version)
+    if keys:
+        encoders.choose("key", key_subject, None)
+    return encoders, values or keys
+
+
+def records_of_files(files: tuple[Path, ...], as_json: bool, separator: str | None) -> Iterator[list[Record]]:
+    """The lines of files or of standard input as `produce` reads them, each as `bulk.record` returns it."""
+    from rivven_client.bulk import ANY_PARTITION, record
+
+    if separator == "" or (as_json and separator is not None):
+        raise click.UsageError("--key-separator must not be empty, and does not go with --json.")
+    source = _Input((), files, "lines")
+    if as_json:
+        made = partial(record_from_json, partition=ANY_PARTITION, keep_partition=False, warn=cache(warn))
+        return _line_by_line(source, made, each_file=True)
+    if separator is None:
+        return ([record(line) for line in lines] for lines in source.blocks())
+    return map(_from_lines(None, separator, ANY_PARTITION, []), source.blocks())
+
+
+@dataclass(frozen=True)
+class _Input:
+    """Where records come from. Without a `form` they are lines, with a warning if they look otherwise."""
+
+    values: tuple[str, ...]
+    files: tuple[Path, ...]
+    form: str | None
+    keyed: bool = False
+
+    def __post_init__(self) -> None:
+        if self.is_document and (self.values or self.keyed):
+            raise click.UsageError(f"--input-format {self.form} takes neither values nor --key-separator.")
+
+    @property
+    def is_document(self) -> bool:
+        return self.form in ("json", "csv")
+
+    def streams(self) -> Iterator[tuple[str, Iterator[list[bytes]]]]:
+        """Yields the name and the lines of each input. The name is empty for command-line values."""
+        if self.values:
+            yield "", iter([[value.encode() for value in self.values]])
+        for file in self.files:
+            with file.open("rb") as stream:
+                yield str(file), self._read(stream, str(file))
+        if not self.values and not self.files:
+            yield "standard input", self._read(cast(BufferedIOBase, sys.stdin.buffer), "standard input")
+
+    def blocks(self) -> Iterator[list[bytes]]:
+        for name, blocks in self.streams():
+            yield from with_warnings(blocks, name) if name else blocks
+
+    def _read(self, stream: BufferedIOBase, name: str) -> Iterator[list[bytes]]:
+        if self.form == "json":
+            return json_values(chunks_of_text(stream), name)
+        lines = blocks_of_lines(stream)
+        if self.form == "csv":
+            return csv_rows(lines, name)
+        return lines if self.form else with_notice(lines, name, keyed=self.keyed)
+
+
+def _line_by_line(
+    source: _Input, made: Callable[[bytes, str], Record], *, each_file: bool
+) -> Iterator[list[Record]]:
+    """Records of the lines that are not blank.
+
+    With `each_file`, lines count from the start of their file, and all before a bad one are written.
+    """
+    number = 0
+    for name, blocks in source.streams():
+        what = "value" if source.values else "record" if source.is_document else "line"
+        what = f"{name}, {what}" if source.files and each_file else what
+        number = 0 if each_file else number
+        for lines in blocks:
+            records: list[Record] = []
+            try:
+                for line in lines:
+                    number += 1
+                    if line.strip():
+                        records.append(made(line, f"{what} {number}"))
+            except click.UsageError:
+                if each_file:
+                    yield records
+                raise
+            except (ClientFailed, CommandFailed) as error:
+                yield records
+                failed = from_client(error) if isinstance(error, ClientFailed) else error
+                raise _NoSchema(f"{what} {number}: {failed.reason}", failed.hint, failed.code) from None
+            yield records
+
+
+def _by_schema(
+    key: bytes | None, separator: str | None, partition: int, headers: list[Any], encoders: RecordEncoders
+) -> Callable[[bytes, str], Record]:
+    from rivven_client.bulk import record
+
+    between = None if separator is None else _without_escapes(separator).encode()
+
+    def made(line: bytes, place: str) -> Record:
+        if between is not None and between not in line:
+            raise click.UsageError(f"{place} has no key separator {between.decode()!r}.")
+        written, own_key = (line, key) if between is None else _split(line, between)
+        value = encoders.encoded("value", written, headers, place)
+        return record(
+            value, encoders.encoded("key", own_key, headers, place), partition=partition, headers=headers
+        )
+
+    return made
+
+
+def _from_lines(
+    key: bytes | None, separator: str | None, partition: int, headers: list[tuple[str, bytes]]
+) -> Callable[[list[bytes]], list[Record]]:
+    """Return the function that makes a record of a line.
+
+    It runs for every line, so it does as little as possible.
+    """
+    if separator is None and not headers:
+        if key is None and partition < 0:
+            return list
+        return lambda lines: [(line, key, partition) for line in lines]
+    from rivven_client.bulk import record
+
+    between = None if separator is None else _without_escapes(separator).encode()
+
+    def made(line: bytes) -> Record:
+        value, own_key = (line, key) if between is None else _split(line, between)
+        return record(value, own_key, partition=partition, headers=headers)
+
+    return lambda lines: list(map(made, lines))
+
+
+def _from_json(
+    partition: int, keep_partitions: bool, encoders: RecordEncoders
+) -> Callable[[bytes, str], Record]:
+    return partial(
+        record_from_json,
+        partition=partition,
+        keep_partition=keep_partitions,
+        warn=cache(warn),
+        encoders=encoders,
+    )
+
+
+def _sentence(topic: str, count: int, last: tuple[int, int] | None) -> str:
+    if last is None:
+        return "nothing to write"
+    if count == 1:
+        return f"written to {topic}-{last[0]} at offset {last[1]}"
+    return f"{count} records written to {topic}"
+
+
+def _headers(texts: tuple[str, ...]) -> list[tuple[str, bytes]]:
+    pairs = []
+    for text in texts:
+        name, equals, value = text.partition("=")
+        if not equals or not name:
+            raise click.UsageError(f"--header wants NAME=VALUE, not {text!r}.")
+        pairs.append((name, value.encode()))  # a name may repeat, as in Kafka
+    return pairs
+
+
+def _split(line: bytes, separator: bytes) -> tuple[bytes, bytes]:
+    """Splits a line at its first key separator, and returns `(value, key)`."""
+    key, found, value = line.partition(separator)
+    if not found:
+        raise click.UsageError(f"no key separator {separator.decode()!r} in the record {line[:40]!r}.")
+    return value, key
+
+
+_ESCAPES = {"t": "\t", "n": "\n", "r": "\r", "0": "\0", "\\": "\\"}
+
+
+def _without_escapes(text: str) -> str:
+    """Expands backslash escapes, such as that for a tab, which a shell passes on literally."""
+    return re.sub(
+        r"\\(?:([tnr0\\])|x([0-9A-Fa-f]{2}))",
+        lambda found: _ESCAPES.get(found[1]) or chr(int(found[2], 16)),
+        text,
+    )
+
+
+def _encoded(text: str | None) -> bytes | None:
+    return None if text is None else text.encode()

@@ -1,0 +1,237 @@
+"""JSON and CSV documents as records: noticing them among lines, and reading them piece by piece."""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import json
+import re
+from collections.abc import Iterator
+
+import click
+
+from rivven_cli.output import warn
+from rivven_cli.produce.lines import LINE_BYTES_MAX
+
+_LOOKED_AT = 4 * 1024 * 1024
+_STRING = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_STRING_OR_SPACE = re.compile(rf"({_STRING})|[ \t\r\n]+")
+_SPACE = re.compile(r"[ \t\r\n\x1a\ufeff]*")
+"""Between values there may also be the marks with which editors begin and end a file."""
+_NUMBER_MAY_GO_ON = re.compile(r"[0-9.eE+-]*\Z")
+_COLUMN = re.compile(r"[^\W\d][\w .()/%#€$\ufffd-]{0,60}")
+_SEPARATOR_LINE = re.compile(r'"?sep=(.)"?')
+_DECODER = json.JSONDecoder(parse_int=str, parse_float=str)
+
+
+def with_notice(blocks: Iterator[list[bytes]], name: str, *, keyed: bool) -> Iterator[list[bytes]]:
+    """Passes the lines through, and warns first if they begin like JSON or, unless `keyed`, like CSV."""
+    head: list[str] = []
+    held: list[list[bytes]] = []
+    for lines in blocks:
+        filled = [line for line in lines[:100] if line.strip()][:2]
+        head += [line[:_LOOKED_AT].decode(errors="replace") for line in filled]
+        held.append(lines)
+        if filled and len(head) == 1:  # The second line tells more, unless the input pauses first.
+            continue
+        if _warned(head, name, keyed) or len(head) > 1:
+            break
+        yield from held
+        held = []
+    else:
+        _warned(head, name, keyed)
+    yield from held
+    yield from blocks
+
+
+def _warned(head: list[str], name: str, keyed: bool) -> bool:
+    notice = head and (_json_notice(head) or (not keyed and _csv_notice(head, name)))
+    if notice:
+        warn(f"{name} {notice}; --input-format lines keeps the lines without this warning")
+    return bool(notice)
+
+
+def _json_notice(head: list[str]) -> str:
+    first = head[0].strip()
+    if not first.startswith(("[", "{")):
+        return ""
+    try:
+        _DECODER.decode(first)
+    except RecursionError:
+        return ""
+    except json.JSONDecodeError as error:
+        if len(head[0]) < _LOOKED_AT // 4:  # A longer line may have been cut for this look.
+            fragments = "looks like JSON over several lines, and each line becomes a record of its own"
+            cure = "--input-format json writes whole values, and each element of an array"
+            return f"{fragments}: {cure}" if error.pos >= len(first) else ""
+    if first.startswith("[") and len(head) == 1:
+        return "looks like a JSON array, and becomes one record: --input-format json writes each element"
+    return ""
+
+
+def _csv_notice(head: list[str], name: str) -> str:
+    if not (name.lower().endswith((".csv", ".tsv")) or _SEPARATOR_LINE.fullmatch(head[0])):
+        try:
+            columns, *rows = csv.reader(head, delimiter=_separator(head[0]))
+        except csv.Error:
+            return ""
+        named = len(set(columns)) == len(columns) > 1 and all(map(_COLUMN.fullmatch, filter(None, columns)))
+        if not (named and rows and len(rows[0]) == len(columns)):
+            return ""
+    return (
+        "looks like CSV, and each line becomes a record, the header too: "
+        "--input-format csv writes each row as a JSON object"
+    )
+
+
+def _separator(header: str) -> str:
+    return max("\t;,|", key=re.sub(r'"[^"]*"', "", header).count)
+
+
+class _JsonText:
+    """The part of a JSON text that has arrived and is not yet written."""
+
+    def __init__(self) -> None:
+        self.rest = ""
+        self.state = "outside"
+        """Outside an array, or in one: `opened`, after an `element`, or after a `comma`."""
+
+    def values(self, *, ended: bool) -> Iterator[bytes]:
+        """Yields the complete values on one line each, with their own spelling. Raises ValueError."""
+        text, at = self.rest, 0
+        while (space := _SPACE.match(text, at)) and (at := space.end()) < len(text):
+            match self.state, text[at]:
+                case "outside", "[":
+                    self.state, at = "opened", at + 1
+                case "opened" | "element", "]":
+                    self.state, at = "outside", at + 1
+                case "element", ",":
+                    self.state, at = "comma", at + 1
+                case "element", _:
+                    raise ValueError("a comma is missing")
+                case _:
+                    if (end := _end_of_value(text, at, ended)) is None:
+                        break
+                    yield _STRING_OR_SPACE.sub(r"\1", text[at:end]).encode()
+                    self.state, at = "outside" if self.state == "outside" else "element", end
+        self.rest = text[at:]
+        if ended and self.state != "outside":
+            raise ValueError("the array does not end")
+        if len(self.rest) > LINE_BYTES_MAX:
+            raise ValueError(f"a value is longer than {LINE_BYTES_MAX} bytes")
+
+
+def _end_of_value(text: str, at: int, ended: bool) -> int | None:
+    """Returns None if more text may complete the value. Raises ValueError."""
+    try:
+        end = _DECODER.raw_decode(text, at)[1]
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
+    except json.JSONDecodeError as error:
+        # The decoder points at the start of a cut string, word or escape.
+        if ended or not (error.msg.startswith("Unterminated") or len(text) - error.pos < 16):
+            raise ValueError(error.msg.removesuffix(" at").removesuffix(" starting")) from None
+        return None
+    return None if not ended and text[end - 1].isdigit() and _NUMBER_MAY_GO_ON.match(text, end) else end
+
+
+def json_values(chunks: Iterator[bytes], name: str) -> Iterator[list[bytes]]:
+    """Yields the values of a JSON text, and of an outermost array its elements. Raises UsageError."""
+    text, decoder = _JsonText(), codecs.getincrementaldecoder("utf-8")()
+    count = tried = 0
+    ended = False
+    while not ended:
+        chunk = next(chunks, None)
+        ended = chunk is None
+        values: list[bytes] = []
+        try:
+            text.rest += decoder.decode(chunk or b"", ended)
+            if chunk and 1 << 20 < len(text.rest) < 2 * tried:  # Each try parses a long value anew.
+                continue
+            values.extend(text.values(ended=ended))
+        except ValueError as error:
+            yield values
+            reason = "save it as UTF-8" if isinstance(error, UnicodeError) else error
+            raise click.UsageError(
+                f"{name} is not JSON after {count + len(values)} values: {reason}."
+            ) from None
+        count, tried = count + len(values), len(text.rest)
+        if values:
+            yield values
+        if chunk == b"":
+            yield []
+
+
+class _Table:
+    """Makes JSON objects of the lines of a CSV text, whose first row names the columns."""
+
+    def __init__(self) -> None:
+        self.separator = ""
+        self.columns: list[str] = []
+        self.begun: list[str] = []
+        """The lines of a row whose quoted cell goes on."""
+        self.size = 0
+
+    def take(self, line: str) -> bytes | None:
+        """Returns the object of the row that this line ends, if any. Raises ValueError or csv.Error."""
+        if "\0" in line:  # UTF-16 without a byte-order mark
+            raise UnicodeError
+        if not self.begun and not line.strip(" \t\x1a"):
+            return None
+        if not self.separator:
+            told = _SEPARATOR_LINE.fullmatch(line)
+            self.separator = told[1] if told else _separator(line)
+            if told:
+                return None
+        self.size = len(line) + 1 + (self.size if self.begun else 0)
+        self.begun.append(line + "\n")
+        if self.size > LINE_BYTES_MAX:
+            raise ValueError("a quoted cell does not end")
+        if len(self.begun) > 1 and '"' not in line.replace('""', ""):
+            return None
+        try:
+            cells = next(csv.reader(self.begun, delimiter=self.separator, strict=True))
+        except csv.Error as error:
+            if "unexpected end of data" in str(error):
+                return None
+            raise
+        self.begun = []
+        return self._object(cells) if any(cells) else None
+
+    def _object(self, cells: list[str]) -> bytes | None:
+        if not self.columns:
+            self.columns = [cell.strip() for cell in cells]
+            names = list(filter(None, self.columns))
+            if len(cells) == 1 and cells[0].startswith(("#", "```")):
+                raise ValueError("the first row must name the columns: remove what stands above it")
+            if len(set(names)) < len(names):
+                raise ValueError("the first row must name each column once")
+            return None
+        if len(cells) < len(self.columns) and any(self.columns[len(cells) :]):
+            raise ValueError(f"the row has {len(cells)} cells, and the header {len(self.columns)}")
+        pairs = list(zip(self.columns, cells, strict=False))
+        if any(cells[len(self.columns) :]) or any(cell for column, cell in pairs if not column):
+            raise ValueError("a cell has no name in the first row")
+        row = {column: cell for column, cell in pairs if column}
+        return json.dumps(row, ensure_ascii=False, separators=(",", ":")).encode()
+
+
+def csv_rows(blocks: Iterator[list[bytes]], name: str) -> Iterator[list[bytes]]:
+    """Yields each row after the header as a JSON object of texts. Raises UsageError."""
+    csv.field_size_limit(LINE_BYTES_MAX)
+    table, number = _Table(), 0
+    for lines in blocks:
+        rows: list[bytes] = []
+        try:
+            for line in lines:
+                number += 1
+                if row := table.take(line.decode()):
+                    rows.append(row)
+        except (ValueError, csv.Error) as error:
+            yield rows
+            reason = "save the text as UTF-8" if isinstance(error, UnicodeError) else error
+            raise click.UsageError(f"{name}, line {number}: {reason}.") from None
+        if rows or not lines:
+            yield rows
+    if table.begun:
+        raise click.UsageError(f"{name}, line {number - len(table.begun) + 1}: a quoted cell does not end.")

@@ -1,0 +1,1 @@
+"""`rivven query`: runs SQL over topics."""

@@ -1,0 +1,1 @@
+"""`rivven rules`: manages the rules that validate, mask and detect data."""

@@ -1,0 +1,311 @@
+"""`rivven rules`: the rules on data, which validate, mask and detect."""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+import click
+
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_one,
+    show_rows,
+    warn,
+    yes_option,
+)
+from rivven_cli.rules.scan import scan
+from rivven_cli.session import CliSession, pass_session
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_cli.schema.records import SchemaDecoder
+
+FILE_BYTES_MAX = 2 << 20
+"""The size limit of a rules file: twice the Admin API's largest body, which leaves room for comments."""
+
+_WORDS = ("added", "changed", "removed")
+_LACKING = (
+    ("no such page", "no rules on data"),
+    ("not with this method", "no `rules create` and no `rules delete`"),
+    ("body.dry_run: Extra inputs", "no dry run for rules"),
+)
+"""Error texts of older nodes, each with the missing feature that it indicates."""
+
+
+@click.group()
+def rules() -> None:
+    """Validate records, mask their fields, and find personal data in them."""
+
+
+rules.add_command(scan)
+
+
+@contextmanager
+def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
+    """Yields the data rules of a YAML file, and adds the line number to validation errors in the block."""
+    if file is None:
+        yield None
+        return
+    from rivven.config.strict_yaml import YamlProblem, lines_of, parse_mapping
+
+    name, content = getattr(file, "name", "<stdin>"), file.read(FILE_BYTES_MAX + 1)
+    try:
+        if len(content) > FILE_BYTES_MAX:
+            raise YamlProblem("", f"is larger than {FILE_BYTES_MAX} bytes")
+        document = parse_mapping(content)
+        for key in document.keys() - {"rules"}:
+            raise YamlProblem(
+                f"line {lines_of(content)[key,]}", f"there is no key {key}; there is only rules"
+            )
+        if not isinstance(document.get("rules"), list):
+            raise YamlProblem("", "needs a list under `rules`; `rules: []` removes all")
+    except YamlProblem as problem:
+        where = f"{name}, {problem.where}" if problem.where else name
+        raise ClientFailed(f"{where}: {problem.reason}", FailureKind.OTHER) from None
+    try:
+        yield document["rules"]
+    except ClientFailed as failure:
+        if not (found := re.search(r"body\.(rules\.\S+): ", failure.reason)):
+            raise
+        lines = {".".join(map(str, path)): line for path, line in lines_of(content).items()}
+        nearest = max((path for path in lines if f"{found[1]}.".startswith(f"{path}.")), key=len)
+        reason = f"{name}, line {lines[nearest]}: {failure.reason.replace('body.rules', 'rules')}"
+        raise ClientFailed(reason, failure.kind) from None
+
+
+def _summary(change: Mapping[str, Any]) -> str:
+    return "; ".join(f"{word} {', '.join(change[word])}" for word in _WORDS if change[word])
+
+
+_file_option = click.option(
+    "-f", "--file", type=click.File("rb"), required=True, help="A YAML file, or - for stdin."
+)
+_revision_option = click.option(
+    "--revision", type=click.IntRange(0), metavar="N", help="Only if this revision is in force."
+)
+_lift_option = click.option(
+    "--lift", multiple=True, metavar="RULE", help="This mask is meant to be lifted, or * for all; repeatable."
+)
+
+_Send = Callable[[int | None, Sequence[str], bool], dict[str, Any]]
+"""Makes a change, given the revision that must be in force, the masks to lift, and whether to dry-run."""
+
+
+def _change(
+    session: CliSession,
+    output: str,
+    send: _Send,
+    *,
+    revision: int | None = None,
+    lift: Sequence[str] = (),
+    dry_run: bool,
+    yes: bool,
+) -> None:
+    try:
+        if not (dry_run or yes or "*" in lift) and sys.stdin.isatty():
+            revision, lift = _ask_before_lifting(send, revision, lift)
+        answer = send(revision, lift, dry_run)
+    except ClientFailed as failure:
+        if (lacking := next((what for sign, what in _LACKING if sign in failure.reason), None)) is None:
+            raise
+        reason = f"the node at {session.admin.url} runs an older version, which has {lacking}"
+        raise CommandFailed(
+            reason, "upgrade all nodes, then run `rivven cluster upgrade`", Exit.NOT_FOUND
+        ) from None
+    for warning in answer["warnings"]:
+        warn(warning)
+    if dry_run:
+        message = f"revision {answer['revision']} stays in force; dry run: {_summary(answer) or 'no change'}"
+    else:
+        message = f"revision {answer['revision']} is in force: {_summary(answer) or 'no rule has changed'}"
+    done(output, message, session.with_unheard(output, answer))
+
+
+def _ask_before_lifting(
+    send: _Send, revision: int | None, lift: Sequence[str]
+) -> tuple[int | None, Sequence[str]]:
+    """Dry-runs the change and asks before lifting masks. Returns the previewed revision and those masks."""
+    from rivven_client.data_rules import lacks_member
+
+    try:
+        preview = send(revision, ["*"], True)
+    except ClientFailed as failure:
+        if not lacks_member(failure, "dry_run"):
+            raise
+        confirm("This node runs an older version, and cannot tell whether a mask is lifted. Go on?", False)
+        return revision, lift
+    if unasked := [each for each in preview["lifted"] if each["rule"] not in lift]:
+        for each in unasked:
+            warn(f"the mask {each['rule']} would be lifted: {each['shows']}")
+        confirm(f"Lift {', '.join(each['rule'] for each in unasked)}?", False)
+    return preview["revision"], [each["rule"] for each in preview["lifted"]]
+
+
+@rules.command("apply")
+@_file_option
+@_revision_option
+@_lift_option
+@dry_run_option
+@yes_option
+@output_option
+@pass_session
+def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
+    """Replace all rules with those of a file, and wait until every live node has them."""
+    from rivven_client.data_rules import replace_rules
+
+    with _rules_in(file) as documents:
+        _change(session, output, partial(replace_rules, session.admin, documents or []), **options)
+
+
+@rules.command("create")
+@_file_option
+@_revision_option
+@_lift_option
+@dry_run_option
+@yes_option
+@output_option
+@pass_session
+def create(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
+    """Add the rules of a file, or replace those of the same names. The other rules stay."""
+    from rivven_client.data_rules import patch_rules
+
+    with _rules_in(file) as documents:
+        _change(session, output, partial(patch_rules, session.admin, documents or [], ()), **options)
+
+
+@rules.command("delete")
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@dry_run_option
+@yes_option
+@output_option
+@pass_session
+def delete(session: CliSession, /, names: tuple[str, ...], output: str, **options: Any) -> None:
+    """Delete rules by name, which lifts their masks. The other rules stay."""
+    from rivven_client.data_rules import patch_rules
+
+    _change(session, output, partial(patch_rules, session.admin, (), names), **options)
+
+
+@rules.command("list")
+@click.option("--revision", type=click.IntRange(1), metavar="N", help="Show an earlier revision.")
+@output_option
+@pass_session
+def list_(session: CliSession, revision: int | None, output: str) -> None:
+    """List the rules. With -o yaml, the output is a file for `apply`."""
+    found = rest.get_rules(session.admin, query=None if revision is None else {"revision": revision})["rules"]
+    if output == "table":
+        rows = [rule | {"when": rule["config"].get("when", "write")} for rule in found]
+        show_rows(output, rows, ("name", "type", "when", "topics"))
+    else:
+        show_one(output, {"rules": found})
+
+
+@rules.command("history")
+@output_option
+@pass_session
+def history(session: CliSession, output: str) -> None:
+    """List the revisions that are kept: who made each, when, and what it changed."""
+    revisions = list(rest.list_rule_revisions(session.admin))
+    if output == "table":
+        for each in revisions:
+            each["time"] = f"{datetime.fromtimestamp(each['at_ms'] / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+            each["change"] = (f"back to {each['restores']}: " if each["restores"] else "") + _summary(each)
+    show_rows(output, revisions, ("revision", "time", "principal", "rules", "change"))
+
+
+@rules.command("rollback")
+@click.argument("revision", type=click.IntRange(1))
+@_lift_option
+@dry_run_option
+@yes_option
+@output_option
+@pass_session
+def rollback(session: CliSession, /, revision: int, output: str, **options: Any) -> None:
+    """Put the rules of an earlier revision in force. What was masked on write stays masked."""
+    from rivven_client.data_rules import roll_back
+
+    _change(session, output, partial(roll_back, session.admin, revision), **options)
+
+
+@rules.command("test")
+@click.option("-f", "--file", type=click.File("rb"), help="Rules in YAML; by default those in force.")
+@click.option("--topic", required=True, help="The topic whose newest records are tried.")
+@click.option("--as", "as_", metavar="user:NAME", help="The reader; by default one who may unmask nothing.")
+@click.option("--value", "values", multiple=True, help="Try this value instead of stored ones; repeatable.")
+@click.option("--limit", type=click.IntRange(1, 100), default=10, show_default=True, help="Stored records.")
+@output_option
+@pass_session
+def test(
+    session: CliSession,
+    file: BinaryIO | None,
+    topic: str,
+    as_: str | None,
+    values: tuple[str, ...],
+    limit: int,
+    output: str,
+) -> None:
+    """Show what a reader would see, and what a write would lead to. Nothing changes."""
+    from rivven_cli.schema.records import SchemaDecoder
+    from rivven_client.data_rules import trial_body
+
+    with _rules_in(file) as documents:
+        body = trial_body(topic, documents, as_, [os.fsencode(each) for each in values] or None, limit)
+        answer = rest.try_rules(session.admin, body=body)
+    for note in answer["notes"]:
+        warn(note)
+    if output != "table":
+        show_one(output, answer)
+        return
+    if not answer["records"]:
+        warn(f"{topic} has no record to try; give one with --value")
+    decoder = SchemaDecoder(session, "", asked_for=False)
+    rows = [_row_of_trial(each, partial(_readable, decoder, topic)) for each in answer["records"]]
+    columns = ("partition", "offset", "key", "headers", "value", "on_write")
+    show_rows(output, rows, [name for name in columns if any(row[name] not in (None, {}) for row in rows)])
+
+
+def _row_of_trial(record: Mapping[str, Any], readable: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:
+    row, written = {**record, "key": None, "headers": {}, "value": None}, record["on_write"]
+    if record["seen"] is not None:
+        row |= readable(record["seen"])
+    elif record["withheld_by"]:
+        row["value"] = f"(withheld by rule {record['withheld_by']})"
+    if written is not None and written["refused"]:
+        row["on_write"] = f"refused by {written['refused']}"
+    elif written is not None:
+        outcome = f"stored as {readable(written['stored'])['value']}" if written["masked"] else "accepted"
+        row["on_write"] = "; ".join([outcome, *written["warnings"]])
+    return row
+
+
+def _readable(decoder: SchemaDecoder, topic: str, shown: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a record's key, headers and value as text, decoded by schema where they carry a schema id."""
+    from rivven_client.consuming import Received
+
+    headers = tuple((each["name"], _part(each, "value")) for each in shown["headers"])
+    record = Received(topic, 0, 0, -1, _part(shown, "key"), _part(shown, "value"), headers)
+    record, _ = decoder(record, ("key", "value"))
+    texts = {name: _text(value) for name, value in headers}
+    return {"key": _text(record.key), "headers": texts, "value": _text(record.value)}
+
+
+def _part(shown: Mapping[str, Any], name: str) -> bytes | None:
+    text, encoded = shown[name], shown[f"{name}_base64"]
+    return base64.b64decode(encoded) if encoded is not None else None if text is None else text.encode()
+
+
+def _text(data: bytes | None) -> str | None:
+    return None if data is None else data.decode(errors="backslashreplace")

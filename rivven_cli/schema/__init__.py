@@ -1,0 +1,1 @@
+"""`rivven schema`: manages the schema registry, and converts records with its schemas."""

@@ -1,0 +1,1 @@
+"""`rivven tenant`: manages tenants and their identity providers."""

@@ -1,0 +1,428 @@
+"""`rivven tenant`: the operator's commands about tenants."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+import click
+
+from rivven_cli.amounts import Size, Time
+from rivven_cli.client_directory import check_directory, client_directory_option, write_directory
+from rivven_cli.commands.namespace import given_quotas, holdings, quota_option, remove_quota_option
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import (
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    quota_name,
+    readable,
+    show_one,
+    show_rows,
+    warn,
+    would,
+    yes_option,
+)
+from rivven_cli.passwords import password_file_option, read_password
+from rivven_cli.session import CliSession, pass_session
+from rivven_cli.tenant.issuer import issuer
+from rivven_client import rest
+from rivven_client.failures import ClientFailed, FailureKind
+
+_network_option = click.option(
+    "--network",
+    "networks",
+    multiple=True,
+    metavar="CIDR",
+    help="Its clients come only from here. Repeatable.",
+)
+_region_option = click.option(
+    "--region", "regions", multiple=True, metavar="NAME", help="Its data may be only here. Repeatable."
+)
+_rotation_option = click.option(
+    "--key-rotation-days", type=Time("d", whole=True), help="How often its key is rotated."
+)
+_display_name_option = click.option("--display-name", metavar="TEXT", help="What people call it.")
+_audit_days_option = click.option(
+    "--audit-days", type=Time("d", 1, whole=True), help="How long its own audit trail is kept."
+)
+_audit_bytes_option = click.option("--audit-bytes", type=Size(1), help="How large that trail may grow.")
+_invite_option = click.option(
+    "--invite", is_flag=True, help="Print a token with which the tenant makes its administrator itself."
+)
+
+
+def _admin_options(command: Callable[..., None]) -> Callable[..., None]:
+    """The options that `_let_in` takes."""
+    for option in (
+        click.option(
+            "--issuers",
+            type=click.Path(path_type=Path, dir_okay=False),
+            metavar="FILE",
+            help="Its identity providers, as a JSON list.",
+        ),
+        click.option(
+            "--admin-principal",
+            "principals",
+            multiple=True,
+            metavar="MEMBER",
+            help="user:NAME or group:NAME of an identity provider, who manages the tenant. Repeatable.",
+        ),
+        client_directory_option,
+        password_file_option,
+        click.option("--admin", metavar="USER", help="The user who manages the tenant; admin by default."),
+    ):
+        command = option(command)
+    return command
+
+
+@click.group()
+def tenant() -> None:
+    """Create, list, suspend and erase tenants."""
+
+
+@tenant.command("create")
+@click.argument("name")
+@_admin_options
+@_invite_option
+@quota_option
+@click.option("--key", metavar="NAME", help="Its key at the provider, as in 'alias/acme-{node}'.")
+@_rotation_option
+@_network_option
+@_region_option
+@_display_name_option
+@_audit_days_option
+@_audit_bytes_option
+@output_option
+@pass_session
+def create(
+    session: CliSession,
+    /,
+    name: str,
+    invite: bool,
+    quotas: tuple[str, ...],
+    key: str | None,
+    key_rotation_days: int | None,
+    networks: tuple[str, ...],
+    regions: tuple[str, ...],
+    display_name: str | None,
+    audit_days: int | None,
+    audit_bytes: int | None,
+    output: str,
+    **admins: Any,
+) -> None:
+    """Create a tenant with its namespace `default` and its first administrator.
+
+    Without --password-file, a random password is shown once.
+    """
+    from rivven_client.tenants import trail_limits
+
+    body = {"name": name, "invite": invite, "quotas": given_quotas(quotas), "networks": list(networks)}
+    body |= {"key": key, "key_rotation_days": key_rotation_days, "display_name": display_name or ""}
+    body |= {"regions": list(regions)} if regions else {}
+    body |= trail_limits(audit_days, audit_bytes)
+    try:
+        made = _let_in(
+            session, name, lambda named: rest.create_tenant(session.admin, body=body | named), output, admins
+        )
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.NOT_FOUND:
+            raise
+        reason = f"the node at {session.admin.url} runs an older version, which has no tenants"
+        raise CommandFailed(
+            reason, "upgrade all nodes, then run `rivven cluster upgrade`", Exit.NOT_FOUND
+        ) from None
+    if made["affected"]:
+        warn(
+            "reading the internal topics needs Alter on the cluster once there is a tenant; these lack it: "
+            + ", ".join(made["affected"])
+        )
+
+
+@tenant.command("list")
+@output_option
+@pass_session
+def list_(session: CliSession, output: str) -> None:
+    """List the tenants."""
+    show_rows(output, list(rest.list_tenants(session.admin)), ("name", "state", "used", "quotas"))
+
+
+@tenant.command("describe")
+@click.argument("name")
+@output_option
+@pass_session
+def describe(session: CliSession, name: str, output: str) -> None:
+    """Show a tenant: its state, quotas, key, networks and regions."""
+    show_one(output, rest.get_tenant(session.admin, name))
+
+
+@tenant.command("usage")
+@click.argument("name")
+@output_option
+@pass_session
+def usage(session: CliSession, name: str, output: str) -> None:
+    """Show what a tenant, or TENANT/NAMESPACE, uses in the whole cluster, beside its quotas."""
+    from rivven_client.tenants import usage_of
+
+    found = usage_of(session.admin, name)
+    if output != "table":
+        show_one(output, found)
+        return
+    rows = [
+        {
+            "name": each["name"],
+            "what": quota_name(what),
+            "used": readable(what, each["used"].get(what)),
+            "quota": readable(what, each["quotas"].get(what), exact=True),
+        }
+        for each in (found, *found.get("namespaces", ()))
+        for what in each["used"] | each["quotas"]
+        if each is found or each["used"].get(what) or what in each["quotas"]
+    ]
+    show_rows(output, rows, ("name", "what", "used", "quota"))
+
+
+@tenant.command("alter")
+@click.argument("name")
+@quota_option
+@remove_quota_option
+@_rotation_option
+@_network_option
+@click.option("--any-network", is_flag=True, help="Its clients may come from anywhere.")
+@_region_option
+@click.option("--any-region", is_flag=True, help="Its data may be anywhere.")
+@_display_name_option
+@_audit_days_option
+@_audit_bytes_option
+@output_option
+@pass_session
+def alter(
+    session: CliSession,
+    name: str,
+    quotas: tuple[str, ...],
+    removed: tuple[str, ...],
+    key_rotation_days: int | None,
+    networks: tuple[str, ...],
+    any_network: bool,
+    regions: tuple[str, ...],
+    any_region: bool,
+    display_name: str | None,
+    audit_days: int | None,
+    audit_bytes: int | None,
+    output: str,
+) -> None:
+    """Change a tenant's quotas, networks, regions or the limits of its trail. What is not named stays."""
+    if networks and any_network:
+        raise click.UsageError("--network and --any-network exclude each other.")
+    if regions and any_region:
+        raise click.UsageError("--region and --any-region exclude each other.")
+    body = {
+        "quotas": given_quotas(quotas, removed) or None,
+        "key_rotation_days": key_rotation_days,
+        "networks": list(networks) if networks or any_network else None,
+        "regions": list(regions) if regions or any_region else None,
+        "display_name": display_name,
+        "audit_days": audit_days,
+        "audit_bytes": audit_bytes,
+    }
+    if not (body := {field: value for field, value in body.items() if value is not None}):
+        raise click.UsageError("Name something to change, such as --quota topics=100.")
+    done(output, f"tenant {name} changed", rest.change_tenant(session.admin, name, body=body))
+
+
+@tenant.command("suspend")
+@click.argument("name")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def suspend(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
+    """Keep all of a tenant's clients out. Their sessions end, and its data stays."""
+    if dry_run:
+        rest.suspend_tenant(session.admin.dry_run(), name)
+        would(output, f"suspend tenant {name}, and end its sessions", {"name": name})
+        return
+    _confirm_on_a_terminal(f"End all sessions of tenant {name}?", yes)
+    done(output, f"tenant {name} suspended", rest.suspend_tenant(session.admin, name))
+
+
+@tenant.command("resume")
+@click.argument("name")
+@output_option
+@pass_session
+def resume(session: CliSession, name: str, output: str) -> None:
+    """Let a suspended tenant's clients in again."""
+    done(output, f"tenant {name} resumed", rest.resume_tenant(session.admin, name))
+
+
+@tenant.command("recover-admin")
+@click.argument("name")
+@_admin_options
+@_invite_option
+@yes_option
+@output_option
+@pass_session
+def recover_admin(
+    session: CliSession, /, name: str, invite: bool, yes: bool, output: str, **admins: Any
+) -> None:
+    """Give a tenant an administrator again. The tenant's own audit trail shows that you did.
+
+    The user is made, or is enabled and gets a new password.
+    """
+    _confirm_on_a_terminal(f"Make a way into tenant {name}?", yes)
+    _let_in(
+        session,
+        name,
+        lambda named: rest.recover_admin(session.admin, name, body=named | {"invite": invite}),
+        output,
+        admins,
+    )
+
+
+@tenant.command("initialize")
+@click.argument("name")
+@click.option(
+    "--invitation-file",
+    required=True,
+    type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
+    metavar="FILE",
+    help="Holds the token that the operator gave you (- is standard input).",
+)
+@_admin_options
+@output_option
+@pass_session
+def initialize(session: CliSession, /, name: str, invitation_file: Path, output: str, **admins: Any) -> None:
+    """Use an invitation to make your tenant's first administrator. It needs no other login."""
+    from rivven_client.tenants import initialize_tenant
+
+    token, connection = read_password(invitation_file).strip(), session.connection
+    _let_in(session, name, lambda named: initialize_tenant(connection, name, token, named), output, admins)
+
+
+@tenant.command("rotate-key")
+@click.argument("name")
+@click.option("--now", is_flag=True, help="Drop the earlier keys at once. Their tokens and sessions end.")
+@dry_run_option
+@output_option
+@pass_session
+def rotate_key(session: CliSession, name: str, now: bool, dry_run: bool, output: str) -> None:
+    """Sign a tenant's exchanged tokens with its next key."""
+    if dry_run:
+        rest.rotate_tenant_key(session.admin.dry_run(), name, now)
+        would(output, f"rotate the key of tenant {name}{', and end its tokens' * now}", {"name": name})
+        return
+    made = rest.rotate_tenant_key(session.admin, name, now)
+    done(output, f"tenant {name} signs with the key {made['kid']}", made)
+
+
+tenant.add_command(issuer)
+
+
+@tenant.command("erase")
+@click.argument("name")
+@click.option(
+    "--certificate",
+    "file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Where the certificate is written; erasure-TENANT.json by default.",
+)
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run: bool, output: str) -> None:
+    """Delete a tenant and destroy its key, so that no backup opens its records any more.
+
+    Its offsets, users and rules are only deleted. An erasure that has begun goes on after a crash.
+    """
+    from rivven_cli.certificates import free_file, save_certificate
+    from rivven_client.tenants import END_SECONDS
+
+    target = free_file(file or Path(f"erasure-{name}.json"))
+    if dry_run:
+        rest.erase_tenant(session.admin.dry_run(), name)
+        used = rest.get_tenant(session.admin, name)["used"]
+        would(
+            output,
+            f"erase tenant {name} with {holdings(used)}, and destroy its key",
+            {"name": name, "used": used},
+        )
+        return
+    confirm(f"Erase tenant {name}? Nobody can bring its records back, not even from a backup.", yes)
+    certificate = rest.erase_tenant(session.patient_admin(END_SECONDS), name)
+    save_certificate(output, certificate, target, f"tenant {name} is erased", {"tenant": name})
+
+
+@tenant.command("delete")
+@click.argument("name")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
+    """Delete a tenant with all that it has. Unlike `erase`, this leaves its backups readable."""
+    from rivven_client.tenants import END_SECONDS
+
+    if dry_run:
+        rest.delete_tenant(session.admin.dry_run(), name)
+        used = rest.get_tenant(session.admin, name)["used"]
+        would(output, f"delete tenant {name} with {holdings(used)}", {"name": name, "used": used})
+        return
+    confirm(f"Delete tenant {name} with all its topics and users?", yes)
+    rest.delete_tenant(session.patient_admin(END_SECONDS), name)
+    done(output, f"tenant {name} deleted", {"name": name})
+
+
+def _confirm_on_a_terminal(question: str, yes: bool) -> None:
+    """Like `confirm`, but a script without --yes gets only a warning: released versions let it pass."""
+    if yes or sys.stdin.isatty():
+        confirm(question, yes)
+    else:
+        warn("warning: going on unconfirmed, since there is no terminal; add --yes to confirm")
+
+
+def _admins(
+    admin: str | None, password_file: Path | None, principals: tuple[str, ...], issuers: Path | None
+) -> dict[str, Any]:
+    body: dict[str, Any] = {"admin": admin, "initial_admin_principals": list(principals)}
+    if password_file is not None:
+        body["password"] = read_password(password_file)
+    if issuers is not None:
+        try:
+            body["idp_issuers"] = json.loads(issuers.read_bytes())
+        except OSError as error:
+            raise click.UsageError(f"{issuers}: {error.strerror}.") from None
+        except (ValueError, RecursionError):
+            raise click.UsageError(f"{issuers} is not JSON.") from None
+    return body
+
+
+def _let_in(
+    session: CliSession,
+    name: str,
+    post: Callable[[dict[str, Any]], Any],
+    output: str,
+    options: dict[str, Any],
+) -> Mapping[str, Any]:
+    """Send the administrators that the options name, and show how they log in."""
+    directory = options.pop("directory")
+    body = _admins(**options)
+    if directory is not None:
+        without_user = body["initial_admin_principals"] and not (body["admin"] or "password" in body)
+        if without_user or click.get_current_context().params.get("invite"):
+            raise click.UsageError("--client-dir needs an administrator with a password.")
+        check_directory(directory)
+    answer: Mapping[str, Any] = post(body)
+    user = answer["admin"] and f"{answer['admin']}@{name}/default"
+    facts = {"tenant": name, "user": user, "password": answer["password"], "invitation": answer["invitation"]}
+    show_one(
+        output, {label: value for label, value in facts.items() if value} if output == "table" else answer
+    )
+    if directory is not None:
+        write_directory(directory, session.connection.profile, user, answer["password"] or body["password"])
+    return answer

@@ -1,0 +1,1 @@
+"""`rivven tls`: makes, shows and checks certificates."""

@@ -1,0 +1,1 @@
+"""`rivven transform`: deploys and tests Wasm transforms."""

@@ -1,0 +1,118 @@
+"""`rivven transform`: signed Wasm modules that turn the records of one topic into those of others."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from rivven_cli.aliases import TransformCommand
+from rivven_cli.amounts import DURATION_MS, Size
+from rivven_cli.output import (
+    FORMATS,
+    confirm,
+    done,
+    dry_run_option,
+    output_option,
+    show_rows,
+    warn,
+    would,
+    yes_option,
+)
+from rivven_cli.session import CliSession, pass_session
+from rivven_cli.transform.testing import try_module
+from rivven_client import rest
+
+_COLUMNS = ("name", "state", "lag", "module", "version", "serial", "input", "outputs", "deployer", "reason")
+
+
+@click.group()
+def transform() -> None:
+    """Deploy signed Wasm modules between topics. `rivven connect` runs them."""
+
+
+transform.add_command(try_module)
+
+
+@transform.command("create", cls=TransformCommand)
+@click.argument("name")
+@click.option("--input-topic", "input", required=True, metavar="TOPIC", help="The topic that it reads.")
+@click.option(
+    "--output-topic",
+    "outputs",
+    required=True,
+    multiple=True,
+    metavar="TOPIC",
+    help="What it writes; repeatable.",
+)
+@click.option("--module", metavar="NAME", help="The imported module; by default NAME.")
+@click.option("--version", type=click.IntRange(1), metavar="N", help="Of the module; by default the highest.")
+@click.option(
+    "--on-error", type=click.Choice(["stop", "dead_letter"]), help="For a record that traps; by default stop."
+)
+@click.option("--dead-letter", metavar="TOPIC", help="Where such a record goes. Implies dead_letter.")
+@click.option("--start", type=click.Choice(["earliest", "latest"]), help="Where a new transform begins.")
+@click.option(
+    "--partitioner",
+    type=click.Choice(["murmur2", "crc32"]),
+    help="How keys are placed. A transform keeps its own; a new name gets murmur2, as Java clients.",
+)
+@click.option("--fuel", type=click.IntRange(1), metavar="N", help="For each record; by default 20000000.")
+@click.option("--memory", "memory_bytes", type=Size(1), help="Of the guest; by default 64MiB.")
+@click.option("--max-output", "output_bytes", type=Size(1), help="For each batch; by default 32MiB.")
+@click.option("--time", "timeout_ms", type=DURATION_MS, help="For each batch; by default 10s.")
+@click.option("-o", "form", type=click.Choice(FORMATS), default="table", help="Output format.")
+@pass_session
+def create(session: CliSession, /, name: str, form: str, **options: Any) -> None:
+    """Deploy the transform NAME, or replace it. It has at most your rights, as they are at each moment."""
+    if options["dead_letter"]:
+        options["on_error"] = options["on_error"] or "dead_letter"
+    body = {key: value for key, value in options.items() if value is not None}
+    made = rest.put_transform(session.admin, name, body=body)
+    what = f"{made['module']} version {made['version']}"
+    done(form, f"deployed {name} with serial {made['serial']}: {what}, as {made['deployer']}", made)
+
+
+@transform.command("list")
+@output_option
+@pass_session
+def list_transforms(session: CliSession, output: str) -> None:
+    """List transforms with their state and lag, and why they have stopped or were rolled back."""
+    show_rows(output, list(rest.list_transforms(session.admin)), _COLUMNS)
+
+
+@transform.command("logs")
+@click.argument("name")
+@output_option
+@pass_session
+def logs(session: CliSession, name: str, output: str) -> None:
+    """Show what the transform NAME has printed. You must be able to read its input as its deployer can."""
+    answer = rest.transform_logs(session.admin, name)
+    if output == "table":
+        for line in answer["items"]:
+            at = datetime.fromtimestamp(line["at_ms"] // 1000, UTC)
+            done(output, f"{at:%Y-%m-%dT%H:%M:%SZ} {line['runner']} #{line['serial']} {line['text']}", line)
+    else:
+        show_rows(output, answer["items"], ())
+    if answer["withheld"]:
+        warn(f"{answer['withheld']} lines are left out: they can hold input that you may not read")
+    for node in answer["missing_nodes"]:
+        warn(f"node {node} did not answer, so lines may be missing")
+
+
+@transform.command("delete")
+@click.argument("name")
+@yes_option
+@dry_run_option
+@output_option
+@pass_session
+def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
+    """Delete the transform NAME. Its topics and its group's offsets stay."""
+    if dry_run:
+        rest.delete_transform(session.admin.dry_run(), name)
+        would(output, f"delete the transform {name}", {"name": name})
+        return
+    confirm(f"Delete the transform {name}?", yes)
+    rest.delete_transform(session.admin, name)
+    done(output, f"deleted the transform {name}", session.with_unheard(output, {"name": name}))
