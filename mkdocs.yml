@@ -126,6 +126,7 @@ nav:
   - Reference:
       - reference/configuration.md
       - reference/cli.md
+      - reference/commands.md
       - reference/admin-api.md
       - reference/registry.md
       - reference/metrics.md

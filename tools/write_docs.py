@@ -1,5 +1,6 @@
-"""Write the files that are made from the code: config/rivven.yaml, the pages of settings, limits and
-metrics in docs, and the chart's schema of `config` and copy of the alerts.
+"""Write the files that are made from the code: config/rivven.yaml, the pages of settings, limits,
+metrics, commands and alerts, the table of cluster levels, and the chart's schema of `config` and copy of the
+alerts.
 
 `python tools/write_docs.py` rewrites them; tests/unit/config/test_documentation.py fails while one is out
 of date.
@@ -18,12 +19,19 @@ def generated() -> dict[str, str]:
     """Relative path -> text of every generated file."""
     from rivven.config.documentation import default_file
     from tools.chart_schema import with_config
+    from tools.pages.alerts import alerts_page
+    from tools.pages.commands import commands_page
     from tools.pages.configuration import configuration_page
+    from tools.pages.levels import with_levels
     from tools.pages.limits import limits_page
     from tools.pages.metrics import metrics_page
 
+    alerts = (ROOT / "k8s/monitoring/alerts.yaml").read_text("utf-8")
     return {
         "config/rivven.yaml": default_file(),
+        "docs/operate/cluster.md": with_levels((ROOT / "docs/operate/cluster.md").read_text("utf-8")),
+        "docs/reference/alerts.md": alerts_page(alerts),
+        "docs/reference/commands.md": commands_page(),
         "docs/reference/configuration.md": configuration_page(),
         "docs/reference/limits.md": limits_page(),
         "docs/reference/metrics.md": metrics_page(),
@@ -32,7 +40,7 @@ def generated() -> dict[str, str]:
         ),
         # Helm reads no file outside a chart, and a link breaks when the chart is copied.
         "k8s/chart/alerts.yaml": "# Generated from k8s/monitoring/alerts.yaml by tools/write_docs.py.\n"
-        + (ROOT / "k8s/monitoring/alerts.yaml").read_text("utf-8"),
+        + alerts,
     }
 
 

@@ -1,5 +1,6 @@
 # Generated from k8s/monitoring/alerts.yaml by tools/write_docs.py.
-# docs/reference/alerts.md says what to do about each alert, and docs/operate/monitoring.md how to use this file without the Prometheus Operator.
+# docs/reference/alerts.md is made from these rules and their comments.
+# docs/operate/monitoring.md says how to use this file without the Prometheus Operator.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -14,54 +15,66 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: A broker cannot be scraped.
+          # What to do: Read its log and [exit code](docs/reference/cli.md#exit-codes). If it runs, Prometheus's page of targets
+          # has the reason.
         - alert: RivvenNoQuorum
           expr: rivven_cluster_has_leader == 0 or rivven_cluster_leased == 0
           for: 1m
           labels: {severity: critical}
           annotations:
             summary: A node reaches no majority of the voters.
+          # What to do: Start the missing nodes or mend the network; else see [a lost
+          # majority](docs/operate/cluster-runbooks.md#a-lost-majority).
         - alert: RivvenNodeMissing
           expr: rivven_cluster_nodes_alive < rivven_cluster_nodes
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: A node of the cluster does not serve.
+          # What to do: `rivven cluster status` names it. Stop no other node meanwhile.
         - alert: RivvenClockWrong
           expr: abs(rivven_clock_skew_seconds) > 10 or increase(rivven_clock_leaps_total[15m]) > 0
           for: 1m
           labels: {severity: warning}
           annotations:
             summary: A node's clock has leaped, or is more than ten seconds from the others.
+          # What to do: `rivven cluster status` names the node. Mend its time service.
         - alert: RivvenExpiryHeld
           expr: rivven_clock_expiry_held > 0
           for: 1m
           labels: {severity: critical}
           annotations:
             summary: Deletion by age is held back, because the time is in doubt.
+          # What to do: Set the clock before a single node's hold ends, or [release the
+          # deletions](docs/operate/clocks.md#when-a-clock-is-wrong).
         - alert: RivvenPartitionsWithoutLeader
           expr: rivven_cluster_partitions_without_leader > 0
           for: 1m
           labels: {severity: critical}
           annotations:
             summary: Some partitions can be neither read nor written.
+          # What to do: See [a partition without a leader](docs/operate/cluster-runbooks.md#a-partition-without-a-leader).
         - alert: RivvenPartitionsBelowMinimum
           expr: rivven_partitions_below_minimum > 0
           for: 1m
           labels: {severity: critical}
           annotations:
             summary: Some partitions have too few in-sync replicas to take writes.
+          # What to do: Bring back the nodes that `rivven cluster status` names.
         - alert: RivvenPartitionsUnderReplicated
           expr: rivven_partitions_under_replicated > 0
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: Some followers are behind their leaders.
+          # What to do: Look for a node that is down, or has a slow or full disk.
         - alert: RivvenPartitionsOffline
           expr: rivven_partitions_offline > 0
           for: 1m
           labels: {severity: critical}
           annotations:
             summary: Some logs of a broker are offline.
+          # What to do: Its log has the reason. For damage, stop it and run `rivven log verify`.
         - alert: RivvenDiskFilling
           # The processes of a machine share its disk.
           expr: 4 * min without (node_id) (rivven_disk_free_bytes) < sum without (node_id) (rivven_log_bytes)
@@ -69,54 +82,65 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: Less than a fifth of the room for records is free.
+          # What to do: Enlarge the volume or shorten retention.
         - alert: RivvenDiskFull
           expr: rivven_disk_free_bytes < 512 * 1024 * 1024
           for: 1m
           labels: {severity: critical}
           annotations:
             summary: Less than 512 MiB of the disk is free.
+          # What to do: Producers are refused, or soon will be: see [a full disk](docs/reference/configuration.md#a-full-disk).
         - alert: RivvenDiskSlow
           expr: rate(rivven_commit_seconds_sum[5m]) / rate(rivven_commit_seconds_count[5m]) > 0.25
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: A round of syncs takes more than 250 ms on average.
+          # What to do: Acknowledgements wait for syncs. Use a faster volume.
         - alert: RivvenOverloaded
           expr: rate(rivven_loop_stall_seconds_sum[5m]) / rate(rivven_loop_stall_seconds_count[5m]) > 0.05
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: The event loop is more than 50 ms late on average.
+          # What to do: Give the broker a whole core, add nodes, or set [quotas](docs/secure/quotas.md).
         - alert: RivvenConsumerLagging
           expr: rivven_consumer_lag_records > 10000 and rivven_consumer_lag_records >= rivven_consumer_lag_records offset 5m
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: A group is more than 10,000 records behind, and does not catch up.
+          # What to do: Start or add consumers. Delete the group if nobody uses it.
         - alert: RivvenBridgeLagging
           expr: rivven_bridge_lag_records > 10000 and rivven_bridge_lag_records >= rivven_bridge_lag_records offset 5m
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: A bridge is more than 10,000 records behind, and does not catch up.
+          # What to do: `rivven bridge describe` names the partitions and their problems. Resume a paused
+          # [bridge](docs/operate/bridges.md) before the source deletes uncopied records.
         - alert: RivvenBridgeStopped
           expr: rivven_bridge_stopped_partitions > 0
           for: 1m
           labels: {severity: critical}
           annotations:
             summary: A bridge has stopped a partition, because its source was truncated, deleted or made anew, or sends what cannot be stored.
+          # What to do: See [go on after a stop](docs/operate/bridges.md#go-on-after-a-stop).
         - alert: RivvenBridgeSkips
           expr: rivven_bridge_skipped > 0
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: A topic or group matches a bridge, but is not copied.
+          # What to do: `rivven bridge describe` says why. Mend that, or narrow the patterns with `rivven bridge alter`.
         - alert: RivvenBridgeSourceDown
           expr: rivven_bridge_source_up == 0
           for: 2m
           labels: {severity: critical}
           annotations:
             summary: The source of a bridge does not answer, or refuses it.
+          # What to do: The log says whether the address, the certificate, the login or the consent fails. Mirrors can still be
+          # read.
         - alert: RivvenSourceDown
           # A stopped source is tried again, and may be up for a moment each time.
           expr: max without (instance, pod, node_id) (avg_over_time(rivven_source_up[5m])) < 0.5
@@ -124,18 +148,22 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: A PostgreSQL source has stopped, waits or no longer reports.
+          # What to do: [`rivven source list`](docs/use/postgres.md#watch-it) says why. PostgreSQL retains its WAL meanwhile. Run
+          # `rivven source delete` for a retired source.
         - alert: RivvenSourceLagging
           expr: max without (instance, pod, node_id) (rivven_source_lag_seconds) > 300
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: A PostgreSQL source is more than five minutes behind its database.
+          # What to do: `rivven source list` shows whether it takes a snapshot or waits. Watch the database's disk.
         - alert: RivvenConnectionsRefused
           expr: rate(rivven_connections_refused_total[5m]) > 0
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: A limit keeps turning connections away.
+          # What to do: Look for a client that leaks connections; else raise `limits.max_connections` or the limit of open files.
         - alert: RivvenRequestsFailing
           # The series appears with the first failure, which increase() would miss.
           expr: rivven_requests_failed_total > 0 unless rivven_requests_failed_total == rivven_requests_failed_total offset 15m
@@ -143,42 +171,50 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: A request ended in an unexpected error.
+          # What to do: This is a fault of the broker. Report the traceback from its log.
         - alert: RivvenLoginsFailing
           expr: rate(rivven_authentication_failures_total[5m]) > 0.2
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: More than 12 logins a minute fail.
+          # What to do: The [audit trail](docs/secure/audit.md) has their addresses.
         - alert: RivvenCertificateExpiring
           expr: rivven_tls_expiry_days < 14
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: A certificate ends within 14 days.
+          # What to do: [Rotate it](docs/secure/tls.md#runbook-rotate-a-server-certificate), or find out why cert-manager does
+          # not.
         - alert: RivvenFileRefused
           expr: rivven_tls_refused > 0 or rivven_followed_file_refused > 0
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: A changed file was refused, and its old content still counts.
+          # What to do: Mend the file before the next start. The log says what is wrong.
         - alert: RivvenAuditOutputFailing
           expr: rivven_audit_output_healthy == 0
           for: 2m
           labels: {severity: critical}
           annotations:
             summary: An output of the audit trail takes no lines.
+          # What to do: Mend the output. If it is [required](docs/secure/audit.md), changes are refused meanwhile.
         - alert: RivvenAuditTrailFillsDisk
           expr: rivven_audit_space_low > 0
           for: 15m
           labels: {severity: warning}
           annotations:
             summary: The audit trail is going to fill its volume.
+          # What to do: [Bound and compress it](docs/secure/audit.md#bound-its-size). `rivven doctor` says how long there is.
         - alert: RivvenKeysUnavailable
           expr: rivven_topics_without_keys > 0
           for: 2m
           labels: {severity: critical}
           annotations:
             summary: Some topics are offline because their keys cannot be fetched.
+          # What to do: See [lose a KMS](docs/secure/encryption-runbooks.md#runbook-lose-a-kms).
         - alert: RivvenGroupOffsetsFilling
           # One user is refused at nine tenths.
           expr: rivven_group_offsets_bytes > 0.8 * rivven_group_offsets_max_bytes
@@ -186,35 +222,44 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The memory for groups and their offsets is nearly used up, so new groups will be refused.
+          # What to do: Delete unused groups with `rivven group delete`, or raise `group.offsets.max.bytes`.
         - alert: RivvenCompactionStopped
           expr: rivven_uncleanable_partitions > 0
           for: 10m
           labels: {severity: warning}
           annotations:
             summary: Some partitions are not compacted because they are damaged.
+          # What to do: They grow until you stop the broker and run `rivven log repair`.
         - alert: RivvenErasureOrdered
           expr: rivven_erasure_orders_waiting > 0
           labels: {severity: warning}
           annotations:
             summary: An order to erase records waits, and can still be cancelled.
+          # What to do: `rivven erase list` shows who has ordered it. Cancel it if nobody knows its ticket.
         - alert: RivvenRemoteFault
           expr: rivven_remote_faults > 0
           for: 2m
           labels: {severity: critical}
           annotations:
             summary: The bucket refuses, is out of reach, or has lost or changed an object.
+          # What to do: The label `reason` names [the fault](docs/reference/bucket.md#faults), and the log the remedy, at "remote
+          # storage:". Watch the disk.
         - alert: RivvenBackupIsOld
           expr: rivven_remote_backup_age_seconds > 2 * rivven_remote_backup_interval_seconds + 30
           for: 2m
           labels: {severity: critical}
           annotations:
             summary: The backup lacks records or changes that are older than twice its interval.
+          # What to do: [`rivven remote status`](docs/operate/backup.md#watch-the-backup) names the node and its faults. Without a
+          # fault, look for a transaction that hangs.
         - alert: RivvenDeadLettersBlocked
           expr: rivven_dead_letters_blocked > 0
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: A share group cannot write its dead letters, and stops when too many wait.
+          # What to do: The log names the group and the cause, at "dead letters of the group". See [Dead
+          # letters](docs/use/dead-letters.md#when-letters-wait).
         - alert: RivvenWorkerCannotStart
           # The first failure may come before the first scrape, and increase() would miss it.
           expr: rivven_worker_start_failures_total > 0 unless rivven_worker_start_failures_total == rivven_worker_start_failures_total offset 15m
@@ -222,6 +267,8 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: A worker process could not start, so compaction and look-ups by time fail.
+          # What to do: The log has the cause, at "a worker process cannot start". Look for a limit on processes or memory, a
+          # system call filter, or an installation that was changed under the running broker. The next job tries again.
         - alert: RivvenRuleMatchesLess
           # A rule that hardly ever matches, such as a detection that finds little, has no usual rate.
           expr: >-
@@ -231,3 +278,5 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: A rule on data matches far fewer values per record than it did during the last day.
+          # What to do: A producer may have renamed a masked field. `rivven rules test --topic TOPIC` names the fields that select
+          # nothing.

@@ -1,4 +1,4 @@
-"""Every command of docs/reference/cli.md, run once with the shipped `rivven` against the shipped broker.
+"""Every command of docs/reference/commands.md, run once with the shipped `rivven` and broker.
 
 What each does in detail is tested elsewhere; here no documented command is without a run that works.
 """

@@ -108,7 +108,7 @@ def test_each_cause_fires_its_alert_and_no_other(tmp_path):
 
 def test_the_manual_explains_every_alert():
     page = (ROOT / "docs/reference/alerts.md").read_text()
-    rows = re.findall(r"^\| `(Rivven\w+)` \| (\w+) \| (.+?) \| .+ \|$", page, re.MULTILINE)
+    rows = re.findall(r"^\| `(Rivven\w+)` \| (\w+) \| [\w ]+ \| (.+?) \| .+ \|$", page, re.MULTILINE)
     assert rows == [
         (name, rule["labels"]["severity"], rule["annotations"]["summary"]) for name, rule in RULES.items()
     ]

@@ -9,7 +9,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 
 
 def documented_commands() -> list[tuple[str, list[str]]]:
-    rows = re.findall(
-        r"^\| `rivven ([a-z -]+)` \| (.+) \|$", (DOCS / "reference/cli.md").read_text(), re.MULTILINE
-    )
-    return [(name, re.findall(r"--[a-z0-9-]+", text)) for name, text in rows]
+    """The name of each command, with its options."""
+    page = (DOCS / "reference/commands.md").read_text()
+    rows = re.findall(r"^\| `rivven ([a-z -]+)` \| .+ \| (.*) \|$", page, re.MULTILINE)
+    return [(name, re.findall(r"--[a-z0-9-]+", parameters)) for name, parameters in rows]

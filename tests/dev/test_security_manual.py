@@ -158,7 +158,12 @@ def lines() -> list[tuple[str, str]]:
     found = []
     for name in (
         *PAGES,
-        *(f"reference/{name}.md" for name in ("cli", "admin-api", "authentication", "encryption")),
+        *(
+            f"reference/{name}.md"
+            for name in ("cli", "commands", "admin-api", "authentication", "encryption")
+        ),
+        "use/dead-letters.md",
+        "use/work-queue.md",
     ):
         text = (DOCS / name).read_text()
         for line in re.findall(r"^(?:    )?(rivven [a-z].*)$", text, re.MULTILINE):

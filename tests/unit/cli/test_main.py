@@ -218,8 +218,9 @@ DOCS = Path(__file__).resolve().parents[3] / "docs" / "reference/cli.md"
 
 def test_the_manual_names_every_command_and_every_exit_code() -> None:
     page = DOCS.read_text(encoding="utf-8")
+    commands = DOCS.with_name("commands.md").read_text(encoding="utf-8")
     leaves = [path for path, each in every_command() if not (isinstance(each, click.Group) or each.hidden)]
     for path in [*leaves, ["server"]]:
-        assert f"| `rivven {' '.join(path)}` |" in page
+        assert f"| `rivven {' '.join(path)}` |" in commands
     for code in Exit:
         assert f"| {code.value} | {code.name} |" in page

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ from tools.pages.configuration import configuration_page
 ROOT = Path(__file__).resolve().parents[3]
 
 
+@cache
 def generated_files() -> dict[str, str]:
     spec = importlib.util.spec_from_file_location("write_docs", ROOT / "tools" / "write_docs.py")
     assert spec is not None
@@ -35,6 +37,9 @@ def generated_files() -> dict[str, str]:
     "name",
     [
         "config/rivven.yaml",
+        "docs/operate/cluster.md",
+        "docs/reference/alerts.md",
+        "docs/reference/commands.md",
         "docs/reference/configuration.md",
         "docs/reference/limits.md",
         "docs/reference/metrics.md",

@@ -1,0 +1,178 @@
+"""The table of cluster levels in docs/operate/cluster.md. `tools/write_docs.py` writes it.
+
+The source gives each feature's level, as a constant `..._LEVEL` beside the code that it guards. `FEATURES`
+says what the constant means to an operator. A constant without a feature is an error, and so is the
+reverse, so the table can neither omit a feature nor give it a wrong level.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from tools.pages.limits import sources
+
+
+class Feature(NamedTuple):
+    """A row of the table. Its links start at docs/operate."""
+
+    constants: str
+    """The constants that guard the feature, separated by spaces."""
+    adds: str
+    below: str = ""
+    """What happens below the level, unless the feature is refused with `UNSUPPORTED_VERSION`."""
+
+
+FEATURES: Final = (
+    Feature(
+        "CONSUMER_GROUPS_LEVEL",
+        "the [new group protocol](../use/consumer-groups.md#the-new-group-protocol), "
+        "[share groups](../use/share-groups.md), settings of groups",
+    ),
+    Feature(
+        "TRANSACTIONS_LEVEL",
+        "[transactions](../use/transactions.md)",
+        "`TRANSACTIONAL_ID_AUTHORIZATION_FAILED`, which clients do not retry",
+    ),
+    Feature("STREAMS_GROUPS_LEVEL", "[Streams groups](../use/streams-groups.md)"),
+    Feature("CLIENT_METRICS_LEVEL", "[metrics of clients](monitoring.md#metrics-of-clients)"),
+    Feature("PROCESSES_LEVEL", "[several processes](processes.md)", "the start ends with exit code 17"),
+    Feature("TENANTS_LEVEL", "[tenants](tenants.md)"),
+    Feature("SUBJECTS_LEVEL", "[schemas](../use/schemas.md)"),
+    Feature("DATA_RULES_LEVEL", "[data rules](../secure/masking.md)"),
+    Feature("THROTTLE_LEVEL", "[throttles](throttles.md)"),
+    Feature("MARKS_LEVEL", "named sets of [`rivven apply`](apply.md#removing-things)"),
+    Feature("WASM_LEVEL", "[Wasm modules](../secure/wasm-modules.md) and [transforms](../use/transforms.md)"),
+    Feature("REGIONS_LEVEL", "[regions](regions.md)"),
+    Feature("BRIDGES_LEVEL", "[bridges](bridges.md)"),
+    Feature(
+        "TIERS_LEVEL FOLDERS_LEVEL REMOTE_KEYS_LEVEL",
+        "[tiered storage](tiered-storage.md) and [backups in a bucket](backup.md#back-up-to-a-bucket)",
+    ),
+    Feature(
+        "FENCE_LEVEL",
+        "[fencing](../reference/bucket.md#old-copies-and-clones) of the bucket",
+        "a clone of the cluster can overwrite and delete objects",
+    ),
+    Feature(
+        "PLACEMENT_LEVEL",
+        "[transforms](../use/transforms.md#deployments) that partition by `murmur2`, "
+        "and count `--start latest` from `create`",
+        "they partition by `crc32`, and count from their first start",
+    ),
+    Feature("PROTECTION_LEVEL", "[`deletion.protection`](../use/topics.md#protect-a-topic-from-deletion)"),
+    Feature(
+        "KEPT_TOPICS_LEVEL",
+        "a [grace period](../use/topics.md#undo-a-deletion) for deleted topics",
+        "deletions are refused where a grace period is set",
+    ),
+    Feature(
+        "GAPS_LEVEL",
+        "[accepted gaps](bridges.md#go-on-after-a-stop) and checkpoints of mirrors",
+        "an idle compacted mirror may stop after a restart",
+    ),
+    Feature(
+        "SOURCES_LEVEL",
+        "the states of [sources](../use/postgres.md) in commands, metrics and the console",
+        "a source still runs",
+    ),
+    Feature(
+        "DEAD_LETTERS_LEVEL",
+        "[dead letters](../use/dead-letters.md) and the other "
+        "[settings](../reference/configuration.md#group-settings) that Kafka 4.4 adds for groups and topics",
+    ),
+    Feature(
+        "DEAD_LETTERS_LEVEL",
+        "[dynamic values](../reference/configuration.md#broker-settings) for the limits on connections, "
+        "the expiry of producers and the cleaner's memory",
+    ),
+    Feature(
+        "ERASURE_LEVEL ERASE_RIGHT_LEVEL",
+        "[erasure of single records](../secure/erasure.md): `erasure.enable`, the right `erase`, and orders",
+    ),
+    Feature(
+        "INTERNAL_REPLICAS_LEVEL",
+        "[internal topics](../reference/cluster.md#internal-topics) that follow the voters",
+        "they get three replicas",
+    ),
+    Feature(
+        "TRIM_WATCH_LEVEL",
+        "a [redrive](../use/dead-letters.md#send-them-back) tells an expired record from a trimmed one",
+        "both need `--force`",
+    ),
+    Feature(
+        "PURGED_REPLICAS_LEVEL",
+        "a full disk [purges its own replicas](../reference/deleting-topics.md#a-disk-that-fills-up) "
+        "of deleted topics",
+        "they stay",
+    ),
+    Feature(
+        "PAST_READERS_LEVEL",
+        "a deletion notes [who could read](../reference/deleting-topics.md#restoring) the topic",
+        "nothing is noted",
+    ),
+    Feature(
+        "JOBS_LEVEL",
+        "[long jobs](../use/work-queue.md#long-jobs) and the causes in their dead letters",
+        "a new queue lacks them",
+    ),
+    Feature(
+        "EXPIRY_LEVEL",
+        "expired tokens are dropped by the [agreed time](clocks.md)",
+        "one node's clock decides",
+    ),
+    Feature(
+        "CAVEATS_LEVEL",
+        "certificates of shredding name kept and dead-letter topics",
+        "they may leave those out",
+    ),
+    Feature(
+        "TRAIL_LIMITS_LEVEL",
+        "a tenant's own limits for [its audit trail](../secure/tenant-erasure.md#the-trail)",
+    ),
+    Feature(
+        "DOUBTS_LEVEL",
+        "after a crash, [the longest log leads](../reference/cluster.md#after-a-crash)",
+        "a crashed node is trusted at once",
+    ),
+    Feature(
+        "COMPRESSED_AUDIT_LEVEL",
+        "[compressed audit files](../reference/audit-size.md#after-an-upgrade)",
+        "files stay plain, so that you can [go back](upgrade.md#go-back)",
+    ),
+)
+
+HEAD: Final = """\
+| level | adds | below that level |
+|---|---|---|
+| 1 | replication, and classic [consumer groups](../use/consumer-groups.md) | |
+"""
+
+_CONSTANT: Final = re.compile(r"^([A-Z][A-Z_]*_LEVEL)(?:: Final)? = (\d+)\b", re.MULTILINE)
+_TABLE: Final = re.compile(
+    r"(?<=<!-- `python tools/write_docs\.py` writes from here\. -->\n).*?(?=<!-- Up to here\. -->)", re.DOTALL
+)
+
+
+def with_levels(page: str) -> str:
+    """Returns the text of the page with a fresh table between its two marks."""
+    before, after = _TABLE.split(page)
+    table = levels_table(text for _, text in sources("rivven"))
+    return f"{before}\n{table}\n{after}"
+
+
+def levels_table(modules: Iterable[str]) -> str:
+    """The table for the constants in these texts of modules."""
+    levels = {name: int(level) for text in modules for name, level in _CONSTANT.findall(text)}
+    described = {name for feature in FEATURES for name in feature.constants.split()}
+    if unmatched := described ^ levels.keys():
+        raise ValueError(f"FEATURES of tools/pages/levels.py and the source differ in {sorted(unmatched)}")
+
+    def level_of(feature: Feature) -> int:
+        return max(levels[name] for name in feature.constants.split())
+
+    table = HEAD
+    for feature in sorted(FEATURES, key=level_of):
+        table += f"| {level_of(feature)} | {feature.adds} | {feature.below or 'refused'} |\n"
+    return table
