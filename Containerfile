@@ -42,13 +42,14 @@ COPY rivven_client rivven_client
 COPY rivven_cli rivven_cli
 COPY rivven_connect rivven_connect
 COPY rivven_keys rivven_keys
+COPY rivven_shared rivven_shared
 COPY --from=engine /rivven_raft-*.whl ./
 COPY --from=broker / built/
 RUN broker=$(find built -name 'rivven_broker-*-abi3-*.whl') \
     && /opt/rivven/bin/python -m pip install --no-cache-dir --no-deps --no-build-isolation "${broker:-.}" ./rivven_raft-*.whl \
     && /opt/rivven/bin/python -m compileall -q /opt/rivven
 
-# Only the extra `query` needs these packages. The empty module tells rivven_keys/extras.py what to advise.
+# Only the extra `query` needs these packages. The empty module tells rivven_shared/extras.py what to advise.
 FROM build AS without-query
 RUN /opt/rivven/bin/python -m pip uninstall --yes duckdb pyarrow && cd /opt/rivven/lib/*/site-packages && touch rivven_slim_image.py
 

@@ -8,9 +8,9 @@ not see.
 
 from __future__ import annotations
 
-from rivven_keys.errors import ErrorCode as ErrorCode
-from rivven_keys.errors import RivvenError as RivvenError
-from rivven_keys.errors import StorageFailed as StorageFailed
+from rivven_shared.errors import ErrorCode as ErrorCode
+from rivven_shared.errors import RivvenError as RivvenError
+from rivven_shared.errors import StorageFailed as StorageFailed
 
 
 class DiskFull(StorageFailed):

@@ -10,7 +10,7 @@ import click
 
 from rivven_cli.exits import CommandFailed
 from rivven_client.profile import ADMIN_FILE, Profile
-from rivven_keys.gitignore import make_ignored_directory
+from rivven_shared.gitignore import make_ignored_directory
 
 CLIENT_FILE = "client.properties"
 

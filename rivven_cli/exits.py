@@ -8,7 +8,7 @@ from enum import IntEnum
 import click
 
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_keys.journal_priorities import is_journal, with_priority
+from rivven_shared.journal_priorities import is_journal, with_priority
 
 
 class Exit(IntEnum):

@@ -15,7 +15,7 @@ from rivven_cli.lazy import CommandPlace, LazyGroup
 from rivven_client.failures import ClientFailed
 from rivven_client.profile import ProfileError
 from rivven_client.wording import from_system
-from rivven_keys.owners import why_denied, with_cure
+from rivven_shared.owners import why_denied, with_cure
 
 SECTIONS = {
     "Everyday": {

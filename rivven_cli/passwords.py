@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 PASSWORD_FILE_BYTES_MAX = 8192  # far above the longest password; a larger file is the wrong one
 

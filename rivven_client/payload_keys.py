@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from rivven_client.payload_format import KEY_BYTES, KeyHeader, PayloadDamaged, PayloadSeal, SealingRules
-from rivven_keys.clock import Clock
 from rivven_keys.provider import (
     GCP_VERSIONS,
     KeyMismatch,
@@ -24,6 +23,7 @@ from rivven_keys.provider import (
     KeyRefused,
     check_opens,
 )
+from rivven_shared.clock import Clock
 
 USES_MAX: Final = 1 << 30
 """Most uses of a data key with random nonces.

@@ -24,8 +24,8 @@ from rivven_client.payload_format import (
     SealingRules,
 )
 from rivven_client.payload_keys import PayloadKeys
-from rivven_keys.clock import SystemClock
 from rivven_keys.provider import KeyProvider
+from rivven_shared.clock import SystemClock
 
 __all__ = ["PayloadDamaged", "PayloadError", "PayloadNotSealed", "PayloadRefused", "Payloads"]
 

@@ -23,7 +23,7 @@ from rivven_client.formats import Format
 from rivven_client.profile import Profile
 from rivven_client.registry import RegistryApi, context_of, in_context, schema_body
 from rivven_client.schema_ids import SchemaId, id_header, mark_of, split_id
-from rivven_keys.extras import CLIENT_PACKAGES, MissingExtra, importing
+from rivven_shared.extras import CLIENT_PACKAGES, MissingExtra, importing
 
 Value = TypeVar("Value")
 Document = str | Mapping[str, Any] | Sequence[Any]

@@ -27,7 +27,7 @@ from rivven_client.job_worker import Worker
 from rivven_client.jobs import Job, JobTimedOut, Reject, WorkerOptions, check_worker_arguments
 from rivven_client.producer import Producer
 from rivven_client.sending import SendingOptions
-from rivven_keys.extras import CLIENT_PACKAGES, importing
+from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 with importing("taskiq", CLIENT_PACKAGES):
     import taskiq

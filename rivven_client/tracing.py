@@ -12,7 +12,7 @@ from typing import Any
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.records import Record
 from rivven_client.sending import Headers
-from rivven_keys.extras import CLIENT_PACKAGES, MissingExtra, importing
+from rivven_shared.extras import CLIENT_PACKAGES, MissingExtra, importing
 
 
 class ClientTracing:

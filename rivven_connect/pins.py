@@ -16,7 +16,7 @@ from rivven.config.problems import ConfigError
 from rivven.config.wording import from_msgspec
 from rivven_connect.config import TransformTrust
 from rivven_keys.files import KeyFileRefused, check_directory_of
-from rivven_keys.wasm_signatures import (
+from rivven_shared.wasm_signatures import (
     SignatureRefused,
     follow,
     public_key,

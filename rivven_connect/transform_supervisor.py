@@ -16,7 +16,7 @@ from rivven_client.profile import Profile
 from rivven_connect.children import PAUSE_S_MAX, STOP_S, ConnectChild, Message, RestartPauses
 from rivven_connect.config import TransformTrust
 from rivven_connect.pins import GuestClaims, Pins, SignedDeployment
-from rivven_keys.wasm_signatures import SignatureRefused
+from rivven_shared.wasm_signatures import SignatureRefused
 
 POLL_S: Final = 1.0
 WITHDRAWN_S: Final = 2.0

@@ -15,7 +15,7 @@ from rivven_client.failures import ClientFailed
 from rivven_client.profile import ProfileError
 from rivven_connect.config import ConnectConfig, SourceEntry, TransformTrust, section
 from rivven_keys.files import KeyFileRefused, check_directory_of
-from rivven_keys.wasm_signatures import SignatureRefused, follow, public_key
+from rivven_shared.wasm_signatures import SignatureRefused, follow, public_key
 
 
 class TrialLine(NamedTuple):

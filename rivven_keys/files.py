@@ -13,8 +13,8 @@ import stat
 from collections.abc import Sequence
 from typing import Final, Literal, Protocol
 
-from rivven_keys.modes import WRITE, open_to_others
 from rivven_keys.provider import KeyRefused
+from rivven_shared.modes import WRITE, open_to_others
 
 Buffer = bytes | bytearray | memoryview
 OpenMode = Literal["read", "write", "create", "new"]

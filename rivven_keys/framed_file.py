@@ -13,8 +13,8 @@ from struct import Struct
 
 from crc32c import crc32c
 
-from rivven_keys.errors import StorageFailed
 from rivven_keys.files import KeyFile, KeyFileSystem
+from rivven_shared.errors import StorageFailed
 
 FRAMED_BYTES_MAX = 1 << 28
 """The largest payload that is read. 256 MiB hold a checkpoint of four million partitions."""

@@ -18,7 +18,6 @@ from urllib.parse import quote
 
 from crc32c import crc32c
 
-from rivven_keys.clock import Clock, SystemClock
 from rivven_keys.gcp_session import GcpSession, InvalidArgument
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
@@ -36,6 +35,7 @@ from rivven_keys.provider import (
 )
 from rivven_keys.settings import GCP_KEY, GcpKmsSettings
 from rivven_keys.settling import Settling
+from rivven_shared.clock import Clock, SystemClock
 
 PAGES: Final = 100
 """Most pages of versions that `describe` reads. Each has up to 1,000."""

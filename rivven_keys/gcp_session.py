@@ -13,10 +13,10 @@ import re
 import threading
 from typing import Any, Final
 
-from rivven_keys.extras import importing
 from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, ProviderUnavailable
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import GcpKmsSettings, check_secure_url
+from rivven_shared.extras import importing
 
 with importing("gcp"):
     import google.auth

@@ -11,7 +11,7 @@ import requests
 import urllib3
 from urllib3.connection import HTTPSConnection
 
-from rivven_keys.tls import client_context
+from rivven_shared.tls import client_context
 
 
 class _Connection(HTTPSConnection):

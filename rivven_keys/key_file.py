@@ -16,8 +16,8 @@ from typing import Final
 from rivven_keys import framed_file
 from rivven_keys.files import KeyFile, KeyFileSystem
 from rivven_keys.files import KeyFileRefused as KeyFileRefused
-from rivven_keys.owners import why_failed
 from rivven_keys.provider import ProviderUnavailable
+from rivven_shared.owners import why_failed
 
 VERSION: Final = 1
 """The format version in the frame of every key file."""

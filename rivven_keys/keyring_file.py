@@ -21,8 +21,6 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from rivven_keys import key_file
-from rivven_keys.clock import SystemClock
-from rivven_keys.extras import CLIENT_PACKAGES, importing
 from rivven_keys.files import KeyFileSystem, PrivateFiles
 from rivven_keys.key_file import KeyFileRefused, disk_failures
 from rivven_keys.keyring import (
@@ -48,6 +46,8 @@ from rivven_keys.provider import (
     WrappedKey,
 )
 from rivven_keys.secret_reference import SecretReference
+from rivven_shared.clock import SystemClock
+from rivven_shared.extras import CLIENT_PACKAGES, importing
 
 MAGIC: Final = b"RVKR"
 SEALED: Final = 1

@@ -16,8 +16,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from rivven_keys.clock import Clock, SystemClock
-from rivven_keys.extras import importing
 from rivven_keys.kms_session import (
     ARN,
     EXPIRED,
@@ -43,6 +41,8 @@ from rivven_keys.provider import (
 )
 from rivven_keys.settings import KmsSettings
 from rivven_keys.settling import SETTLE_SECONDS, Settling
+from rivven_shared.clock import Clock, SystemClock
+from rivven_shared.extras import importing
 
 with importing("aws"):
     from botocore import xform_name

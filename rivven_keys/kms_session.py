@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from rivven_keys.extras import importing
 from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from rivven_keys.settings import KmsSettings
+from rivven_shared.extras import importing
 
 with importing("aws"):
     import boto3

@@ -17,8 +17,6 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, TypeVar
 
-from rivven_keys.clock import Clock, SystemClock
-from rivven_keys.extras import importing
 from rivven_keys.keyring import NONCE_BYTES, TAG_BYTES, is_key_name
 from rivven_keys.pkcs11_session import TOKENS, NothingVisible
 from rivven_keys.provider import (
@@ -35,6 +33,8 @@ from rivven_keys.provider import (
 )
 from rivven_keys.settings import Pkcs11Settings
 from rivven_keys.settling import Settling
+from rivven_shared.clock import Clock, SystemClock
+from rivven_shared.extras import importing
 
 with importing("pkcs11"):
     from pkcs11 import Attribute, GCMParams, KeyType, Mechanism, MechanismFlag, ObjectClass

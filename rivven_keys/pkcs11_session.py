@@ -16,9 +16,9 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from rivven_keys.extras import importing
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
 from rivven_keys.settings import Pkcs11Settings
+from rivven_shared.extras import importing
 
 with importing("pkcs11"):
     import pkcs11

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, Protocol
 from uuid import UUID
 
-from rivven_keys.errors import ErrorCode, StorageFailed
+from rivven_shared.errors import ErrorCode, StorageFailed
 
 ENTRY_POINTS: Final = "rivven.key_providers"
 """Entry point group: a factory that takes the section `storage.encryption` and returns a `BuiltInProvider`

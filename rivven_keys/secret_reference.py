@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 SECRET_BYTES_MAX = 65_536  # a password or key file; anything larger is the wrong file
 """Limit (Configuration): file of a secret, in bytes. Refusal: exit code 3; the error names file and key."""

@@ -10,8 +10,8 @@ import threading
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from rivven_keys.clock import Clock
 from rivven_keys.provider import KeyGone
+from rivven_shared.clock import Clock
 
 SETTLE_SECONDS: Final = 600.0
 """How long after a change "not found" proves nothing.

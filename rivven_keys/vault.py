@@ -15,7 +15,6 @@ from binascii import Error as NotBase64
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from rivven_keys.clock import Clock, SystemClock
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
     PLAIN_BYTES_MAX,
@@ -33,6 +32,7 @@ from rivven_keys.provider import (
 from rivven_keys.settings import VaultSettings
 from rivven_keys.settling import Settling
 from rivven_keys.vault_session import VaultRejected, VaultSession
+from rivven_shared.clock import Clock, SystemClock
 
 AEAD_TYPES: Final = frozenset(
     {"aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"}

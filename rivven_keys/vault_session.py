@@ -13,12 +13,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from rivven_keys.clock import Clock, SystemClock
-from rivven_keys.extras import importing
-from rivven_keys.owners import why_failed
 from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, ProviderUnavailable
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import VaultSettings
+from rivven_shared.clock import Clock, SystemClock
+from rivven_shared.extras import importing
+from rivven_shared.owners import why_failed
 
 with importing("vault"):
     import hvac

@@ -39,7 +39,7 @@ class Job:
 
 
 LOG = "log records testing/files"
-KEYS = "keys rivven_keys/ log"
+KEYS = "keys rivven_keys/ rivven_shared/ log"
 GROUPS = "groups machine shards"
 CLUSTER = "cluster machine peers native/"
 TRANSACTIONS = "transactions shards log"

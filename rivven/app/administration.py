@@ -31,7 +31,7 @@ from rivven.rights.networks import AllowedNetworks
 from rivven.tls.live import TlsSection
 from rivven.tls.material import TlsMaterial
 from rivven.tls.trust import PeerChain
-from rivven_keys.extras import how_to_install
+from rivven_shared.extras import how_to_install
 
 if TYPE_CHECKING:
     from rivven.app.routes import Features

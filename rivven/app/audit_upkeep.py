@@ -29,7 +29,7 @@ from rivven.config.audit import AuditConfig
 from rivven.config.models import Config
 from rivven.core.tasks import wait_for_event
 from rivven.log.files import Files
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 _log = logging.getLogger("rivven.audit")
 

@@ -55,7 +55,7 @@ from rivven.log.files import Files
 from rivven.log.threads import LoopThreads, Threads
 from rivven.records.batch import iterate_batches, read_records
 from rivven.telemetry import Metrics
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 if TYPE_CHECKING:
     from rivven.app.audit_relay import AuditRelay

@@ -9,7 +9,7 @@ from rivven.config.tracing import ClientMetricsConfig
 from rivven.core.extensions import how_to_install
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.telemetry import Metrics
-from rivven_keys.tls import client_context
+from rivven_shared.tls import client_context
 
 
 def build_sink(config: ClientMetricsConfig, metrics: Metrics) -> MetricsSink | None:

@@ -27,7 +27,7 @@ from rivven.identity import dev_profile
 from rivven.identity.bootstrap import DEV_ADMIN
 from rivven.peers.secret import new_secret
 from rivven.tls.dev_pki import ensure_dev_pki
-from rivven_keys.gitignore import make_ignored_directory
+from rivven_shared.gitignore import make_ignored_directory
 
 _SECRET = "cluster-secret"  # noqa: S105 - the name of a file
 

@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from rivven.core.failures import ExitCode, StartFailed
-from rivven_keys.extras import installer
+from rivven_shared.extras import installer
 
 ENGINE_VERSION = "0.1.0"
 """The version in native/pyproject.toml."""

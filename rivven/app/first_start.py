@@ -37,7 +37,7 @@ from rivven.identity.dev_profile import (
 )
 from rivven.identity.users import Users
 from rivven.tls.dev_pki import ensure_dev_pki
-from rivven_keys.gitignore import make_ignored_directory
+from rivven_shared.gitignore import make_ignored_directory
 
 
 def ensure_dev_certificates(config: Config, clock: Clock) -> None:

@@ -32,8 +32,8 @@ from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import reload_all
-from rivven_keys.journal_priorities import is_journal, with_priority
-from rivven_keys.owners import with_cure
+from rivven_shared.journal_priorities import is_journal, with_priority
+from rivven_shared.owners import with_cure
 
 _log = logging.getLogger("rivven.app")
 

@@ -45,7 +45,7 @@ from rivven.machine.local_journal import LocalJournal
 from rivven.telemetry import Metrics
 from rivven.telemetry.recent_commits import WalState
 from rivven_keys.files import path_exists
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 if TYPE_CHECKING:  # only an encrypted broker needs it
     from rivven.app.encryption import Encryption

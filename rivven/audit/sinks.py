@@ -22,7 +22,7 @@ from rivven.audit.events import AUDIT, FAILURE, AuditEvent, Fact
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log.files import NO_SPACE
 from rivven.log.threads import Threads
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 _log = logging.getLogger("rivven.audit")
 

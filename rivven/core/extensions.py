@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from importlib.metadata import entry_points
 from typing import Any
 
-from rivven_keys.extras import PACKAGES, MissingExtra, how_to_install
+from rivven_shared.extras import PACKAGES, MissingExtra, how_to_install
 
 __all__ = ["PACKAGES", "Extensions", "UnknownExtension", "how_to_install"]
 

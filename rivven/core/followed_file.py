@@ -10,7 +10,7 @@ from pathlib import Path
 
 from rivven.core.unfinished import check_finished
 from rivven.telemetry import Metrics
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 
 class FollowedFile:

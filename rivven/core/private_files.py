@@ -12,8 +12,8 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from rivven_keys.modes import open_to_others
-from rivven_keys.owners import keep_owner, why_failed
+from rivven_shared.modes import open_to_others
+from rivven_shared.owners import keep_owner, why_failed
 
 _READ_BYTES_MAX = 1 << 20
 """The read limit for keys, certificates and client files. Anything larger is the wrong file."""

@@ -35,7 +35,7 @@ from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleBinding, RoleDirectory
 from rivven.telemetry import Metrics
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 EXTRA_MODULES = ("jwt", "httpx")
 """The import names of the packages that the `oidc` extra installs."""

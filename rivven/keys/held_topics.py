@@ -29,7 +29,6 @@ from rivven.keys.key_store import FORMER_NAMES_MAX, KeyStore, StoredTopic
 from rivven.keys.topic_ring import Entropy, TopicRing, decode_ring, new_ring
 from rivven.log.encryption.traces import Traces
 from rivven.log.threads import Threads, on_worker
-from rivven_keys.owners import why_failed
 from rivven_keys.provider import (
     KeyContext,
     KeyGone,
@@ -38,6 +37,7 @@ from rivven_keys.provider import (
     KeyRefused,
     ProviderUnavailable,
 )
+from rivven_shared.owners import why_failed
 
 CALLS_MAX: Final = 8
 """Most concurrent calls to the provider.

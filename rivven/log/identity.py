@@ -15,7 +15,7 @@ from uuid import UUID
 from rivven.errors import StorageFailed
 from rivven.log import framed_file
 from rivven.log.files import NO_SPACE, Files, Lock
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 IDENTITY_NAME = "identity.json"
 LOCK_NAME = "lock"

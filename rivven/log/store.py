@@ -40,7 +40,7 @@ from rivven.log.segment_index import companions
 from rivven.log.segment_kind import PlainRefused, learn
 from rivven.log.threads import on_worker
 from rivven.log.transactions import PartitionTransactions
-from rivven_keys.owners import with_cure
+from rivven_shared.owners import with_cure
 
 _log = logging.getLogger("rivven.log")
 

@@ -25,7 +25,7 @@ from rivven.tls.chains import chain_problem
 from rivven.tls.contexts import check_pair
 from rivven.tls.files import KeyPair, TlsConfigError, pem_of, read_authorities, read_pair
 from rivven.tls.trust import ClientTrust, Distrusted
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 KEY_FILE = "peer.key"
 

@@ -24,10 +24,10 @@ from botocore.exceptions import ConnectionError as NoConnection
 from botocore.parsers import ResponseParserError
 
 from rivven.remote.s3_frames import receive, send
-from rivven_keys.errors import RivvenError
 from rivven_keys.kms_session import EXPIRED, credentials_version, open_session, shared_files
 from rivven_keys.secret_reference import SecretReference
 from rivven_keys.settings import KmsSettings
+from rivven_shared.errors import RivvenError
 
 _SECRETS: Final = ("access_key_id", "secret_access_key", "external_id")
 _ELSEWHERE: Final = ("NoSuchBucket", "InvalidBucketName", "PermanentRedirect", "AuthorizationHeaderMalformed")

@@ -21,7 +21,7 @@ from rivven.rights.rbac import ENGINE as RBAC
 from rivven.rights.roles import Role, RoleDirectory, realm_text, rules_of
 from rivven.text import shell_word
 from rivven.types import WILDCARD, Operation, PatternType, ResourceType
-from rivven_keys.rule_names import doubt_about_acl
+from rivven_shared.rule_names import doubt_about_acl
 
 ACL_RESOURCES = frozenset({"topic", "group", "cluster", "transactional-id"})
 """Resources `rivven acl create` takes; for others only a role is advised."""

@@ -18,7 +18,7 @@ from typing import Literal, Protocol
 from rivven.core.actions import BUILT_IN_ROLES, EVERY_NAMESPACE, Permit, grants_of
 from rivven.rights.authorizer import Subject
 from rivven.types import WILDCARD, AclBinding, Permission
-from rivven_keys.rule_names import doubt_about_principal, doubt_about_resource, never_matches
+from rivven_shared.rule_names import doubt_about_principal, doubt_about_resource, never_matches
 
 REMEMBERED_MAX = 10_000
 """The most users whose roles are cached. The cache is cleared when it is full."""

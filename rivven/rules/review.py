@@ -12,7 +12,7 @@ from rivven.records.search import STEP_BYTES, committed_batches
 from rivven.rules.patterns import Matcher
 from rivven.rules.rule import DataRule, MaskField, TextPattern
 from rivven.schemas.schema import SchemaSource
-from rivven_keys.extras import importing
+from rivven_shared.extras import importing
 
 SAMPLE_HEADERS_MAX = 1_000
 """A dry run skips records with more headers than this, because the headers would be processed on the event

@@ -6,8 +6,8 @@ from importlib import import_module
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 from rivven.schemas.shape import Shape
-from rivven_keys.extras import MissingExtra as MissingExtra
-from rivven_keys.extras import importing
+from rivven_shared.extras import MissingExtra as MissingExtra
+from rivven_shared.extras import importing
 
 AVRO: Final = "AVRO"
 PROTOBUF: Final = "PROTOBUF"

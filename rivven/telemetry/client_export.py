@@ -10,7 +10,7 @@ from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 from urllib.parse import urlsplit
 
-from rivven_keys.tls import client_context
+from rivven_shared.tls import client_context
 
 RESOURCES_MAX = 8
 """The most distinct OTLP resources in a push. Each gets the sender's attributes; clients send only one.

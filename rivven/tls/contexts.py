@@ -1,4 +1,4 @@
-"""The one place that makes TLS contexts for listeners; `rivven_keys.tls` has that of our own clients.
+"""The one place that makes TLS contexts for listeners; `rivven_shared.tls` has that of our own clients.
 
 A context is built from checked material (`tls.files`) and never changes; new material gets a new context.
 `tls.live` reloads the files, `tls.trust` decides which clients are trusted, and `tls.engines` adds rustls.
@@ -20,8 +20,8 @@ from typing import TypeVar
 
 from rivven.config.tls import TlsConfig
 from rivven.tls.files import KeyPair, TlsConfigError, TlsFiles, pem_of
-from rivven_keys.tls import CIPHERS_TLS_1_2, SECURITY_LEVEL
-from rivven_keys.tls import client_context as client_context
+from rivven_shared.tls import CIPHERS_TLS_1_2, SECURITY_LEVEL
+from rivven_shared.tls import client_context as client_context
 
 Named = TypeVar("Named")
 

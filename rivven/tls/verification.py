@@ -38,7 +38,7 @@ from rivven.tls.inspection import (
     certificate_facts,
     revocation_list_facts,
 )
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 LIST_SOON = timedelta(hours=24)
 """The warning period before a CRL expires. It is short, because CRLs are reissued every few days."""

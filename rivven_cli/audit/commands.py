@@ -23,7 +23,7 @@ from rivven_cli.output import done, output_option, show_next, show_one, show_row
 from rivven_cli.session import CliSession, pass_session, session_of
 from rivven_client import rest
 from rivven_client.failures import ClientFailed
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 if TYPE_CHECKING:
     from rivven.audit.event_reader import EventFilter

@@ -16,7 +16,7 @@ from rivven_client.audit_access import USED
 from rivven_client.audit_report import SECTIONS, ReportDraft
 from rivven_client.calls import Item
 from rivven_client.failures import ClientFailed
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 _ACCESS = "kind", "namespace", "holder", "name", "state", "last_used", "unused_since", "note"
 _TABLES = {

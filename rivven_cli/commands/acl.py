@@ -13,7 +13,7 @@ from rivven_cli.actions import ACTION_WORDS, operations_for, parse_principal, pa
 from rivven_cli.output import confirm, dry_run_option, output_option, show_rows, yes_option
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.unheard import revoking
-from rivven_keys.rule_names import never_matches
+from rivven_shared.rule_names import never_matches
 
 if TYPE_CHECKING:
     from rivven_client.security import Rule

@@ -26,7 +26,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.progress import Progress
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 if TYPE_CHECKING:
     from rivven.log.files import File, Files, OpenMode

@@ -23,7 +23,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
-from rivven_keys.owners import keep_owner, why_failed
+from rivven_shared.owners import keep_owner, why_failed
 
 KEY_BYTES_MAX = 4_096
 
@@ -38,7 +38,7 @@ def wasm() -> None:
 
 @contextmanager
 def _about(file: Path | str) -> Iterator[None]:
-    from rivven_keys.wasm_signatures import SignatureRefused
+    from rivven_shared.wasm_signatures import SignatureRefused
 
     try:
         yield
@@ -59,7 +59,7 @@ def _read(file: Path, limit: int) -> bytes:
 @output_option
 def keygen(name: Path, output: str) -> None:
     """Make a vendor's keys NAME.key and NAME.pub. No file is overwritten."""
-    from rivven_keys import wasm_signatures as signatures
+    from rivven_shared import wasm_signatures as signatures
 
     private, key_file, public_file = os.urandom(32), Path(f"{name}.key"), Path(f"{name}.pub")
     public = signatures.public_of(private)
@@ -95,7 +95,7 @@ def sign(
 ) -> None:
     """Sign a module in place, as its vendor. It needs no broker."""
     from rivven_cli.passwords import read_password
-    from rivven_keys import wasm_signatures as signatures
+    from rivven_shared import wasm_signatures as signatures
 
     password = read_password(key_password_file).encode() if key_password_file else None
     with _about(key):
@@ -125,7 +125,7 @@ def sign(
 @pass_session
 def trust(session: CliSession, file: Path, name: str | None, output: str) -> None:
     """Trust the vendor whose public key is in FILE."""
-    from rivven_keys.wasm_signatures import public_key, public_pem
+    from rivven_shared.wasm_signatures import public_key, public_pem
 
     with _about(file):  # A private key that is given by mistake must not leave this machine.
         pem = public_pem(public_key(_read(file, KEY_BYTES_MAX)))
@@ -232,7 +232,7 @@ def revoke(
 @pass_session
 def key_(session: CliSession, output: str) -> None:
     """Print the cluster's public key, which runners pin."""
-    from rivven_keys.wasm_signatures import public_key, public_pem
+    from rivven_shared.wasm_signatures import public_key, public_pem
 
     found = rest.wasm_key(session.admin)
     if output == "table":

@@ -10,7 +10,7 @@ from rivven_cli.session import CliSession
 from rivven_client import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.security import allowed_on_cluster, list_rules
-from rivven_keys.rule_names import (
+from rivven_shared.rule_names import (
     doubt_about_principal,
     doubt_about_resource,
     doubt_about_scope,

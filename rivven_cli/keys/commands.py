@@ -29,7 +29,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 LONG_SECONDS = 130.0
 """The timeout of calls that use the key provider once for each topic. The broker answers within 120 s."""

@@ -75,7 +75,7 @@ def query(
     The columns are the fields of the values, and _key, _partition, _offset, _time and _headers. "DESCRIBE
     orders" lists them. The SQL is DuckDB's, and runs on this machine.
     """
-    from rivven_keys.extras import MissingExtra, importing
+    from rivven_shared.extras import MissingExtra, importing
 
     output = output or (file.suffix[1:].lower() if file else "table")
     if output not in _FORMATS:

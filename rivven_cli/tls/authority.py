@@ -24,8 +24,8 @@ from rivven_cli.amounts import DURATION_DAYS
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import dry_run_option, output_option, show_one, warn, would
 from rivven_cli.tls.files import stamp
-from rivven_keys.gitignore import make_ignored_directory
-from rivven_keys.owners import why_failed
+from rivven_shared.gitignore import make_ignored_directory
+from rivven_shared.owners import why_failed
 
 KEY_KINDS = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
 PROFILES = ("server", "client", "node")

@@ -78,7 +78,7 @@ def try_module(
 
 
 def _verified(module: Path, vendor: Path) -> bytes:
-    from rivven_keys import wasm_signatures as signatures
+    from rivven_shared import wasm_signatures as signatures
 
     try:
         with module.open("rb") as stream:

@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.heap import freeze_heap
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys")
+PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys", "rivven_shared")
 REQUEST_PATH = (
     "rivven.api",
     "rivven.features.bridges.serving.policy",

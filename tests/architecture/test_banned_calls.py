@@ -70,7 +70,7 @@ RULES = (
         r"time\.(time|time_ns|monotonic|monotonic_ns|sleep)|datetime\.datetime\.(now|utcnow|today)|datetime\.date\.today",
         "time comes from a Clock, so that tests own it",
         {
-            "rivven_keys.clock": "is the place",
+            "rivven_shared.clock": "is the place",
             "rivven.telemetry.stalls": "its thread measures the loop itself",
             "rivven.testing.broker": "waits for another process, in tests",
             "rivven_cli.*": "a process of seconds, driven by its user",
@@ -254,7 +254,7 @@ RULES = (
         "one place decides about versions, suites and verification",
         {
             "rivven.tls.contexts": "is the place for listeners",
-            "rivven_keys.tls": "is the place for clients of other servers",
+            "rivven_shared.tls": "is the place for clients of other servers",
             "rivven.server.transport": "makes none, and only asks a given one whether it is a client's",
             "rivven.server.rustls": "the same",
             "rivven.tls.files": "a parser of certificates, for no connection",
@@ -268,8 +268,8 @@ RULES = (
         "the environment is read once, by the configuration",
         {
             "rivven_keys.secret_reference": "is the place",
-            "rivven_keys.journal_priorities": "JOURNAL_STREAM names the stream that systemd reads",
-            "rivven_keys.modes": "KUBERNETES_SERVICE_HOST says that this is a pod",
+            "rivven_shared.journal_priorities": "JOURNAL_STREAM names the stream that systemd reads",
+            "rivven_shared.modes": "KUBERNETES_SERVICE_HOST says that this is a pod",
             "rivven.app.serve": "RIVVEN_EVENT_LOOP and NOTIFY_SOCKET, which are no keys of the configuration",
             "rivven.peers.credentials": "it still overrides the file when that is read again",
             "rivven.app.processes.*": "the environment of the children with their secret, and NOTIFY_SOCKET",

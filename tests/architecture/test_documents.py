@@ -13,7 +13,7 @@ from tests.architecture.source import ROOT
 from tools.site_links import for_site
 
 CODE_REFERENCE = re.compile(
-    r"`((?:rivven|rivven_cli|rivven_client|rivven_connect|rivven_keys|tests|tools|benches|config|docs)/[\w./-]+)`"
+    r"`((?:rivven|rivven_cli|rivven_client|rivven_connect|rivven_keys|rivven_shared|tests|tools|benches|config|docs)/[\w./-]+)`"
 )
 COMMIT = re.compile(r"(?<![\w-])(?=[a-f]*\d)(?=\d*[a-f])(?:[0-9a-f]{8,12}|[0-9a-f]{40})(?![\w-])")
 DOCS = ROOT / "docs"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import tomllib
 
-from rivven_keys.extras import PACKAGES
+from rivven_shared.extras import PACKAGES
 from tests.architecture.source import ROOT
 from tests.architecture.tracked import text_of, tracked
 

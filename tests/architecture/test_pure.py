@@ -16,7 +16,7 @@ PURE = (
     "rivven.text",
     "rivven_client.payload_fields",
     "rivven_client.payload_format",
-    "rivven_keys.errors",
+    "rivven_shared.errors",
     "rivven_keys.keyring",
     "rivven_keys.provider",
     "rivven.errors",
@@ -166,6 +166,6 @@ def test_pure_module_has_no_effects(name: str) -> None:
 
 def test_the_check_sees_effects() -> None:
     """Against a check that always passes: modules known to have effects are recognised."""
-    assert effects_of("rivven_keys.clock")
+    assert effects_of("rivven_shared.clock")
     assert effects_of("rivven.log.files")
     assert any("awaits" in effect for effect in effects_of("rivven.cluster.metadata.service"))

@@ -1,6 +1,6 @@
 """The places of the broker that may decide something by the wall clock. Merely dating needs no entry.
 
-A duration belongs on `monotonic`, and what is destroyed by age on `expiry_ms`: see `rivven_keys/clock.py`.
+A duration belongs on `monotonic`, and what is destroyed by age on `expiry_ms`: see `rivven_shared/clock.py`.
 """
 
 from __future__ import annotations

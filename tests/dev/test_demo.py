@@ -11,7 +11,7 @@ import pytest
 
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
-from rivven_keys.gitignore import make_ignored_directory
+from rivven_shared.gitignore import make_ignored_directory
 from tests.dev.runbook import blocks
 from tests.dev.stranger import Stranger
 

@@ -174,7 +174,7 @@ def test_the_crates_come_from_crates_io_and_nothing_asks_for_the_engine_by_name(
 
 def small_project(directory: Path) -> Path:
     """This project with click as its only package: enough for `rivven --version`, and there in seconds."""
-    for name in ("tools", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys"):
+    for name in ("tools", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys", "rivven_shared"):
         shutil.copytree(ROOT / name, directory / name, ignore=shutil.ignore_patterns("__pycache__"))
     (directory / "rivven" / "records").mkdir(parents=True)
     for name in ("rivven/__init__.py", "rivven/records/native.c", "pyproject.toml", "README.md", "LICENSE"):

@@ -15,7 +15,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from rivven.core.registry_extra import has_registry_extra
-from rivven_keys import extras
+from rivven_shared import extras
 from tests.architecture.source import ROOT
 from tests.cluster.machines import until
 

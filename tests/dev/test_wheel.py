@@ -18,7 +18,7 @@ from rivven.app.engine import engine_source
 from tools.environment import Environment
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys")
+PACKAGES = ("rivven", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys", "rivven_shared")
 
 
 @pytest.fixture(scope="module")

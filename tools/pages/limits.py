@@ -155,7 +155,7 @@ def _by_area(kind: str) -> dict[str, list[Limit]]:
     return {area: [row for row in _ROWS if (row.kind, row.area) == (kind, area)] for area in AREAS[kind]}
 
 
-_MODULES: Final = chain(sources("rivven"), sources("rivven_keys"))
+_MODULES: Final = chain(sources("rivven"), sources("rivven_keys"), sources("rivven_shared"))
 _ROWS: Final = [limit for module, text in _MODULES for limit in described_in(module, text)]
 LIMITS: Final = _by_area("Limit")
 POOLS: Final = _by_area("Pool")

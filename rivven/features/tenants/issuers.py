@@ -23,7 +23,7 @@ from rivven.identity.oidc_fetch import KeySource
 from rivven.identity.oidc_service import key_source, missing_modules, trusted_issuer
 from rivven.rights.authorizer import Subject
 from rivven.rights.roles import RoleBinding
-from rivven_keys.extras import how_to_install
+from rivven_shared.extras import how_to_install
 
 _log = logging.getLogger("rivven.oidc")
 

@@ -28,7 +28,7 @@ from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.protocol.namespaces import tenant_of
-from rivven_keys import wasm_signatures as signatures
+from rivven_shared import wasm_signatures as signatures
 
 IMPORTS_MAX = 4
 """The most concurrent module imports on a node, each held in memory. A tenant or the root gets only one.

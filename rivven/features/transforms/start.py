@@ -31,7 +31,7 @@ class TransformsFeature:
 
     async def _announce_successor(self, old: bytes, new: bytes) -> None:
         """Signs the new key with the old one, so that runners which pinned the old key accept the new."""
-        from rivven_keys.wasm_signatures import public_of, succession
+        from rivven_shared.wasm_signatures import public_of, succession
 
         await self._s.metadata.submit(ChangeWasm(WasmSuccession(succession(old, public_of(new)))))
 

@@ -22,7 +22,7 @@ from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Input, Route
 from rivven.rights.roles import Role, RoleDirectory, member_text
 from rivven.types import Operation
-from rivven_keys.rule_names import doubt_about_principal, doubt_about_resource, never_matches
+from rivven_shared.rule_names import doubt_about_principal, doubt_about_resource, never_matches
 
 
 class PermissionEntry(Input):

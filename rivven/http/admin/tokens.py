@@ -31,7 +31,7 @@ from rivven.identity.tokens import canonical_range
 from rivven.rights.rbac import parse_scope
 from rivven.text import id_in
 from rivven.types import Operation, Principal, ResourceType
-from rivven_keys.rule_names import doubt_about_scope, never_matches
+from rivven_shared.rule_names import doubt_about_scope, never_matches
 
 TTL_DEFAULT_MS = 90 * 86_400_000
 """A token's default lifetime: long enough to be no burden, short enough that a forgotten token expires."""

@@ -20,7 +20,7 @@ from rivven.rights.cedar.validated_policies import (
     parse_policies,
 )
 from rivven.rights.cedar.vocabulary import schema_text
-from rivven_keys.owners import why_failed
+from rivven_shared.owners import why_failed
 
 SUFFIX = ".cedar"
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from rivven_keys.extras import importing
+from rivven_shared.extras import importing
 
 DESCRIPTOR_FILE: Final = "google/protobuf/descriptor.proto"
 META_FILE: Final = "confluent/meta.proto"

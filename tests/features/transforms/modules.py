@@ -3,7 +3,7 @@
 import os
 from types import SimpleNamespace
 
-from rivven_keys.wasm_signatures import public_of, public_pem, sign_module
+from rivven_shared.wasm_signatures import public_of, public_pem, sign_module
 
 VENDOR = os.urandom(32)
 

@@ -16,7 +16,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven_client.failures import ClientFailed
-from rivven_keys.wasm_signatures import public_key, verify_statement
+from rivven_shared.wasm_signatures import public_key, verify_statement
 from tests.conformance.client import Client, fresh
 from tests.conformance.web import web_of
 from tests.features.transforms import guests

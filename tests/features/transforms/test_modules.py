@@ -12,7 +12,7 @@ import pytest
 from rivven_client.admin import path
 from rivven_client.admin_client import Admin as AwaitedAdmin
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_keys import wasm_signatures as signatures
+from rivven_shared import wasm_signatures as signatures
 from tests.architecture.source import select
 from tests.features.transforms.modules import VENDOR, import_module, signed
 from tests.shipped import trail
@@ -213,7 +213,7 @@ def test_neither_the_broker_nor_its_admin_api_imports_what_only_modules_need():
     loaded = subprocess.check_output([sys.executable, "-c", script], text=True).split()
     assert not {
         "wasmtime",
-        *select("rivven_keys.wasm_signatures", "rivven.features.transforms.modules"),
+        *select("rivven_shared.wasm_signatures", "rivven.features.transforms.modules"),
     } & set(loaded)
 
 

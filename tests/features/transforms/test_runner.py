@@ -13,7 +13,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions
 
 from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven.types import Operation, ResourceType
-from rivven_keys.wasm_signatures import MODULE_BYTES_MAX, public_of, public_pem, sign_module
+from rivven_shared.wasm_signatures import MODULE_BYTES_MAX, public_of, public_pem, sign_module
 from tests.conformance.client import Client, fresh
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module, signed

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from rivven_keys import wasm_signatures as signatures
+from rivven_shared import wasm_signatures as signatures
 from tests.features.transforms import guests
 from tests.shipped.command import RIVVEN, execute
 

@@ -101,7 +101,7 @@ def test_every_limit_is_on_the_page_or_refuses_nobody() -> None:
     known = limits_of_the_code()
     named = {limit.source for limit in ROWS if ":" in limit.source}
     # Fields of settings, and two sizes of pools that nobody is refused for, are not named like limits.
-    constants = {source for source in named if not re.search(r"^rivven_keys\.|:\w+\.", source)}
+    constants = {source for source in named if not re.search(r"^rivven_(keys|shared)\.|:\w+\.", source)}
     assert constants - known == {"core.turns:TURN_SECONDS", "log.workers:OPENER_THREADS"}
     missing = {
         item for item in known - named if not any(fnmatch(item, pattern) for pattern in REFUSES_NOBODY)

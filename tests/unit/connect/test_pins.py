@@ -7,8 +7,8 @@ import pytest
 from rivven.config.problems import ConfigError
 from rivven_connect.config import TransformTrust
 from rivven_connect.pins import Pins
-from rivven_keys import wasm_signatures as signatures
-from rivven_keys.wasm_signatures import SignatureRefused
+from rivven_shared import wasm_signatures as signatures
+from rivven_shared.wasm_signatures import SignatureRefused
 
 KEY, NEXT, STRANGER, VENDOR = (bytes([number]) * 32 for number in range(4))
 CODE = b"\0asm\1\0\0\0\0\2\1a"

@@ -12,9 +12,9 @@ from rivven.config.storage import KmsConfig, Pkcs11Config, VaultAuthConfig, Vaul
 from rivven_keys.settings import GcpKmsSettings, KmsSettings, Pkcs11Settings, VaultAuth, VaultSettings
 
 MOVED = {
-    "rivven.clock": "rivven_keys.clock",
+    "rivven.clock": "rivven_shared.clock",
     "rivven.config.secrets": "rivven_keys.secret_reference",
-    "rivven.errors": "rivven_keys.errors",
+    "rivven.errors": "rivven_shared.errors",
     "rivven.log.framed_file": "rivven_keys.framed_file",
     "rivven.security.authn.authenticator": "rivven.identity.authenticator",
     "rivven.security.authz.authorizer": "rivven.rights.authorizer",

@@ -1,6 +1,6 @@
 """The vendors and modules of the test of isolation. They are the same on every broker."""
 
-from rivven_keys import wasm_signatures as signatures
+from rivven_shared import wasm_signatures as signatures
 
 _VENDOR, _SPARE = b"v" * 32, signatures.public_of(b"s" * 32)
 VENDOR_PEM = signatures.public_pem(signatures.public_of(_VENDOR))

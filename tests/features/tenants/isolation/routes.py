@@ -12,7 +12,7 @@ from rivven.api.rules import Reach
 from rivven.app.routes import all_console_routes, all_routes
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.routes import Route
-from rivven_keys.wasm_signatures import split
+from rivven_shared.wasm_signatures import split
 from tests.features.tenants.isolation.aims import Ids, by_chance
 from tests.features.tenants.isolation.modules import module
 from tests.features.tenants.isolation.route_cases import (

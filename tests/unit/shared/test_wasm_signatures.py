@@ -4,7 +4,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from rivven.http.admin.hygiene import UPLOAD_BYTES_MAX
-from rivven_keys import wasm_signatures as s
+from rivven_shared import wasm_signatures as s
 
 VENDOR, CLUSTER, NEXT, STRANGER = (bytes([number]) * 32 for number in range(4))
 HEADER = b"\0asm\1\0\0\0"

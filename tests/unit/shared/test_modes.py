@@ -7,8 +7,8 @@ import struct
 
 import pytest
 
-from rivven_keys import modes
-from rivven_keys.modes import WRITE, open_to_others
+from rivven_shared import modes
+from rivven_shared.modes import WRITE, open_to_others
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="it takes root to give files away")
 
