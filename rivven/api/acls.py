@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import TypeVar
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Require, denial_text
+from rivven.api.permissions import Require, denial_text
 from rivven.cluster.metadata.acls import check_filter, doubt_about, matching, named
 from rivven.cluster.metadata.commands import CreateAcls, InitialiseCluster, RemoveAcls
 from rivven.cluster.metadata.image import MetadataImage

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from rivven.api.cluster_ids import is_id_of
 from rivven.api.context import RequestContext
-from rivven.api.rules import Open
+from rivven.api.permissions import Open
 from rivven.api.session import Session
 from rivven.clock import Clock, counted_from_now
 from rivven.errors import ErrorCode

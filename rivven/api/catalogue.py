@@ -34,8 +34,8 @@ from rivven.api import (
     transactions,
 )
 from rivven.api.client_metrics.handlers import ClientMetricsHandlers, client_metrics_rows
+from rivven.api.permissions import Reach
 from rivven.api.repeated_produce import prepare_produce
-from rivven.api.rules import Reach
 from rivven.api.share.rows import share_rows
 from rivven.api.streams.rows import streams_rows
 from rivven.api.table import UNAUDITED, Handler, Row, Table

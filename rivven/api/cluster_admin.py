@@ -6,7 +6,7 @@ from typing import Protocol
 
 from rivven.api.cluster_ids import shown_cluster_id
 from rivven.api.context import RequestContext
-from rivven.api.rules import Filter, Require
+from rivven.api.permissions import Filter, Require
 from rivven.api.topology import Topology
 from rivven.cluster.metadata.topic_names import is_kept
 from rivven.cluster.partition import Partition

@@ -19,7 +19,7 @@ from rivven.api.context import RequestContext
 from rivven.api.encryption_rule import EncryptionRule
 from rivven.api.hooks import BridgeAdmission
 from rivven.api.listing import matching_names
-from rivven.api.rules import DENIED, Each, Require
+from rivven.api.permissions import DENIED, Each, Require
 from rivven.api.tenant_settings import (
     NO_TOPIC_LIMITS,
     TopicLimits,

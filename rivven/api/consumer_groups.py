@@ -10,7 +10,7 @@ from typing import TypeVar
 from rivven.api.context import RequestContext
 from rivven.api.group_members import MemberRequests
 from rivven.api.groups import random_id
-from rivven.api.rules import DESCRIBE_TOPIC, Require, Rule, Split
+from rivven.api.permissions import DESCRIBE_TOPIC, Require, Rule, Split
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError

@@ -8,7 +8,7 @@ difference from Kafka: describing answers an empty HMAC, because the secret is n
 from __future__ import annotations
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Filter
+from rivven.api.permissions import Filter
 from rivven.cluster.metadata.token_records import Token
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

@@ -21,9 +21,9 @@ from rivven.api.gate import Gate, GatedRequest, NotAuthenticated
 from rivven.api.memory import Lease
 from rivven.api.names import Names
 from rivven.api.pacing import Pacing
+from rivven.api.permissions import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
 from rivven.api.prepared import PRODUCES_MAX, Buffers, Prepared, PreparedFetch
 from rivven.api.realms import LiveRealms
-from rivven.api.rules import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
 from rivven.api.session import Session
 from rivven.api.table import Answer, Respond, Row, Table
 from rivven.api.throttling import Throttling, Usage, timed

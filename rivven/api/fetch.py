@@ -32,7 +32,7 @@ from rivven.api.fetch_sessions import (
 from rivven.api.hooks import BridgeAdmission
 from rivven.api.idle_fetch import PARTITIONS_MAX, WAIT_MS_MAX, IdleFetch
 from rivven.api.memory import Lease, MemoryBudget
-from rivven.api.rules import READ_TOPIC
+from rivven.api.permissions import READ_TOPIC
 from rivven.api.topic_handle import TopicHandles
 from rivven.api.topology import LEADER_MOVED, Topology, read_replica
 from rivven.cluster.partition import Partition

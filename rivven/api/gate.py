@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, ClassVar, Generic, TypeVar
 
-from rivven.api.rules import Each, Filter, Open, Permission, Rule, Split
+from rivven.api.permissions import Each, Filter, Open, Permission, Rule, Split
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditUnavailable
 from rivven.audit.trail import AuditTrail

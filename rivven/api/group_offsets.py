@@ -12,7 +12,7 @@ from uuid import UUID
 
 from rivven.api.context import RequestContext
 from rivven.api.group_members import payer
-from rivven.api.rules import Each, Require, Rule, Split
+from rivven.api.permissions import Each, Require, Rule, Split
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.commands import CommitOffsets, DeleteOffsets, OffsetTable, OffsetToCommit

@@ -14,7 +14,7 @@ from operator import attrgetter
 
 from rivven.api.context import RequestContext
 from rivven.api.group_members import MemberRequests
-from rivven.api.rules import Each, Failure, Filter, Require, Rule, Split
+from rivven.api.permissions import Each, Failure, Filter, Require, Rule, Split
 from rivven.api.topology import Topology
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.core.turns import this_turn

@@ -12,7 +12,7 @@ from typing import cast
 
 from rivven.api.cluster_ids import shown_cluster_id
 from rivven.api.context import RequestContext
-from rivven.api.rules import Each
+from rivven.api.permissions import Each
 from rivven.api.topology import NO_QUORUM, Brokers, Topology
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas

@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 from uuid import UUID
 
-from rivven.api.rules import DENIED_CODES, ENTITIES, RESOURCE_TYPES, Each
+from rivven.api.permissions import DENIED_CODES, ENTITIES, RESOURCE_TYPES, Each
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.tenants.sharing import TopicExport, export_behind
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS, name_problem

@@ -8,7 +8,7 @@ from functools import partial
 
 from rivven.api.context import RequestContext
 from rivven.api.fetch import READ_COMMITTED, check_leader_epoch
-from rivven.api.rules import Split
+from rivven.api.permissions import Split
 from rivven.api.topic_handle import BUCKET_SECONDS, TopicHandles
 from rivven.cluster.partition import Partition
 from rivven.cluster.waiting import FetchWaiter

@@ -11,7 +11,7 @@ from typing import TypeVar
 from uuid import UUID
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Require
+from rivven.api.permissions import Require
 from rivven.cluster.metadata.nodes import NODES_MAX
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign

@@ -18,7 +18,7 @@ from typing import cast
 from uuid import UUID
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Require, Split
+from rivven.api.permissions import Require, Split
 from rivven.api.topic_handle import Checked, Opening, TopicHandles, detached
 from rivven.api.topology import LEADER_MOVED, Topology
 from rivven.api.transactions import known_code

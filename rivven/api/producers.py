@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rivven.api.context import RequestContext
 from rivven.api.group_members import payer
-from rivven.api.rules import Filter, Require, Split
+from rivven.api.permissions import Filter, Require, Split
 from rivven.api.topology import NO_QUORUM
 from rivven.api.transactions import known_code
 from rivven.cluster.metadata.service import MetadataService

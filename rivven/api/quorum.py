@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Require
+from rivven.api.permissions import Require
 from rivven.cluster.metadata.nodes import (
     CONSUMER_GROUPS_LEVEL,
     DEAD_LETTERS_LEVEL,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Require, denial_text
+from rivven.api.permissions import Require, denial_text
 from rivven.cluster.metadata.quotas import ENTITY_TYPES, AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.turns import this_turn

@@ -12,7 +12,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 from rivven.api.gate import Gate
-from rivven.api.rules import Reach
+from rivven.api.permissions import Reach
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.sharing import export_behind
 from rivven.core.tasks import Tasks

@@ -12,8 +12,19 @@ from typing import Any, TypeVar
 
 from rivven.api.audited import Audited
 from rivven.api.context import RequestContext
+from rivven.api.permissions import (
+    ENTITIES,
+    Each,
+    Failure,
+    Filter,
+    Open,
+    Permission,
+    Reach,
+    Require,
+    Rule,
+    Split,
+)
 from rivven.api.prepared import PreparedProduce
-from rivven.api.rules import ENTITIES, Each, Failure, Filter, Open, Permission, Reach, Require, Rule, Split
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import EncodedBody

@@ -7,7 +7,7 @@ from heapq import merge
 from operator import attrgetter
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import DESCRIBE_TOPIC
+from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.topology import Brokers, Topology
 from rivven.cluster.metadata.topics import Topic
 from rivven.cluster.replicas import Replicas

@@ -17,7 +17,7 @@ from rivven.api.encryption_rule import ENABLED, KEY, EncryptionRule
 from rivven.api.names import Names
 from rivven.api.offsets import wait_for_high_watermark
 from rivven.api.partition_shares import PartitionShares
-from rivven.api.rules import DENIED, Each, Split
+from rivven.api.permissions import DENIED, Each, Split
 from rivven.api.tenant_settings import NO_TOPIC_LIMITS, TopicLimits, check_topic_settings, is_operators
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.config_entries import ConfigEntry

@@ -6,7 +6,7 @@ from operator import attrgetter
 
 from rivven.api.context import RequestContext
 from rivven.api.listing import matching_names
-from rivven.api.rules import Filter, Require, Split
+from rivven.api.permissions import Filter, Require, Split
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

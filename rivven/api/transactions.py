@@ -7,7 +7,7 @@ from functools import partial
 from rivven.api.context import RequestContext
 from rivven.api.group_members import payer
 from rivven.api.group_offsets import GroupOffsetHandlers
-from rivven.api.rules import Each, Require, Split
+from rivven.api.permissions import Each, Require, Split
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import this_turn

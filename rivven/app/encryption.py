@@ -24,8 +24,6 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig, RivvenError
 from rivven.keys.bootstrap import BOOTSTRAP_NAME, MetadataKey
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.held_topics import TracesOf
 from rivven.keys.key_file import KeyFileRefused, disk_failures, make_directory
 from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store, require_secrets
@@ -33,6 +31,8 @@ from rivven.keys.keyring_file import KEYRING_NAME, open_keyring
 from rivven.keys.loader import load_provider
 from rivven.keys.observed_provider import OPERATIONS, OUTCOMES, ObservedProvider
 from rivven.keys.secrets import PLAIN_FILES, Secrets
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.signing import ErasureSigning
 from rivven.keys.store_copy import StoreCopies
 from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.directory import PARTITIONS_NAME

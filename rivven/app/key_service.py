@@ -10,7 +10,7 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.keys.keks import Keks
 from rivven.keys.key_operations import KeyOperations
-from rivven.keys.topic_erasure import TopicErasure
+from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.encryption.only_sealed import SealedSurvey
 from rivven.log.encryption.reencryption import Reencryptor

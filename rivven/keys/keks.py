@@ -12,8 +12,8 @@ from typing import Final
 from uuid import UUID
 
 from rivven.keys.bootstrap import MetadataKey
-from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.operations import Rotated
+from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.topic_keys import RewrapReport, TopicKeys
 from rivven_keys.provider import BuiltInProvider, KekInfo, KeyGone, KeyProviderError, KeyRefused
 

@@ -20,10 +20,6 @@ from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
-from rivven.keys.erasure import Erasure, FormerlyPlain
-from rivven.keys.erasure_completion import ErasureCompletion
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.keks import Keks
 from rivven.keys.key_age import KeyAge
@@ -39,10 +35,14 @@ from rivven.keys.operations import (
     Signing,
 )
 from rivven.keys.public_keys import PublicKey
+from rivven.keys.shredding.completion import ErasureCompletion
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.record import Erasure, FormerlyPlain
+from rivven.keys.shredding.service import TopicShredding
+from rivven.keys.shredding.signing import ErasureSigning
+from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.keys.store_copy import StoreCopies
-from rivven.keys.topic_erasure import TopicErasure
 from rivven.keys.topic_keys import TopicKeys
-from rivven.keys.topic_shredding import TopicShredding
 from rivven.log.encryption.reencryption import ReencryptionProgress, Reencryptor
 from rivven.telemetry import Metrics
 from rivven_keys.provider import KeyGone, KeyRefused

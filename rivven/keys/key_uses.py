@@ -18,7 +18,7 @@ from rivven.errors import RivvenError
 from rivven.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_inventory
 from rivven.keys.keks import Keks
 from rivven.keys.key_store import StoredTopic
-from rivven.keys.topic_erasure import TopicErasure
+from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.keys.topic_keys import TopicKeys
 from rivven.telemetry import Metrics
 

@@ -12,9 +12,9 @@ from uuid import UUID
 
 from rivven.cluster.metadata.dead_letter_topics import Sees
 from rivven.errors import ErrorCode, RivvenError
-from rivven.keys.erasure import Erasure
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.public_keys import PublicKey
+from rivven.keys.shredding.record import Erasure
 
 
 class KeyOperationRefused(RivvenError):

@@ -13,7 +13,6 @@ from uuid import UUID
 
 from rivven.config.storage import RemoteConfig
 from rivven.errors import StorageFailed
-from rivven.keys.erasure_files import KEKS_MAGIC, PLAIN_MAGIC, PLAN_MAGIC
 from rivven.keys.key_file import VERSION, KeyFileRefused, disk_failures
 from rivven.keys.key_store import (
     SECRET_MAGIC,
@@ -24,6 +23,7 @@ from rivven.keys.key_store import (
     StoredTopic,
     topic_of,
 )
+from rivven.keys.shredding.files import KEKS_MAGIC, PLAIN_MAGIC, PLAN_MAGIC
 from rivven.keys.topic_ring import Entropy, TopicKey, decode_ring, new_ring
 from rivven.log.encryption.reencryption import ReencryptionProgress
 from rivven.log.files import Files

@@ -451,7 +451,7 @@ def export_public_key(session: CliSession, output: str) -> None:
 @output_option
 def verify(file: Path, public_key: Path, output: str) -> None:
     """Check an order's certificate, without a broker. Ends with code 16 when it proves nothing."""
-    from rivven.keys import erasure_certificate as certificates
+    from rivven.keys.shredding import certificate as certificates
 
     with file.open("rb") as opened:
         content = opened.read(certificates.CERTIFICATE_BYTES_MAX + 1)

@@ -325,7 +325,7 @@ def certificate(session: CliSession, id_: str, file: Path, output: str) -> None:
 @output_option
 def verify_certificate(file: Path, public_key: Path, output: str) -> None:
     """Check an erasure certificate, without a broker. Ends with code 16 when it proves nothing."""
-    from rivven.keys.erasure_certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify_whole
+    from rivven.keys.shredding.certificate import CERTIFICATE_BYTES_MAX, CertificateRefused, verify_whole
 
     try:
         with file.open("rb") as opened:

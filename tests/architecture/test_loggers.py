@@ -9,6 +9,8 @@ from rivven.telemetry.log_levels import LOGGERS
 def test_every_logger_is_listed():
     root = Path(__file__).parents[2]
     source = "".join(
-        path.read_text() for name in ("rivven", "rivven_keys", "rivven_shared") for path in (root / name).rglob("*.py")
+        path.read_text()
+        for name in ("rivven", "rivven_keys", "rivven_shared")
+        for path in (root / name).rglob("*.py")
     )
     assert {"root", "rivven", *re.findall(r'ogger\("(rivven[\w.]*)"', source)} == set(LOGGERS)

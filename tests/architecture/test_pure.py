@@ -75,7 +75,7 @@ PURE = (
     "rivven.api.context",
     "rivven.api.memory",
     "rivven.api.names",
-    "rivven.api.rules",
+    "rivven.api.permissions",
     "rivven.api.session",
     "rivven.api.table",
     "rivven.audit.aggregation",

@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from rivven.keys.erasure_certificate import verify
+from rivven.keys.shredding.certificate import verify
 from tests.conformance.keys_commands import encrypted, found_in
 from tests.conformance.web import Web, web_of
 from tests.interop.reference import SLICE_SECONDS, Reference

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from uuid import UUID
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import READ_TOPIC
+from rivven.api.permissions import READ_TOPIC
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode
 from rivven.groups.share.commands import Place

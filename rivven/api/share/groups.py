@@ -5,7 +5,7 @@ from __future__ import annotations
 from rivven.api.consumer_groups import describe_each
 from rivven.api.context import RequestContext
 from rivven.api.group_members import payer
-from rivven.api.rules import DESCRIBE_TOPIC
+from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.relay import Relay
 from rivven.core.turns import this_turn
 from rivven.errors import InvalidRequest, RivvenError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rivven.api.context import RequestContext
 from rivven.api.group_members import payer
-from rivven.api.rules import DESCRIBE_TOPIC
+from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.share.relay import Relay
 from rivven.core.turns import pausing, this_turn
 from rivven.errors import ErrorCode, RivvenError

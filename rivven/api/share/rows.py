@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from rivven.api import audited
-from rivven.api.rules import DESCRIBE_TOPIC, READ_TOPIC, Reach, Require, Split
+from rivven.api.permissions import DESCRIBE_TOPIC, READ_TOPIC, Reach, Require, Split
 from rivven.api.table import Handler, Row
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m

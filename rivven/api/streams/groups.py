@@ -8,7 +8,7 @@ from typing import Generic, TypedDict, TypeVar
 from rivven.api.consumer_groups import describe_each
 from rivven.api.context import RequestContext
 from rivven.api.group_members import MemberRequests
-from rivven.api.rules import DESCRIBE_TOPIC
+from rivven.api.permissions import DESCRIBE_TOPIC
 from rivven.api.streams.heartbeat_parser import read_heartbeat
 from rivven.api.streams.internal_topics import InternalTopics
 from rivven.cluster.metadata.group_configs import check_level

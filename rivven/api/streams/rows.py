@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.api.rules import DESCRIBE_TOPIC, Reach, Require, Split
+from rivven.api.permissions import DESCRIBE_TOPIC, Reach, Require, Split
 from rivven.api.table import Handler, Row
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m

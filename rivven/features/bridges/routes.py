@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 from msgspec import to_builtins
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.mirrors.bridges import (
     BRIDGE_PATTERNS_MAX,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pydantic import Field, field_validator
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.config.amounts import time_in
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.core.actions import WordError
 from rivven.errors import RivvenError
 from rivven.features.data_rules.mask_review import MaskReview

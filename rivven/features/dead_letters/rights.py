@@ -7,7 +7,7 @@ import logging
 from msgspec.structs import replace
 
 from rivven.api.context import RequestContext
-from rivven.api.rules import Filter
+from rivven.api.permissions import Filter
 from rivven.app.services import Services
 from rivven.cluster.metadata.config_changes import changed_configs
 from rivven.cluster.metadata.group_configs import (

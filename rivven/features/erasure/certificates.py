@@ -1,7 +1,7 @@
 """The signed certificate of a complete order, and the node's files that keep it.
 
 All nodes share the signing key, and a certificate follows from the metadata alone, so each node has the same
-bytes. `keys.erasure_certificate` has the signature's form, and verifies it.
+bytes. `keys.shredding.certificate` has the signature's form, and verifies it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from rivven.audit.events import timestamp
 from rivven.cluster.metadata.erasure_orders import ErasedTopic, ErasureOrder, ErasureStatus
-from rivven.keys.erasure_certificate import RECORDS_FORMAT, VERSION, key_id_of, signed
+from rivven.keys.shredding.certificate import RECORDS_FORMAT, VERSION, key_id_of, signed
 from rivven.log import framed_file
 from rivven.log.context import LogContext
 from rivven.log.erasure import listed

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rivven.api.rules import Filter, Reach, Self_
+from rivven.api.permissions import Filter, Reach, Self_
 from rivven.audit.events import Fact
 from rivven.features.erasure.models import (
     CancelRequest,

@@ -11,7 +11,7 @@ from typing import Any
 
 from pydantic import Field
 
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import RegistryRefusal, StoredSchema, SubjectVersion, in_context
 from rivven.cluster.metadata.service import MetadataService

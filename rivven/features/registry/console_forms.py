@@ -10,7 +10,7 @@ from typing import Literal
 from msgspec import json
 from pydantic import Field
 
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.registry.records import in_context
 from rivven.features.registry.application import handle
 from rivven.features.registry.backend import RegistryBackend

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from pydantic import BaseModel, Field
 
 from rivven.api.offsets import EARLIEST_LOCAL
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.types import Operation, ResourceType
 

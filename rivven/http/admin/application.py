@@ -14,7 +14,7 @@ from urllib.parse import unquote
 from starlette.requests import Request
 from starlette.responses import Response
 
-from rivven.api.rules import Open
+from rivven.api.permissions import Open
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.document import PATH, OpenApiDocument
 from rivven.http.admin.hygiene import AsgiApplication, Hygiene, Receive, Scope, Send, read_body, require_json

@@ -11,7 +11,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, SearchPage
 from rivven.config.moments import moment_in, moment_text
 from rivven.errors import InvalidRequest, StorageFailed

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import action_word, resource_text, timestamp
 from rivven.cluster.metadata.acls import Acls
 from rivven.cluster.metadata.family import Image

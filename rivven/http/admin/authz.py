@@ -13,8 +13,8 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from rivven.api.permissions import Filter, Permission, Reach
 from rivven.api.realms import BOUND_KINDS, LiveRealms, Realm
-from rivven.api.rules import Filter, Permission, Reach
 from rivven.core.actions import (
     CLUSTER,
     ERASE,

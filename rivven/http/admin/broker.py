@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Open, Permission, Reach, Self_
+from rivven.api.permissions import Open, Permission, Reach, Self_
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.probes import verdict
 from rivven.http.admin.problems import Problem

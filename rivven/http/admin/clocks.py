@@ -6,7 +6,7 @@ import asyncio
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.core.agreed_clock import Doubt
 from rivven.errors import RivvenError
 from rivven.http.admin.cluster import Trial

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Filter, Permission, Reach
+from rivven.api.permissions import Filter, Permission, Reach
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS, check_replicas
 from rivven.cluster.metadata.balance import Move, plan_rebalance, plan_replication_factor

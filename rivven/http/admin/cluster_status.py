@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Literal
 from msgspec import structs
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.assignment import DEFAULT_REPLICAS
 from rivven.cluster.metadata.balance import is_stalled
 from rivven.cluster.metadata.image import MetadataImage, coordinator_leads

@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field
 from rivven.api.audited import change_event
 from rivven.api.broker_loggers import KAFKA_NAMES
 from rivven.api.configs import ConfigResource
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import LIFECYCLE, SUCCESS
 from rivven.cluster.metadata.commands import ConfigOperation
 from rivven.errors import ErrorCode, RivvenError

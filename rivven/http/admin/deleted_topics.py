@@ -10,7 +10,7 @@ from uuid import UUID
 from pydantic import BaseModel, Field
 
 from rivven.api.names import filtered
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.commands import PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.topic_names import NAME_CHARACTERS_MAX

@@ -14,8 +14,8 @@ import msgspec
 from pydantic import BaseModel, ConfigDict, Field
 
 from rivven.api.denials import KEPT_SECONDS, Denial
+from rivven.api.permissions import Filter, Reach
 from rivven.api.realms import BOUND_KINDS, Realm
-from rivven.api.rules import Filter, Reach
 from rivven.audit.events import action_word, principal_text, resource_text
 from rivven.core.actions import RBAC_ACTIONS, WordError, parse_member
 from rivven.errors import RivvenError

@@ -14,8 +14,8 @@ from pydantic import BaseModel
 
 from rivven.api.audited import change_event
 from rivven.api.gate import Gate, GatedRequest
+from rivven.api.permissions import ENTITIES, Filter, Open, Permission, Self_, Split
 from rivven.api.realms import LiveRealms
-from rivven.api.rules import ENTITIES, Filter, Open, Permission, Self_, Split
 from rivven.audit.events import FAILURE, INTENT, SUCCESS, UNKNOWN, AuditEvent
 from rivven.audit.requests import CURRENT
 from rivven.clock import Clock

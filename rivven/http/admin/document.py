@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from rivven.api.rules import Reach, Self_
+from rivven.api.permissions import Reach, Self_
 from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
 
 PATH = "/openapi.json"

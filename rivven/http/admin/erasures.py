@@ -9,13 +9,13 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import principal_text
 from rivven.http.admin.audit import root_only
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.keys.operations import CertificateEntry, KeyService, NotFound
-from rivven.keys.tenant_erasure import realm_erased
+from rivven.keys.shredding.tenants import realm_erased
 from rivven.types import Operation, ResourceType
 
 TOPIC_NAME_MAX = 249

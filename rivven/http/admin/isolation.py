@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from rivven.api.rules import Open
+from rivven.api.permissions import Open
 from rivven.errors import ErrorCode
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import Route

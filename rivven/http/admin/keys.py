@@ -12,7 +12,7 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.http.admin import erasures, signing
 from rivven.http.admin.audit import root_only
 from rivven.http.admin.pages import Listing, PageQuery, page

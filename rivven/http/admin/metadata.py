@@ -11,7 +11,7 @@ from uuid import UUID
 
 from pydantic import Field
 
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.cluster.change_feed import ChangeFeed
 from rivven.cluster.metadata import acls, nodes, quotas, roles, topics, users
 from rivven.cluster.metadata.image import FAMILIES

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Literal
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.service import MetadataService
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.http.admin.services import BrokerView

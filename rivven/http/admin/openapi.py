@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 from fastapi import Body, FastAPI, Path, Query
 
-from rivven.api.rules import Open
+from rivven.api.permissions import Open
 from rivven.http.admin.isolation import UNHEARD_FIELD, UNHEARD_HEADER
 from rivven.http.admin.oauth import FORM, FORM_SCHEMA
 from rivven.http.admin.places import other_paths

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.ownership.labels import (
     MARKS_LEVEL,
     MARKS_PER_STEP_MAX,

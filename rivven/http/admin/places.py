@@ -15,8 +15,8 @@ from typing import NamedTuple
 from pydantic import BaseModel
 
 from rivven.api.gate import Gate
+from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.realms import BOUND_KINDS, LiveRealms, Realm
-from rivven.api.rules import Filter, Open, Permission, Reach, Self_
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.http.admin.problems import Problem, not_found
 from rivven.http.admin.routes import AdminRequest, Handler, Raw, Route, denied

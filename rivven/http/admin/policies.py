@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.rights.cedar.engine import CedarAuthorizer

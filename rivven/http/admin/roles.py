@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.roles import (
     DESCRIPTION_LENGTH_MAX,
     MEMBERS_PER_COMMAND_MAX,

@@ -1,8 +1,8 @@
 """A route of the Admin API: its method, path, reach, rule, request and answer models, and audit event. Pure.
 
-The rules are those of `api.rules`, and the gate applies them. A part of the broker adds its routes here or in
-its feature's folder, with ``def routes(...) -> list[Route]``, and one line in `app.routes`.
-A row that tenants may use says `in_realms`; `places` finds the realm of a request.
+The rules are those of `api.permissions`, and the gate applies them. A part of the broker adds its routes here
+or in its feature's folder, with ``def routes(...) -> list[Route]``, and one line in `app.routes`. A row that
+tenants may use says `in_realms`; `places` finds the realm of a request.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from rivven.api.rules import Filter, Open, Permission, Reach, Self_
+from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.session import Session
 from rivven.audit.events import Fact
 from rivven.core.actions import pattern_text

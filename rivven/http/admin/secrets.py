@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.keys.secrets import RotatedSecret, SecretService
 from rivven.types import Operation

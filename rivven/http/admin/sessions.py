@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import not_found
 from rivven.http.admin.routes import AdminRequest, Route, of_tenants

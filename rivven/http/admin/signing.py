@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from pydantic import BaseModel
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.keys.operations import KeyService, Signing

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 from msgspec import structs
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.errors import RivvenError
 from rivven.http.admin.pages import Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, not_found

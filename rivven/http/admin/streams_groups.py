@@ -7,7 +7,7 @@ from operator import attrgetter
 from pydantic import BaseModel, Field
 
 from rivven.api.listing import visible_names
-from rivven.api.rules import Filter, Permission, Reach
+from rivven.api.permissions import Filter, Permission, Reach
 from rivven.core.turns import this_turn
 from rivven.groups.commands import DescribeStreams
 from rivven.groups.service import GroupCoordinator

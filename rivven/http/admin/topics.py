@@ -15,7 +15,7 @@ from pydantic import BaseModel, BeforeValidator, Field
 from rivven.api.configs import ConfigResource
 from rivven.api.names import Names
 from rivven.api.offsets import EARLIEST, LATEST
-from rivven.api.rules import Filter, Permission, Reach
+from rivven.api.permissions import Filter, Permission, Reach
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.topics import Topic

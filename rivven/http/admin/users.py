@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, StoreScram
 from rivven.cluster.metadata.users import AlterUser, UserSettingsFamily, check_group, check_room
 from rivven.errors import ErrorCode, RivvenError

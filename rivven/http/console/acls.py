@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 from pydantic import ConfigDict, Field
 
 from rivven import types
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.core.actions import TYPE_WORDS, WordError, operations_for, parse_member, parse_resource
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem, not_found

@@ -14,7 +14,7 @@ from msgspec import MsgspecError, json
 from starlette.requests import Request
 from starlette.responses import JSONResponse, RedirectResponse, Response
 
-from rivven.api.rules import Reach
+from rivven.api.permissions import Reach
 from rivven.cluster.metadata.tenants.realms import DEFAULT_NAMESPACE
 from rivven.http.admin.application import Router, problem_response
 from rivven.http.admin.authentication import BEARER, RequestAuthentication

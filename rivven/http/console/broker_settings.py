@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rivven.api.configs import ConfigResource
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, Raw, Route

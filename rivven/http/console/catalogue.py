@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from pydantic import Field
 
-from rivven.api.rules import Filter, Reach, Self_
+from rivven.api.permissions import Filter, Reach, Self_
 from rivven.audit.events import principal_text
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.routes import AdminRequest, Input, Raw, Route

@@ -16,7 +16,7 @@ from pydantic import Field
 
 from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.api.topic_handle import UNMASKED_READER
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.large_answers import JSON

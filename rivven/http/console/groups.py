@@ -10,7 +10,7 @@ from typing import Any, Literal
 from pydantic import Field
 
 from rivven.api.offsets import LATEST
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode
 from rivven.http.admin.large_answers import JSON, with_items

@@ -19,7 +19,7 @@ from pydantic import Field, field_validator
 
 from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import DATA_RULE, VIEW_AS
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, RivvenError

@@ -7,7 +7,7 @@ from functools import partial
 
 from pydantic import Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.event_reader import EventFilter, is_notable
 from rivven.http.admin.audit import PATTERN_LENGTH_MAX, managed_tenant, root_only
 from rivven.http.admin.large_answers import JSON

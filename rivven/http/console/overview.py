@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import JSON

@@ -6,7 +6,7 @@ from typing import Any
 
 from pydantic import Field
 
-from rivven.api.rules import Reach
+from rivven.api.permissions import Reach
 from rivven.config.amounts import plain_amount
 from rivven.http.admin.large_answers import JSON
 from rivven.http.admin.problems import Problem

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.core.turns import this_turn
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.hygiene import BODY_BYTES_MAX

@@ -10,7 +10,7 @@ from pydantic import Field
 
 from rivven.api.configs import ConfigResource
 from rivven.api.offsets import EARLIEST, EARLIEST_LOCAL, LATEST
-from rivven.api.rules import Filter, Permission, Reach
+from rivven.api.permissions import Filter, Permission, Reach
 from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.cluster.metadata.topic_settings import KNOWN, TIERED
 from rivven.cluster.metadata.topics import Topic

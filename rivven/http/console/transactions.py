@@ -7,7 +7,7 @@ from contextlib import suppress
 from operator import itemgetter
 from typing import Any
 
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.errors import RivvenError
 from rivven.http.admin.large_answers import JSON

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from rivven.api.listing import visible_names
 from rivven.api.names import Names
 from rivven.api.offsets import EARLIEST, LATEST
-from rivven.api.rules import Self_
+from rivven.api.permissions import Self_
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic

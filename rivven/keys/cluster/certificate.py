@@ -12,7 +12,7 @@ from rivven.audit.events import timestamp
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_orders import KeyOrder, KeyOrders, TenantOrder
 from rivven.cluster.metadata.nodes import node_of
-from rivven.keys.erasure_certificate import (
+from rivven.keys.shredding.certificate import (
     CLUSTER_VERSION,
     COMPLETE,
     FORMAT,
@@ -22,7 +22,7 @@ from rivven.keys.erasure_certificate import (
     with_caveats,
     with_remote,
 )
-from rivven.keys.tenant_erasure import NO_TOPIC, described
+from rivven.keys.shredding.tenants import NO_TOPIC, described
 
 _PARTS = (
     " Each node has its own keys. Every node that has had a copy since the cluster was founded or last"

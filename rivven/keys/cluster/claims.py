@@ -9,7 +9,7 @@ from contextlib import suppress
 from rivven.cluster.metadata.holders import KEY_SETTING
 from rivven.cluster.metadata.key_orders import ClaimKeys, KeyOrders, MemberKeys, claim_of
 from rivven.cluster.metadata.service import MetadataService
-from rivven.keys.erasure_signing import ErasureSigning
+from rivven.keys.shredding.signing import ErasureSigning
 from rivven.keys.topic_keys import TopicKeys
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProviderError, KeyRefused
 

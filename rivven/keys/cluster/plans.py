@@ -19,7 +19,8 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.core.turns import pausing
 from rivven.errors import RivvenError
-from rivven.keys.erasure import (
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.record import (
     Erasure,
     ErasurePlan,
     OldKek,
@@ -28,8 +29,7 @@ from rivven.keys.erasure import (
     remote_facts,
     with_formerly_plain,
 )
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.topic_erasure import erased_partition
+from rivven.keys.shredding.topic_files import erased_partition
 from rivven.keys.topic_keys import TopicKeys
 from rivven.log.directory import LogDirectory
 

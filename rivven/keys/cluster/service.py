@@ -21,19 +21,19 @@ from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
-from rivven.keys.caveats import caveats_of, check_history
 from rivven.keys.cluster.certificate import ClusterErasure
 from rivven.keys.cluster.claims import KeyClaims
 from rivven.keys.cluster.totals import total_inventory, total_progress
 from rivven.keys.cluster.worker import OrderWorker
-from rivven.keys.erasure import Erasure
-from rivven.keys.erasure_certificate import COMPLETE, PENDING
 from rivven.keys.inventory import KeyInventory
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import CertificateEntry, KeyOperationRefused, Rewrapped, RewriteProgress, Rotated
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.secrets import Entropy
-from rivven.keys.topic_shredding import without_keys
+from rivven.keys.shredding.caveats import caveats_of, check_history
+from rivven.keys.shredding.certificate import COMPLETE, PENDING
+from rivven.keys.shredding.record import Erasure
+from rivven.keys.shredding.service import without_keys
 
 T = TypeVar("T")
 

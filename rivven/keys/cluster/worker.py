@@ -28,12 +28,12 @@ from rivven.errors import RivvenError
 from rivven.keys.cluster.certificate import ClusterErasure
 from rivven.keys.cluster.claims import KeyClaims
 from rivven.keys.cluster.plans import ErasurePlans, part_id, part_of
-from rivven.keys.erasure_certificate import COMPLETE
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import KeyOperationRefused
-from rivven.keys.tenant_erasure import about_erased
+from rivven.keys.shredding.certificate import COMPLETE
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.signing import ErasureSigning
+from rivven.keys.shredding.tenants import about_erased
 from rivven.keys.topic_keys import TopicKeys
 
 _log = logging.getLogger("rivven.keys")

@@ -5,7 +5,7 @@ import secrets
 
 import pytest
 
-from rivven.keys.erasure_certificate import RECORDS_FORMAT, CertificateRefused, verify
+from rivven.keys.shredding.certificate import RECORDS_FORMAT, CertificateRefused, verify
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
 from tests.features.caches.web import web

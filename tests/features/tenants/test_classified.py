@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import BaseModel
 
-from rivven.api.rules import Filter, Reach
+from rivven.api.permissions import Filter, Reach
 from rivven.http.admin.routes import Route
 from rivven.protocol import schema as s
 from tests.features.tenants.isolation import fields, guards, routes

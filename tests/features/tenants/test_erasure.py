@@ -226,10 +226,10 @@ STEPS = {
     "begun": "rivven.features.tenants.deletion:RealmDeleter._advance",
     "topics deleted": "rivven.transactions.coordinator:TransactionCoordinator.clear",
     "transactions cleared": "rivven.groups.service:GroupCoordinator.clear",
-    "groups cleared": "rivven.keys.topic_shredding:TopicShredding.shred_tenant",
-    "planned": "rivven.keys.shredding:Shredder.finish",
-    "rewrapped": "rivven.keys.shredding:Shredder._destroy",
-    "destroyed": "rivven.keys.topic_shredding:TopicShredding._issue",
+    "groups cleared": "rivven.keys.shredding.service:TopicShredding.shred_tenant",
+    "planned": "rivven.keys.shredding.steps:Shredder.finish",
+    "rewrapped": "rivven.keys.shredding.steps:Shredder._destroy",
+    "destroyed": "rivven.keys.shredding.service:TopicShredding._issue",
     "certified": "rivven.keys.key_operations:KeyOperations._issued",
 }
 

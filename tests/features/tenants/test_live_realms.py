@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from rivven.api.rules import Reach, Self_
+from rivven.api.permissions import Reach, Self_
 from rivven.app.broker import Broker
 from rivven.cluster.metadata.commands import CreateAcls, StoreScram
 from rivven.cluster.metadata.image import ImageReplaced

@@ -4,7 +4,7 @@ Jobs and orders that wait for a time wait for `WAIT_MS`. The release stops befor
 clock of the broker that opens the directory begins after it.
 """
 
-from rivven.keys.erasure_certificate import RECORDS_FORMAT, verify
+from rivven.keys.shredding.certificate import RECORDS_FORMAT, verify
 from rivven.records.batch import Record, build_batch
 from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven_client import rest

@@ -8,7 +8,7 @@ import asyncio
 from types import SimpleNamespace
 
 from rivven.api.fetch import check_leader_epoch
-from rivven.api.rules import READ_TOPIC
+from rivven.api.permissions import READ_TOPIC
 from rivven.api.topology import LEADER_MOVED, read_replica
 from rivven.cluster.waiting import FetchWaiter
 from rivven.errors import ErrorCode as E

@@ -15,13 +15,13 @@ from uuid import UUID
 
 import pytest
 
-from rivven.keys.erasure import Erasure, OldKek, partition_of
-from rivven.keys.erasure_certificate import verify
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.keks import Keks
 from rivven.keys.secrets import Secrets
-from rivven.keys.shredding import Shredder
+from rivven.keys.shredding.certificate import verify
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.record import Erasure, OldKek, partition_of
+from rivven.keys.shredding.signing import ErasureSigning
+from rivven.keys.shredding.steps import Shredder
 from rivven.keys.topic_keys import TopicKeys
 from rivven.log.encryption.sealing import KeyUnavailable, SegmentHeader
 from rivven.testing.files import PowerCut

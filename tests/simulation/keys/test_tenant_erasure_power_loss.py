@@ -7,7 +7,7 @@ import pytest
 
 from rivven.cluster.metadata.key_orders import ListedTopic, TenantOrder
 from rivven.cluster.metadata.topics import Topic
-from rivven.keys.erasure_certificate import verify
+from rivven.keys.shredding.certificate import verify
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.testing.files import PowerCut
 from rivven_keys.provider import KeyContext, KeyGone

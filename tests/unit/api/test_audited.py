@@ -11,7 +11,7 @@ import pytest
 from rivven.api.audited import CREATE_ACLS, CREATE_TOPICS, DELETE_RECORDS, DELETE_TOPICS, Audited
 from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.gate import Gate
-from rivven.api.rules import Reach, Split
+from rivven.api.permissions import Reach, Split
 from rivven.api.table import UNAUDITED, Row, Table
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import SinkFailed

@@ -7,7 +7,7 @@ import pytest
 
 from rivven.api import catalogue
 from rivven.api.catalogue import build_table
-from rivven.api.rules import Each, Filter, Open, Reach, Require, Self_, Split
+from rivven.api.permissions import Each, Filter, Open, Reach, Require, Self_, Split
 from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 from rivven.protocol.messages import REQUESTS, RESPONSES
 from tests.architecture.source import REQUEST_PATH, select

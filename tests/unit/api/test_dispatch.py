@@ -6,7 +6,7 @@ import pytest
 
 from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.gate import Gate, NotAuthenticated
-from rivven.api.rules import DESCRIBE_TOPIC, Open, Reach, Require, Split
+from rivven.api.permissions import DESCRIBE_TOPIC, Open, Reach, Require, Split
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, UnknownTopicOrPartition

@@ -24,7 +24,7 @@ from rivven.config.broker_settings import topic_defaults
 from rivven.features.bridges.partition_mirror import CopyPosition, PartitionCopy
 from rivven.features.erasure.replica import OrderedRange, ReplicaErasure
 from rivven.features.tiered_storage.service import LedPart, Tiering
-from rivven.keys.topic_erasure import TopicErasure
+from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.directory import LogDirectory
 from rivven.log.erasure import listed

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from rivven.api.rules import DESCRIBE_TOPIC, Each, Filter, Open, Reach, Require, Split
+from rivven.api.permissions import DESCRIBE_TOPIC, Each, Filter, Open, Reach, Require, Split
 from rivven.api.table import Row, Table
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m

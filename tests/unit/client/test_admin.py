@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from rivven.api.rules import Reach, Self_
+from rivven.api.permissions import Reach, Self_
 from rivven.http.admin.pages import LIMIT_MAX, Listing, PageQuery, page
 from rivven.http.admin.problems import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route

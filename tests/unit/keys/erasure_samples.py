@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from rivven.keys.erasure import ErasedSegment, Erasure, OldKek, partition_of
+from rivven.keys.shredding.record import ErasedSegment, Erasure, OldKek, partition_of
 
 TOPIC_ID = UUID(int=7)
 

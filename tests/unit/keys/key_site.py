@@ -14,13 +14,13 @@ from rivven.audit.sinks import AuditUnavailable
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
-from rivven.keys.erasure import ErasedPartition, ErasedSegment, partition_of
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.inventory import Stored
 from rivven.keys.keks import DAY_MS, Keks
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.secrets import Secrets
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.record import ErasedPartition, ErasedSegment, partition_of
+from rivven.keys.shredding.signing import ErasureSigning
 from rivven.telemetry import Metrics
 from rivven_keys.provider import KeyProviderError, ProviderUnavailable
 from tests.unit.keys.key_world import World

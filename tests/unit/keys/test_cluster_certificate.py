@@ -9,11 +9,11 @@ import pytest
 
 from rivven.cluster.metadata.key_orders import KeyOrder
 from rivven.keys.cluster.certificate import ClusterErasure
-from rivven.keys.erasure import Erasure, OldKek
-from rivven.keys.erasure_certificate import CertificateRefused, verify_whole
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.secrets import Secrets
+from rivven.keys.shredding.certificate import CertificateRefused, verify_whole
+from rivven.keys.shredding.record import Erasure, OldKek
+from rivven.keys.shredding.signing import ErasureSigning
 
 ORDER = KeyOrder(uuid4().hex, "shred", "orders", uuid4())
 

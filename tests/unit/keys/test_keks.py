@@ -8,8 +8,8 @@ from uuid import uuid4
 
 import pytest
 
-from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.keks import DAY_MS, Keks, due
+from rivven.keys.shredding.files import ErasureFiles
 from rivven_keys.provider import KekInfo, KeyProviderError, KeyRefused, ProviderUnavailable
 from tests.unit.keys.key_world import TOPIC, World
 

@@ -13,9 +13,9 @@ from rivven.api.fetch import FETCH_RULES, FetchHandler, fetch_failed
 from rivven.api.fetch_sessions import FetchSessions
 from rivven.api.gate import Gate
 from rivven.api.memory import MemoryBudget
+from rivven.api.permissions import Reach
 from rivven.api.produce import PRODUCE_RULES, ProduceHandler
 from rivven.api.repeated_produce import prepare_produce
-from rivven.api.rules import Reach
 from rivven.api.table import Row, Table
 from rivven.api.throttling import Throttling
 from rivven.audit.requests import current_request_id

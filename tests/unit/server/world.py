@@ -13,8 +13,8 @@ from rivven.api.dispatch import Dispatch
 from rivven.api.gate import Gate
 from rivven.api.memory import MemoryBudget
 from rivven.api.metadata import METADATA_RULES, metadata_failure
+from rivven.api.permissions import Open, Reach
 from rivven.api.produce import PRODUCE_RULES
-from rivven.api.rules import Open, Reach
 from rivven.api.session import ListenerFacts, Session
 from rivven.api.table import Row, Table
 from rivven.clock import SystemClock

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import principal_text
 from rivven.cluster.metadata.regions import REGIONS_LEVEL
 from rivven.cluster.metadata.token_records import Token

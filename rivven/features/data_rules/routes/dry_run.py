@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.data_rules.routes.models import RulesTried, TrialRequest
 from rivven.features.data_rules.routes.rules import facts_of_rules

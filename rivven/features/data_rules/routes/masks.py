@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from pydantic import BaseModel, Field
 
 from rivven.api.hooks import TopicDataRules
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import RivvenError
 from rivven.http.admin.routes import AdminRequest, Input, Route

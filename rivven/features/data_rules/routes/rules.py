@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import Fact, principal_text
 from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.data_rules import (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import principal_text
 from rivven.cluster.metadata.service import MetadataService
 from rivven.features.tenants.routes.namespaces import AUDITED

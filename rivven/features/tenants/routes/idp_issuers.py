@@ -9,7 +9,7 @@ from typing import Literal
 from msgspec import convert, structs
 from pydantic import BaseModel, Field, model_validator
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.tenants.idp_issuers import (
     ISSUER_BYTES_MAX,

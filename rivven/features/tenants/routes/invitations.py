@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.api.rules import Open, Reach
+from rivven.api.permissions import Open, Reach
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realms import SetUpTenant, is_invited
 from rivven.errors import ErrorCode, RivvenError

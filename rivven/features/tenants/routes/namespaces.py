@@ -8,7 +8,7 @@ from typing import Annotated
 
 from pydantic import BaseModel, Field, StrictFloat, StrictInt
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.ownership.labels import MARKS_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.quotas import quota_changes

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import Field
 
+from rivven.api.permissions import Filter, Reach
 from rivven.api.realms import LiveRealms
-from rivven.api.rules import Filter, Reach
 from rivven.cluster.metadata.tenants.realms import ChangeRules
 from rivven.core.actions import WordError, check_role_name, parse_member, parse_policy, policies_of
 from rivven.errors import ErrorCode, RivvenError

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 from msgspec.structs import replace
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.audit.events import principal_text
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.regions import checked_regions

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Open, Permission, Reach, Self_
+from rivven.api.permissions import Open, Permission, Reach, Self_
 from rivven.audit.events import Fact
 from rivven.cluster.metadata.tenants.idp_issuers import RotateSigningKey
 from rivven.core.actions import WordError

@@ -8,7 +8,7 @@ from functools import partial
 
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach
+from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.tenants.realms import Namespace, Tenant
 from rivven.errors import RivvenError

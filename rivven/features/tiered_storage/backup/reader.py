@@ -16,11 +16,11 @@ from rivven.cluster.metadata.shared_secrets import SharedSecrets, secret_digest
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import objects
 from rivven.features.tiered_storage.backup.objects import Contents, SnapshotLabel, StoreLabel
-from rivven.keys import erasure
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import VERSION, PrivateOsFiles
 from rivven.keys.key_store import SECRET_MAGIC, STATE_MAGIC, STATE_NAME, StoredTopic
 from rivven.keys.secrets import BACKUP_SEALING, PLAIN_FILES, open_secret
+from rivven.keys.shredding import record as erasure
 from rivven.keys.store_copy import remote_keys_in, topics_in
 from rivven.keys.topic_ring import TopicKey
 from rivven.log.encryption.sealing import DataKey, KeyUnavailable, Sealer, SegmentHeader

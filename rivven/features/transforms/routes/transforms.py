@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rivven.api.rules import Filter, Permission, Reach
+from rivven.api.permissions import Filter, Permission, Reach
 from rivven.audit.events import Fact
 from rivven.features.transforms.routes.models import (
     AboutDeployment,

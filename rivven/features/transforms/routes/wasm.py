@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import asdict
 from pydantic import BaseModel, Field
 
-from rivven.api.rules import Permission, Reach, Self_
+from rivven.api.permissions import Permission, Reach, Self_
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.transforms import Transforms
 from rivven.cluster.metadata.wasm import (

@@ -8,7 +8,7 @@ from functools import cache
 from hashlib import sha256
 from urllib.parse import quote, urlencode
 
-from rivven.api.rules import Reach
+from rivven.api.permissions import Reach
 from rivven.app.routes import all_console_routes, all_routes
 from rivven.http.admin.document import OpenApiDocument
 from rivven.http.admin.routes import Route

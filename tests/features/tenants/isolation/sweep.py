@@ -6,7 +6,7 @@ import itertools
 import re
 from dataclasses import dataclass, replace
 
-from rivven.api.rules import Reach
+from rivven.api.permissions import Reach
 from rivven.errors import ErrorCode
 from rivven.protocol.api import APIS
 from rivven.protocol.api import ApiKey as K

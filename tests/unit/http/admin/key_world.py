@@ -10,10 +10,10 @@ from uuid import UUID
 from rivven.http.admin import keys as module
 from rivven.http.admin.routes import AdminRequest, Raw, Route
 from rivven.identity.authenticator import Authenticated
-from rivven.keys.erasure import Erasure
 from rivven.keys.inventory import KeyInventory, Stored, TopicKeyUse, take_inventory
 from rivven.keys.operations import CertificateEntry, NotFound, Rewrapped, RewriteProgress, Rotated
 from rivven.keys.public_keys import PublicKey
+from rivven.keys.shredding.record import Erasure
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
 from rivven.rights.chain import AuthorizerChain

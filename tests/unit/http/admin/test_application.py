@@ -11,7 +11,7 @@ import pytest
 from pydantic import Field
 
 from rivven.api.gate import Gate
-from rivven.api.rules import Filter, Open, Permission, Reach, Self_
+from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.audit.events import AuditEvent
 from rivven.clock import SystemClock
 from rivven.errors import ErrorCode, RivvenError

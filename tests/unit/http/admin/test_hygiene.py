@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from rivven.api.rules import Open, Reach, Self_
+from rivven.api.permissions import Open, Reach, Self_
 from rivven.http.admin import hygiene
 from rivven.http.admin.hygiene import BODY_BYTES_MAX, HEADERS_MAX, host_name
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route

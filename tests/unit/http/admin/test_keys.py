@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from rivven.api.rules import Permission
+from rivven.api.permissions import Permission
 from rivven.http.admin.problems import Problem, from_error
 from rivven.http.admin.routes import UNSAFE
-from rivven.keys.erasure import Step
 from rivven.keys.operations import (
     KeysBusy,
     NotFound,
 )
+from rivven.keys.shredding.record import Step
 from rivven.types import Operation
 from tests.unit.http.admin.key_world import Keys, World
 from tests.unit.keys.erasure_samples import an_erasure

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from rivven.api.rules import Permission
+from rivven.api.permissions import Permission
 from rivven.http.admin.pages import PageQuery
 from rivven.http.admin.policies import routes
 from rivven.http.admin.routes import AdminRequest

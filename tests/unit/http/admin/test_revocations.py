@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from rivven.api.rules import Permission
+from rivven.api.permissions import Permission
 from rivven.cluster.metadata.broker_values import BrokerValues
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.revocations import Revocations

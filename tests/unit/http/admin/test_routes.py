@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from rivven.api.rules import Open, Permission, Reach, Self_
+from rivven.api.permissions import Open, Permission, Reach, Self_
 from rivven.http.admin.routes import AdminRequest, Route, filled
 from rivven.types import Operation, ResourceType
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.api.rules import Permission
+from rivven.api.permissions import Permission
 from rivven.http.admin.routes import UNSAFE, AdminRequest
 from rivven.http.admin.secrets import routes
 from rivven.identity.authenticator import Authenticated

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.api.rules import Reach, Self_
+from rivven.api.permissions import Reach, Self_
 from rivven.http import connection
 from rivven.http.admin import server
 from rivven.http.admin.routes import AdminRequest, Media, Raw, Route

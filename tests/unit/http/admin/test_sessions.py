@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rivven.api.rules import Permission
+from rivven.api.permissions import Permission
 from rivven.api.session import Session
 from rivven.http.admin import sessions as module
 from rivven.http.admin.problems import Problem

@@ -7,7 +7,7 @@ import contextlib
 import socket
 from pathlib import Path
 
-from rivven.api.rules import Reach, Self_
+from rivven.api.permissions import Reach, Self_
 from rivven.http.admin.routes import AdminRequest, Media, Raw, Route
 from rivven.server.transport import DATALESS_BYTES_MAX
 from tests.shipped.pki import Pki

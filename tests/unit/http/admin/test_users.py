@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from rivven.api.rules import Permission
+from rivven.api.permissions import Permission
 from rivven.clock import SystemClock
 from rivven.cluster.metadata import users
 from rivven.cluster.metadata.service import MetadataService

@@ -1,7 +1,7 @@
 """Checks, starts and finishes the shredding of topics in a running broker.
 
-It runs the steps of `keys.shredding`. A started erasure is finished even after a restart or any number of
-provider failures. The reason for a stall is logged, audited and shown until the erasure continues.
+It runs the steps of `keys.shredding.steps`. A started erasure is finished even after a restart or any number
+of provider failures. The reason for a stall is logged, audited and shown until the erasure continues.
 """
 
 from __future__ import annotations
@@ -27,8 +27,12 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Topic
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError, StorageFailed
-from rivven.keys.caveats import caveats_of, check_history
-from rivven.keys.erasure import (
+from rivven.keys.keks import Keks
+from rivven.keys.key_store import StoredTopic
+from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
+from rivven.keys.shredding.caveats import caveats_of, check_history
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.record import (
     ErasedPartition,
     Erasure,
     ErasurePlan,
@@ -39,15 +43,11 @@ from rivven.keys.erasure import (
     remote_facts,
     with_formerly_plain,
 )
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.erasure_signing import ErasureSigning
-from rivven.keys.keks import Keks
-from rivven.keys.key_store import StoredTopic
-from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
-from rivven.keys.shredding import Shredder
+from rivven.keys.shredding.signing import ErasureSigning
+from rivven.keys.shredding.steps import Shredder
+from rivven.keys.shredding.tenants import about_erased, planned, resource_of
+from rivven.keys.shredding.topic_files import TopicErasure
 from rivven.keys.store_copy import StoreCopies
-from rivven.keys.tenant_erasure import about_erased, planned, resource_of
-from rivven.keys.topic_erasure import TopicErasure
 from rivven.keys.topic_keys import TopicKeys
 from rivven.protocol.namespaces import local
 from rivven_keys.provider import KeyProviderError

@@ -9,10 +9,11 @@ from uuid import UUID
 import pytest
 
 from rivven.errors import StorageFailed
-from rivven.keys import shredding, topic_shredding
-from rivven.keys.erasure_certificate import verify
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import KeyOperationRefused, KeysBusy, NotFound, PlaintextHistory
+from rivven.keys.shredding import service as topic_shredding
+from rivven.keys.shredding import steps as shredding
+from rivven.keys.shredding.certificate import verify
 from rivven_keys.provider import KeyProviderError, KeyRefused, ProviderUnavailable
 from tests.unit.keys.key_site import LOGS, ORDERS, Site, states
 from tests.unit.waiting import until

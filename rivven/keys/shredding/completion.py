@@ -18,11 +18,11 @@ from rivven.audit.trail import AuditTrail
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
-from rivven.keys.erasure_certificate import CertificateRefused
-from rivven.keys.erasure_files import ErasureFiles
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.operations import CertificateEntry
-from rivven.keys.tenant_erasure import about_erased, resource_of
+from rivven.keys.shredding.certificate import CertificateRefused
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.signing import ErasureSigning
+from rivven.keys.shredding.tenants import about_erased, resource_of
 from rivven_keys.provider import BuiltInProvider, KekState, KeyProviderError, ProviderUnavailable
 
 CHECK_SECONDS: Final = 3_600.0

@@ -10,10 +10,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from rivven.errors import StorageFailed
-from rivven.keys import shredding
-from rivven.keys.erasure import Erasure, Step, decode, encode
-from rivven.keys.erasure_certificate import certificate_of, key_id_of, verify
-from rivven.keys.shredding import Shredder, StillInUse
+from rivven.keys.shredding import steps as shredding
+from rivven.keys.shredding.certificate import certificate_of, key_id_of, verify
+from rivven.keys.shredding.record import Erasure, Step, decode, encode
+from rivven.keys.shredding.steps import Shredder, StillInUse
 from rivven_keys.provider import (
     Destruction,
     KekInfo,

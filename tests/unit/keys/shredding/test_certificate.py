@@ -16,14 +16,14 @@ from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1, generate_pri
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from rivven.keys.erasure import Erasure
-from rivven.keys.erasure_certificate import (
+from rivven.keys.shredding.certificate import (
     CertificateRefused,
     canonical,
     certificate_of,
     key_id_of,
     verify,
 )
+from rivven.keys.shredding.record import Erasure
 from tests.unit.keys.erasure_samples import an_erasure
 
 KEY = Ed25519PrivateKey.from_private_bytes(b"\x01" * 32)
@@ -76,7 +76,7 @@ def test_it_is_pending_until_the_provider_has_destroyed_the_last_key() -> None:
 
 
 def test_the_page_of_formats_names_every_field() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "internals/formats.md").read_text()
+    page = (Path(__file__).parents[4] / "docs" / "internals/formats.md").read_text()
     section = page.partition("## Erasure certificates")[2].partition("\n## ")[0]
     fields = json.loads(a_certificate())
     names = {str(name) for path in changes(fields) for name in path if not isinstance(name, int)}

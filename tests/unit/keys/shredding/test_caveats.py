@@ -19,11 +19,11 @@ from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS
 from rivven.cluster.metadata.topics import TopicCreated
 from rivven.cluster.metadata.transforms import Deployed, Deployment, Transform
 from rivven.features.tiered_storage.backup.new_cluster import histories_in
-from rivven.keys.caveats import caveats_of, check_history
 from rivven.keys.cluster.certificate import ClusterErasure
-from rivven.keys.erasure import decode, encode
-from rivven.keys.erasure_certificate import certificate_of
 from rivven.keys.operations import PlaintextHistory
+from rivven.keys.shredding.caveats import caveats_of, check_history
+from rivven.keys.shredding.certificate import certificate_of
+from rivven.keys.shredding.record import decode, encode
 from rivven.protocol.namespaces import prefix_for
 from tests.unit.keys.erasure_samples import an_erasure
 

@@ -11,11 +11,11 @@ from uuid import UUID
 
 import pytest
 
-from rivven.keys import erasure_files
-from rivven.keys.erasure import FormerlyPlain, Step
-from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.key_file import KeyFileRefused, PrivateOsFiles
 from rivven.keys.key_store import open_key_store
+from rivven.keys.shredding import files as erasure_files
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.record import FormerlyPlain, Step
 from tests.unit.keys.erasure_samples import an_erasure
 
 ID = "0a" * 16

@@ -19,8 +19,8 @@ from rivven.cluster.partition import Partition
 from rivven.cluster.replicas import Replicas
 from rivven.core.turns import pausing
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
-from rivven.keys.erasure import ErasedPartition, ErasedSegment, partition_of
 from rivven.keys.inventory import NOTHING, Stored
+from rivven.keys.shredding.record import ErasedPartition, ErasedSegment, partition_of
 from rivven.log.partition_log import PartitionLog
 from rivven.log.retention import delete_records_before
 from rivven.log.store import SegmentInfo

@@ -16,7 +16,7 @@ from msgspec import to_builtins
 
 from rivven.audit.events import AuditEvent, by_operator
 from rivven.cluster.metadata.key_orders import TenantOrder
-from rivven.keys.erasure import Erasure
+from rivven.keys.shredding.record import Erasure
 from rivven.protocol.namespaces import realm_of
 
 NO_TOPIC: Final = UUID(int=0)

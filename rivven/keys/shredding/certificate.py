@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from rivven.audit.events import timestamp
-from rivven.keys.erasure import Erasure
+from rivven.keys.shredding.record import Erasure
 
 FORMAT: Final = "rivven-erasure-certificate"
 RECORDS_FORMAT: Final = "rivven-record-erasure-certificate"

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from rivven.keys.erasure_certificate import CertificateRefused, verify
-from rivven.keys.erasure_signing import ErasureSigning
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.secrets import Secrets
+from rivven.keys.shredding.certificate import CertificateRefused, verify
+from rivven.keys.shredding.signing import ErasureSigning
 from tests.unit.keys.erasure_samples import an_erasure
 
 FINISHED = replace(an_erasure(), finished_ms=1)

@@ -23,12 +23,19 @@ from typing import Any, Final
 from uuid import UUID
 
 from rivven.keys import key_file
-from rivven.keys.erasure import FORMERLY_PLAIN_MAX, Erasure, ErasurePlan, FormerlyPlain, decode, encode
-from rivven.keys.erasure_certificate import CERTIFICATE_BYTES_MAX, PENDING
 from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import KeyStore
 from rivven.keys.operations import CertificateEntry
 from rivven.keys.public_keys import safe_name
+from rivven.keys.shredding.certificate import CERTIFICATE_BYTES_MAX, PENDING
+from rivven.keys.shredding.record import (
+    FORMERLY_PLAIN_MAX,
+    Erasure,
+    ErasurePlan,
+    FormerlyPlain,
+    decode,
+    encode,
+)
 from rivven.log.files import Files
 
 KEKS_MAGIC: Final = b"RVKH"

@@ -12,8 +12,9 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from rivven.keys.erasure import Erasure
-from rivven.keys.erasure_certificate import (
+from rivven.keys.public_keys import PublicKey
+from rivven.keys.secrets import ERASURE_SIGNING, Secrets
+from rivven.keys.shredding.certificate import (
     PENDING,
     CertificateRefused,
     certificate_of,
@@ -23,8 +24,7 @@ from rivven.keys.erasure_certificate import (
     signing_key_of,
     verify,
 )
-from rivven.keys.public_keys import PublicKey
-from rivven.keys.secrets import ERASURE_SIGNING, Secrets
+from rivven.keys.shredding.record import Erasure
 
 _SEED_BYTES = 32
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from rivven.keys import erasure_completion
-from rivven.keys.erasure_certificate import verify
 from rivven.keys.key_operations import KeyOperations
 from rivven.keys.operations import CertificateEntry
+from rivven.keys.shredding import completion as erasure_completion
+from rivven.keys.shredding.certificate import verify
 from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from tests.unit.keys.key_site import LOGS, Site
 

@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rivven.keys.erasure import (
+from rivven.keys.key_file import KEY_FILE_BYTES_MAX
+from rivven.keys.shredding.record import (
     SEGMENTS_LISTED_MAX,
     ErasedSegment,
     FormerlyPlain,
@@ -22,7 +23,6 @@ from rivven.keys.erasure import (
     partition_of,
     with_formerly_plain,
 )
-from rivven.keys.key_file import KEY_FILE_BYTES_MAX
 from tests.unit.keys.erasure_samples import an_erasure
 
 

@@ -15,9 +15,9 @@ from uuid import UUID
 
 from rivven.clock import Clock
 from rivven.errors import RivvenError, StorageFailed
-from rivven.keys.erasure import Erasure, Step
-from rivven.keys.erasure_files import ErasureFiles
 from rivven.keys.keks import Keks
+from rivven.keys.shredding.files import ErasureFiles
+from rivven.keys.shredding.record import Erasure, Step
 from rivven.keys.store_copy import StoreCopies
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyRefused
 
