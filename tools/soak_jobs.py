@@ -38,7 +38,7 @@ class Job:
     may_be_empty: bool = False
 
 
-LOG = "log records testing/files"
+LOG = "log workers records testing/files"
 KEYS = "keys rivven_keys/ rivven_shared/ log"
 GROUPS = "groups machine shards"
 CLUSTER = "cluster machine peers native/"

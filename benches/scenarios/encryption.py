@@ -31,9 +31,9 @@ from rivven.log.directory import LogDirectory
 from rivven.log.encryption.sealing import ALGORITHMS
 from rivven.log.files import OsFiles
 from rivven.log.partition_log import PartitionLog
-from rivven.log.threads import LoopThreads
 from rivven.records.batch import Record, build_batch, parse_header
 from rivven.testing.segment_keys import StaticSegmentKeys
+from rivven.workers.threads import LoopThreads
 from tests.shipped.connection import Connection
 
 CONFIG = {"storage": {"encryption": {"enabled": True}}}

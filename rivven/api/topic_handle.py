@@ -39,7 +39,6 @@ from rivven.log.batch_search import ReadRequest
 from rivven.log.file_spans import FileSpan
 from rivven.log.producers import SentBatch, SequenceRefused
 from rivven.log.reader import Place
-from rivven.log.workers import WorkerPool
 from rivven.protocol.namespaces import realm_of
 from rivven.protocol.primitives import Buffer
 from rivven.protocol.schema import NULL_UUID
@@ -57,6 +56,7 @@ from rivven.records.validation import (
 )
 from rivven.rights.authorizer import Subject
 from rivven.rules.rule import DataRule
+from rivven.workers.pool import WorkerPool
 
 HANDLES_MAX = 64
 """The most topic handles that a connection caches (about 20 KB). Beyond that, the oldest is evicted."""

@@ -52,9 +52,9 @@ from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
 from rivven.keys.secrets import AUDIT_SIGNING, Secrets
 from rivven.log.files import Files
-from rivven.log.threads import LoopThreads, Threads
 from rivven.records.batch import iterate_batches, read_records
 from rivven.telemetry import Metrics
+from rivven.workers.threads import LoopThreads, Threads
 from rivven_shared.owners import why_failed
 
 if TYPE_CHECKING:

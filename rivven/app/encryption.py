@@ -38,9 +38,9 @@ from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.encryption.traces import traces_of
 from rivven.log.files import Files, OsFiles
-from rivven.log.threads import LoopThreads
 from rivven.machine.journal_sealing import JournalKey
 from rivven.telemetry import Metrics
+from rivven.workers.threads import LoopThreads
 from rivven_keys.provider import (
     BuiltInProvider,
     KeyContext,

@@ -26,8 +26,8 @@ from rivven.config.models import Config
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import RivvenError
-from rivven.log.workers import WorkerPool
 from rivven.telemetry import Metrics
+from rivven.workers.pool import WorkerPool
 
 
 def new_machine(config: Config) -> MetadataMachine:

@@ -35,13 +35,13 @@ from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import SecretService
 from rivven.log.checkpoint import PartitionKey
 from rivven.log.compaction.compactor import JOB_SECONDS_MAX, NICENESS
-from rivven.log.workers import CLIENT_PROCESSES_MAX, WorkerPool
 from rivven.protocol.api import ApiKey
 from rivven.rights.chain import AuthorizerChain
 from rivven.rights.roles import RoleDirectory
 from rivven.telemetry import Metrics
 from rivven.tls.material import TlsMaterial
 from rivven.transactions.service import Transactions
+from rivven.workers.pool import CLIENT_PROCESSES_MAX, WorkerPool
 
 if TYPE_CHECKING:
     from rivven.app.cluster import Cluster

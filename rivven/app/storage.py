@@ -37,13 +37,13 @@ from rivven.log.identity import (
     read_identity,
 )
 from rivven.log.reserve import DiskReserve, ReservedFiles
-from rivven.log.threads import LoopThreads
 from rivven.log.wal import FILE_BYTES, FREE_FACTOR
-from rivven.log.workers import WorkerPool
 from rivven.machine.journal_sealing import is_sealed
 from rivven.machine.local_journal import LocalJournal
 from rivven.telemetry import Metrics
 from rivven.telemetry.recent_commits import WalState
+from rivven.workers.pool import WorkerPool
+from rivven.workers.threads import LoopThreads
 from rivven_keys.files import path_exists
 from rivven_shared.owners import why_failed
 

@@ -35,8 +35,8 @@ from rivven.audit.sinks import AuditUnavailable, SinkQueue
 from rivven.clock import Clock
 from rivven.core.shares import Ledger, room
 from rivven.errors import ErrorCode
-from rivven.log.threads import Cancellable, Threads
 from rivven.protocol.namespaces import tenant_of
+from rivven.workers.threads import Cancellable, Threads
 
 _log = logging.getLogger("rivven.audit")
 

@@ -22,11 +22,11 @@ from rivven.log.batch_search import ReadResult
 from rivven.log.partition_log import PartitionLog
 from rivven.log.retention import delete_expired, delete_records_before
 from rivven.log.store import LogStore
-from rivven.log.threads import settle
 from rivven.log.writer import Appended
 from rivven.records.batch import BatchHeader, parse_header
 from rivven.records.control import Marker, build_marker
 from rivven.telemetry.topic_metrics import TopicTraffic
+from rivven.workers.threads import settle
 
 if TYPE_CHECKING:
     from rivven.cluster.tiering.part import RemotePart

@@ -28,7 +28,7 @@ from rivven.core.tasks import Tasks
 from rivven.keys.key_store import FORMER_NAMES_MAX, KeyStore, StoredTopic
 from rivven.keys.topic_ring import Entropy, TopicRing, decode_ring, new_ring
 from rivven.log.encryption.traces import Traces
-from rivven.log.threads import Threads, on_worker
+from rivven.workers.threads import Threads, on_worker
 from rivven_keys.provider import (
     KeyContext,
     KeyGone,
@@ -45,7 +45,7 @@ CALLS_MAX: Final = 8
 Ten thousand topics at 10 ms each open in 13 seconds, and a service with rate limits is not flooded.
 
 Pool (Workers): threads that call a key provider. Refusal: the job waits. Share: all, round robin; an extra
-thread serves other principals. Kept in: log.threads, keys.held_topics.
+thread serves other principals. Kept in: workers.threads, keys.held_topics.
 """
 
 RETRY_SECONDS_MIN: Final = 0.5

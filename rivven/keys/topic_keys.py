@@ -24,7 +24,7 @@ from rivven.keys.held_topics import HeldTopic, HeldTopics, Pause, TracesOf
 from rivven.keys.key_store import KeyStore, StoredTopic
 from rivven.keys.topic_ring import Entropy, TopicKey, TopicRing, new_ring
 from rivven.log.encryption.sealing import ALGORITHMS, DataKey, KeyUnavailable, Sealer, SegmentHeader
-from rivven.log.threads import Threads
+from rivven.workers.threads import Threads
 from rivven_keys.provider import (
     KeyContext,
     KeyProvider,

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import cast
 
-from rivven.log.threads import Threads, on_worker
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import parse_header
 from rivven.records.timestamps import first_offset_with_timestamp, max_timestamp_offset, may_search_inline
+from rivven.workers.pool import WorkerPool
+from rivven.workers.threads import Threads, on_worker
 
 JOB = "first_offset_with_timestamp"
 OffsetAndTime = tuple[int, int] | None

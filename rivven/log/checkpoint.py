@@ -37,7 +37,7 @@ from rivven.errors import StorageFailed
 from rivven.log.committer import Committer, SyncPlan
 from rivven.log.files import NO_SPACE, File, Files
 from rivven.log.framed_file import FormatTooNew, FramedFileDamaged, encode, replace
-from rivven.log.threads import Cancellable, Job, Threads, Worker, settle
+from rivven.workers.threads import Cancellable, Job, Threads, Worker, settle
 
 _log = logging.getLogger("rivven.log")
 

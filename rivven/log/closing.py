@@ -22,7 +22,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven.log.producer_snapshots import encode_snapshot
 from rivven.log.segment import UNKNOWN_TIMESTAMP, segment_path
 from rivven.log.segment_index import index_paths
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 _log = logging.getLogger("rivven.log")
 

@@ -21,7 +21,7 @@ from typing import Protocol
 from rivven.log.descriptors import with_retries
 from rivven.log.files import Files, start_write_back
 from rivven.log.sync_times import SyncTimes
-from rivven.log.threads import Job, Threads
+from rivven.workers.threads import Job, Threads
 
 _log = logging.getLogger("rivven.log")
 

@@ -26,8 +26,8 @@ from rivven.log.first_use import FirstUses
 from rivven.log.hot_tail import HotMemory
 from rivven.log.reserve import DiskReserve
 from rivven.log.segment_index import IndexMemory
-from rivven.log.threads import Job, Threads, Worker, times_blocked
 from rivven.log.wal import WriteAheadLog
+from rivven.workers.threads import Job, Threads, Worker, times_blocked
 
 SLOW_WRITE_SECONDS = 0.002
 """A small write that sleeps and takes longer has stalled the event loop."""
@@ -111,7 +111,7 @@ class LogLimits:
     """Threads for reads that would block: enough to keep a disk's queue busy.
 
     Pool (Workers): threads that read from disk. Refusal: the job waits. Share: all, round robin; an extra
-    thread serves other principals. Kept in: log.threads, log.context.
+    thread serves other principals. Kept in: workers.threads, log.context.
     """
     hot_tail_bytes: int = 64 << 20
     """Size of the cache for the newest batches, which up-to-date consumers read."""

@@ -33,7 +33,7 @@ from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNREAD, Segment, base_offset_of, segment_path
 from rivven.log.segment_kind import learn
 from rivven.log.store import LoadedLog
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 PART_BYTES = 8 << 20
 """Bytes checked by one job. They take a few milliseconds in the worker that compaction also uses."""

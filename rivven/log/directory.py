@@ -56,7 +56,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import recover
 from rivven.log.reserve import DiskReserve, ReservedFiles
-from rivven.log.threads import Threads, on_worker
+from rivven.workers.threads import Threads, on_worker
 
 PARTITIONS_NAME = "partitions"
 RECOVERIES_PER_JOB = 64

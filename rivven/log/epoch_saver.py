@@ -19,7 +19,7 @@ from rivven.log.epoch_file import EPOCHS_NAME, epochs_file
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.files import NO_SPACE, Files, SyncGuardedFiles
 from rivven.log.framed_file import write_whole
-from rivven.log.threads import Cancellable, Threads
+from rivven.workers.threads import Cancellable, Threads
 
 GATHER_SECONDS = 0.5
 """Delay before saving. After a change of leaders, the new epochs of many logs begin within this time."""

@@ -11,7 +11,7 @@ from functools import partial
 from rivven.errors import StorageFailed
 from rivven.log.files import Loan
 from rivven.log.store import LogStore
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 
 class FileSpan:

@@ -10,7 +10,7 @@ import logging
 from functools import partial
 
 from rivven.log.context import LogContext
-from rivven.log.threads import Cancellable
+from rivven.workers.threads import Cancellable
 
 CHECK_SECONDS = 1.0
 """Interval between polls of the free space. At 1 GB/s a reserve of 1 GiB lasts that long."""

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from rivven.core.shares import Ledger
 from rivven.log.batch_search import JOINED_BYTES_MAX, SPAN_BYTES_PER_BATCH, ReadResult
 from rivven.log.files import Buffer
-from rivven.log.threads import Cancellable, Threads
+from rivven.workers.threads import Cancellable, Threads
 
 ENTRY_BYTES = 160
 """The bytes of memory that a cached batch takes in addition to its content."""

@@ -20,9 +20,9 @@ from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP
 from rivven.log.segment_index import load_index
 from rivven.log.store import LoadedLog, LogStore
-from rivven.log.threads import on_worker
 from rivven.log.writer import LogWriter
 from rivven.records.batch import NO_PRODUCER_ID
+from rivven.workers.threads import on_worker
 
 
 class PartitionLog(LogStore):

@@ -37,9 +37,9 @@ from rivven.log.segment import UNKNOWN_TIMESTAMP, UNREAD, Segment
 from rivven.log.segment_index import load_index
 from rivven.log.segment_kind import headers_from, learn, learn_cached
 from rivven.log.store import LoadedLog, LogStore
-from rivven.log.threads import on_worker
 from rivven.records.batch import BatchHeader
 from rivven.records.unreadable import RecordsUnreadable
+from rivven.workers.threads import on_worker
 
 LOOP_BYTES_MAX = 1 << 20
 """Most bytes read in one loop iteration. Copying them takes about 0.3 ms."""

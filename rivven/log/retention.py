@@ -22,7 +22,7 @@ from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import load_index
 from rivven.log.store import LoadedLog
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 SKEW_MS = 60_000
 """How far a producer's clock may be ahead of the broker's without either being wrong."""

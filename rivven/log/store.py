@@ -38,8 +38,8 @@ from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import companions
 from rivven.log.segment_kind import PlainRefused, learn
-from rivven.log.threads import on_worker
 from rivven.log.transactions import PartitionTransactions
+from rivven.workers.threads import on_worker
 from rivven_shared.owners import with_cure
 
 _log = logging.getLogger("rivven.log")

@@ -27,8 +27,8 @@ from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.rewriting_keys import RewritingKeys, source_fields
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
-from rivven.log.threads import Threads, on_worker
 from rivven.log.upgrade_check_jobs import Examined, Place
+from rivven.workers.threads import Threads, on_worker
 
 EXAMINATION_NAME = "examination"
 EXAMINATION_MAGIC = b"RVEX"

@@ -64,7 +64,6 @@ from rivven.log.checkpoint import DurableEnds, MarkedLog, Waiter
 from rivven.log.committer import Committer, SyncPlan
 from rivven.log.files import NO_SPACE, Buffer, File, FileCache, Files, PatientFiles
 from rivven.log.segment import Segment
-from rivven.log.threads import Cancellable, Job, Threads, Worker, settle
 from rivven.log.wal_files import NO_LAP, LoggedFile, WalFile, WalFiles, WitnessFile
 from rivven.log.wal_format import (
     ENTRY_HEAD,
@@ -76,6 +75,7 @@ from rivven.log.wal_format import (
     finish_frame,
     padded,
 )
+from rivven.workers.threads import Cancellable, Job, Threads, Worker, settle
 
 FILE_BYTES: Final = 64 << 20
 """At 5 MB/s a lap lasts ten seconds, so that a thousand partitions cost a hundred syncs a second."""

@@ -15,7 +15,7 @@ from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, new_nonces, seal
 from rivven.log.files import VECTORS_MAX, Buffer, File
 from rivven.log.producers import ProducerEntry
 from rivven.log.segment import Segment
-from rivven.log.threads import Job
+from rivven.workers.threads import Job
 
 
 class Queued:

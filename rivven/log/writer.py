@@ -48,7 +48,6 @@ from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import RELATIVE_OFFSET_MAX, Segment
 from rivven.log.segment_index import index_paths, save_index
 from rivven.log.store import FullSegment, LoadedLog, LogStore
-from rivven.log.threads import Cancellable, on_worker
 from rivven.log.truncation import Cut, check_room_for_copy, cut_and_reopen, find_cut
 from rivven.log.write_queue import Queued, WriteFailed, WriteQueue, cut_back, date_file, finish_write
 from rivven.records.batch import (
@@ -63,6 +62,7 @@ from rivven.records.batch import (
     patch_offset_and_epoch,
 )
 from rivven.records.control import read_marker
+from rivven.workers.threads import Cancellable, on_worker
 
 REPLICA_BATCHES_PER_TURN = 256
 """A follower appends this many batches, which takes about 2 ms, before it yields to the event loop."""

@@ -26,7 +26,6 @@ from rivven.log.descriptors import with_retries
 from rivven.log.encryption.sealing import FrameRefused
 from rivven.log.files import NO_SPACE, File, Files
 from rivven.log.reserve import Ahead
-from rivven.log.threads import Threads
 from rivven.machine import journal_end, journal_frames
 from rivven.machine.journal import Journal, JournalCorrupt, JournalFailed
 from rivven.machine.journal_frames import (
@@ -45,6 +44,7 @@ from rivven.machine.journal_frames import (
 )
 from rivven.machine.journal_sealing import SEALED_VERSION, JournalKey, SealedHeaderRefused
 from rivven.machine.state_machine import JournalRecord
+from rivven.workers.threads import Threads
 
 _log = logging.getLogger("rivven.machine")
 

@@ -15,9 +15,9 @@ from rivven.log.reader import first_header_from
 from rivven.log.scanning import BatchDamaged, parts_between
 from rivven.log.segment import Segment
 from rivven.log.segment_kind import learn
-from rivven.log.threads import on_worker
 from rivven.records.batch import CorruptBatch
 from rivven.remote.piece import Block, Footer, divide, overlapping
+from rivven.workers.threads import on_worker
 
 
 class PieceCut(NamedTuple):

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from rivven.config.settings import LONG_MAX
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
-from rivven.log.threads import on_worker
 from rivven.remote.bucket import BucketError, Missing
 from rivven.remote.cutting import PieceCut, batch_mark, bytes_from, cut_piece, uploadable_end
 from rivven.remote.head_writer import HeadWriter
@@ -19,6 +18,7 @@ from rivven.remote.piece import describe, divide
 from rivven.remote.reader import RemoteReader
 from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
+from rivven.workers.threads import on_worker
 
 LARGE_BYTES = 1 << 20
 """An upload of at least this size waits for one of the node's `LARGE_UPLOADS_MAX` slots, to bound memory."""

@@ -26,11 +26,11 @@ from rivven.config.storage import RemoteConfig
 from rivven.core.extensions import how_to_install
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.core.turns import whose_turn
-from rivven.log.threads import LoopThreads, on_worker
-from rivven.log.workers import worker_environment
 from rivven.remote import bucket as seam
 from rivven.remote.bucket import Body, Denied, Got, Listed
 from rivven.remote.s3_frames import receive, send
+from rivven.workers.pool import worker_environment
+from rivven.workers.threads import LoopThreads, on_worker
 
 UPLOADS_MAX: Final = 3
 """The most concurrent uploads above `LARGE_BYTES`. Each body is held in the worker's memory meanwhile.

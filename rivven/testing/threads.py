@@ -6,7 +6,7 @@ from __future__ import annotations
 import random
 from collections import deque
 
-from rivven.log.threads import Job
+from rivven.workers.threads import Job
 
 STEPS_MAX = 1_000_000
 """Steps of one `run_until_idle`: something that never becomes idle is a bug, not a longer test."""
@@ -36,7 +36,7 @@ class StepWorker:
 
 
 class StepThreads:
-    """Implements `rivven.log.threads.Threads`. Without `random_` the order is: loop first, then workers in
+    """Implements `rivven.workers.threads.Threads`. Without `random_` the order is: loop first, then workers in
     turn."""
 
     def __init__(self, random_: random.Random | None = None) -> None:

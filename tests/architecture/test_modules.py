@@ -28,7 +28,7 @@ CHECKED_FOLDERS = (*PACKAGES, "tests", "benches", "tools")
 # What starts a program: nobody imports it.
 ENTRY_POINTS = {
     "rivven.__main__": "python -m rivven",
-    "rivven.log.worker": "the worker process, started with -m",
+    "rivven.workers.process": "the worker process, started with -m",
     **{f"rivven.schemas.{each}.format": "loaded by format_of" for each in ("avro", "json", "protobuf")},
     "rivven_cli.entry": "the console script",
     "rivven_client.sync": "for programs without an event loop",
@@ -68,7 +68,7 @@ def problems_of(path: Path) -> list[str]:
 
 def test_a_name_selects_its_submodules_and_a_stale_name_fails() -> None:
     assert {"rivven.log", "rivven.log.compaction.plan"} <= select("rivven.log").keys()
-    assert set(select("rivven.log.worker")) == {"rivven.log.worker"}
+    assert set(select("rivven.workers.process")) == {"rivven.workers.process"}
     for stale in ("rivven.lo", "rivven.log.gone", "rivven.gone*"):
         with pytest.raises(AssertionError, match="matches no module"):
             select("rivven.log", stale)

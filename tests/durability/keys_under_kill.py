@@ -33,7 +33,7 @@ from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH, Secrets
 from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.encryption.sealing import open_frame, parse_segment_header, seal_batch
 from rivven.log.encryption.traces import Traces
-from rivven.log.threads import LoopThreads
+from rivven.workers.threads import LoopThreads
 from rivven_keys.provider import KeyContext, KeyGone
 from tests.unit.log.harness import batch_of
 

@@ -13,10 +13,10 @@ from contextlib import suppress
 from rivven.config.tracing import ClientMetricsConfig
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log.workers import WorkerPool
 from rivven.records.compression import GZIP, LZ4, ZSTD, decompress
 from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
 from rivven.telemetry import Metrics
+from rivven.workers.pool import WorkerPool
 
 _log = logging.getLogger("rivven.api")
 

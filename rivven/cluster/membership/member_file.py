@@ -16,7 +16,7 @@ from msgspec import Struct, json
 from rivven.cluster.metadata.nodes import Node
 from rivven.log import framed_file
 from rivven.log.directory import LogDirectory
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 MEMBER_NAME = "member"
 _MAGIC, _VERSION = b"RVNM", 1

@@ -16,10 +16,10 @@ from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.log.segment import RELATIVE_OFFSET_MAX
 from rivven.log.store import LoadedLog
-from rivven.log.threads import on_worker
 from rivven.log.true_times import times_path
 from rivven.records.batch import BatchHeader, CorruptBatch, crc_matches, iterate_batches, seal_batch
 from rivven.records.stored import with_true_timestamps
+from rivven.workers.threads import on_worker
 
 READ_BYTES = 1 << 20
 SHARED_BYTES_MAX = 16 << 20

@@ -11,7 +11,7 @@ from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producer_snapshots import save_snapshot, snapshot_at
 from rivven.log.remote_start import RemoteStart
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 
 async def producers_at(log: PartitionLog, boundary: int) -> bytes:

@@ -16,8 +16,8 @@ from rivven.cluster.metadata.mirrors.bridges import TRUNCATED
 from rivven.core.turns import pausing
 from rivven.features.bridges import batches
 from rivven.features.bridges.batches import CannotMirror, KeyEvent
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import BatchHeader, BytesLike, parse_header
+from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
     from rivven.cluster.partition import Partition

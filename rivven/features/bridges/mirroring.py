@@ -25,7 +25,7 @@ from rivven.features.bridges.fetcher import BridgeFetching
 from rivven.features.bridges.partition_mirror import CopyContext, PartitionCopy
 from rivven.features.bridges.rule_check import RuleCheck
 from rivven.features.bridges.source import SourceCluster
-from rivven.log.workers import WorkerPool
+from rivven.workers.pool import WorkerPool
 
 REVIEW_SECONDS = 0.25
 """The review interval per thousand partitions. A review notices new partitions, leaders and log starts."""

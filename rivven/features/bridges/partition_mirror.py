@@ -41,13 +41,13 @@ from rivven.features.bridges import batches
 from rivven.features.bridges.batches import GAP_MAX, CannotMirror
 from rivven.features.bridges.comparison import KeyComparison, batch_at, other_records
 from rivven.features.bridges.rule_check import RuleCheck, Rules, RuleVerdict
-from rivven.log.workers import WorkerPool
 from rivven.protocol.messages import FetchResponse
 from rivven.protocol.namespaces import local
 from rivven.records.batch import LOCAL_PRODUCER_IDS, BatchHeader, parse_header, patch_offset_and_epoch
 from rivven.records.control import Marker, build_marker, read_marker
 from rivven.records.record_checks import compiled
 from rivven.records.validation import INLINE_INFLATED_MAX
+from rivven.workers.pool import WorkerPool
 
 LEAP_MAX = 2**42
 """The largest offset gap that a mirror skips. Each 2**31 offsets cost an empty segment for a while.

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rivven.cluster.metadata.mirrors.write_rules import checked_rules
 from rivven.cluster.metadata.service import MetadataService
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import BatchHeader, BytesLike, batch_body, parse_header
 from rivven.rights.authorizer import Subject
 from rivven.rules.outcomes import Written
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import Principal
+from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
     from rivven.features.data_rules.topic_rules import TopicRules

@@ -28,13 +28,13 @@ from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.problems import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import build_batch, parse_header, read_records
 from rivven.records.record import Record
 from rivven.rights.authorizer import Action
 from rivven.rights.explain import Explainer
 from rivven.rules.rule import DataRule
 from rivven.types import Operation, ResourceType
+from rivven.workers.pool import WorkerPool
 
 
 class RuleTrial:

@@ -24,12 +24,12 @@ from rivven.features.data_rules.plans import (
 )
 from rivven.features.data_rules.reports import Reports
 from rivven.keys.agreed_secret import AgreedSecret
-from rivven.log.workers import WorkerPool
 from rivven.protocol.namespaces import prefix_of
 from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches, parse_header
 from rivven.records.letter_seal import seal_key
 from rivven.rules.rule import DataRule
+from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
     from rivven.features.data_rules.jobs import PlanRunner, Supply

@@ -12,13 +12,13 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log.worker_jobs import frame, length_prefix, unframe
 from rivven.records.batch import Record, build_batch
 from rivven.rules.engine import COMPILED, RuleEngine
 from rivven.rules.outcomes import NeedsWorker, OutOfTime, SchemasLacking
 from rivven.rules.rule import RulePlan
 from rivven.schemas.schema import InvalidSchema, MissingExtra, SchemaSource
 from rivven.schemas.shaping import shape_with_metadata
+from rivven.workers.jobs import frame, length_prefix, unframe
 
 LOOP_BYTES: Final = 32 << 10 if COMPILED else 4 << 10
 """The most bytes that the engine processes on the event loop, which takes about a millisecond."""

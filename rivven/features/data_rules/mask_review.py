@@ -23,13 +23,13 @@ from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.features.registry.view import RegistryView
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import build_batch
 from rivven.records.record import Record
 from rivven.rules.catalog import id_size, named_schema
 from rivven.rules.comparison import Comparison, MaskVerdict, Miss
 from rivven.rules.rule import DataRule, MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
+from rivven.workers.pool import WorkerPool
 
 RulesFor = Callable[[str, Sequence[DataRule]], TopicRules]
 

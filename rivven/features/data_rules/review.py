@@ -21,11 +21,11 @@ from rivven.features.data_rules.mask_review import MaskReview, RulesFor
 from rivven.http.admin.problems import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, stored_topic
-from rivven.log.workers import WorkerPool
 from rivven.protocol.namespaces import local
 from rivven.rules.document import RuleFault, parse_rules, patterns_of, unused_mask_patterns
 from rivven.rules.rule import RULE_PATTERNS_MAX, DataRule, MaskField, TextPattern
 from rivven.types import WILDCARD, Operation, ResourceType
+from rivven.workers.pool import WorkerPool
 
 WARNINGS_MAX = 100
 SCHEMAS_MAX = 100

@@ -10,10 +10,10 @@ from rivven.api.offsets import EARLIEST, LATEST
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.kafka import Kafka, checked, places_of, stored_topic
-from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.record import Record
+from rivven.workers.pool import WorkerPool
 
 SAMPLE_BYTES_MAX = 1 << 20
 """The size limit of one sample, counting the keys, values and headers of all its records.

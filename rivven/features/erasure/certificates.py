@@ -20,8 +20,8 @@ from rivven.keys.shredding.certificate import RECORDS_FORMAT, VERSION, key_id_of
 from rivven.log import framed_file
 from rivven.log.context import LogContext
 from rivven.log.erasure import listed
-from rivven.log.threads import on_worker
 from rivven.protocol.namespaces import local, realm_of
+from rivven.workers.threads import on_worker
 
 T = TypeVar("T")
 

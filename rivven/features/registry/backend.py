@@ -9,8 +9,8 @@ from rivven.cluster.metadata.catching_up import CatchUp
 from rivven.cluster.metadata.registry.records import RegistryRefusal
 from rivven.cluster.metadata.service import MetadataService
 from rivven.errors import RivvenError
-from rivven.log.worker_jobs import JobTooLong, WorkerFailed, WorkersBusy
-from rivven.log.workers import WorkerPool
+from rivven.workers.jobs import JobTooLong, WorkerFailed, WorkersBusy
+from rivven.workers.pool import WorkerPool
 
 if TYPE_CHECKING:
     from rivven.cluster.links import Membership

@@ -29,13 +29,13 @@ from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.remote_start import RemoteStart
 from rivven.log.retention import retained_start
-from rivven.log.threads import on_worker
 from rivven.remote.archive import Archive
 from rivven.remote.bucket import BucketError
 from rivven.remote.head_writer import Fenced
 from rivven.remote.remote_log import RemoteLog
 from rivven.remote.sealing import NoKeys, PieceKeys
 from rivven.remote.store import NotWritable, RemoteStore
+from rivven.workers.threads import on_worker
 
 TICK_SECONDS = 0.2
 PARTITIONS_PER_SECOND = 5_000

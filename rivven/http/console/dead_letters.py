@@ -29,13 +29,13 @@ from rivven.http.console.job_states import JobStates
 from rivven.http.console.messages import FETCH_BYTES
 from rivven.http.console.records import TIMEOUT_MS
 from rivven.http.relay.kafka import Kafka, checked, places_of
-from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
 from rivven.records.compression import LZ4, NONE
 from rivven.records.record import Record
 from rivven.types import Operation, Principal, ResourceType
+from rivven.workers.pool import WorkerPool
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.letters import (
     CAUSE_HEADER,

@@ -30,12 +30,12 @@ from rivven.http.console.answers import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Na
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import Kafka, checked, places_of, stored_topic
-from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.conditions import FieldCondition
 from rivven.records.search import SearchResult, Wanted
 from rivven.types import Operation, Principal, ResourceType
+from rivven.workers.pool import WorkerPool
 
 SEARCH_BYTES_MAX = 32 << 20
 """A request pauses after it has fetched and decompressed this much in steps that found nothing."""

@@ -16,7 +16,6 @@ from rivven.http.admin.routes import AdminRequest, Input, Raw, Route
 from rivven.http.console.answers import INT64_MAX, Index, Name, Number, answer
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.kafka import PARTITIONS_PER_REQUEST, Kafka, checked, places_of, stored_topic
-from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
@@ -24,6 +23,7 @@ from rivven.records.cache_entries import partition_of
 from rivven.records.record import Record
 from rivven.records.search import HEADERS_MAX
 from rivven.types import Operation, ResourceType
+from rivven.workers.pool import WorkerPool
 
 TIMEOUT_MS = 8_000
 """The request timeout. It is shorter than that of a call between nodes, so the leader's answer arrives."""

@@ -25,13 +25,13 @@ from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.http.admin.sessions import session_info
 from rivven.http.console.answers import ListQuery, paged
 from rivven.identity.sessions import LiveSession, Sessions
-from rivven.log.workers import WorkerPool
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header
 from rivven.rights.authorizer import Subject
 from rivven.telemetry.source_board import SourceFacts, SourceKey
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import AbortTransaction
+from rivven.workers.pool import WorkerPool
 
 VERSIONS = {
     ApiKey.LIST_TRANSACTIONS: 0,

@@ -39,7 +39,7 @@ from rivven.log.rewriting_keys import (
     sealed_target,
     source_fields,
 )
-from rivven.log.worker_jobs import JobTooLong
+from rivven.workers.jobs import JobTooLong
 
 PRODUCERS_TO_PAUSE = 1_000
 """The view of a log lists its producers. After one with this many, the search for work yields the loop."""

@@ -21,7 +21,7 @@ from rivven.log.partition_log import PartitionLog
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import UNREAD, Segment
 from rivven.log.segment_kind import PlainRefused, learn
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 LOOK_SECONDS = 60.0
 """Interval between checks of unmarked topics. With segments in memory, a partition takes about 10 µs."""

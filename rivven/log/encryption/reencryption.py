@@ -36,7 +36,7 @@ from rivven.log.rewriting_keys import (
     key_ids_on_disk,
     read_segment_header,
 )
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 PART_BYTES = 16 << 20
 """Bytes per job. They take less than a second, so compaction in the same worker process is not held up."""

@@ -7,9 +7,9 @@ they are; only a wrong timestamp in a header is corrected. Values are plain (see
 from __future__ import annotations
 
 from rivven.log.files import Files, OsFiles
+from rivven.log.job_files import watched
 from rivven.log.rewriting import SegmentWriter, SourceSegment, Target, read_batches, seal_for
 from rivven.log.rewriting_keys import SourceFields, TargetFields
-from rivven.log.worker_jobs import watched
 from rivven.records.stored import with_true_timestamp
 
 

@@ -15,7 +15,7 @@ from rivven.log.files import Files
 from rivven.log.partition_log import PartitionLog
 from rivven.log.removal import DAMAGED_SUFFIX
 from rivven.log.segment import base_offset_of
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 _WITHOUT_RECORDS = re.compile(
     r"([0-9]{20}\.(index|timeindex|times|snapshot|txnindex)"

@@ -27,7 +27,7 @@ from rivven.log.reader import first_header_from
 from rivven.log.rewriting_keys import RewritingKeys, SourceFields, plain_target, sealed_target, source_fields
 from rivven.log.scanning import BatchDamaged
 from rivven.log.segment import Segment
-from rivven.log.threads import on_worker
+from rivven.workers.threads import on_worker
 
 PART_BYTES, PART_BYTES_MIN = 4 << 20, 64 << 10
 """Bytes per job: one second's worth, within these bounds. A part is synced, which delays commits if large."""

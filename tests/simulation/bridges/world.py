@@ -13,11 +13,11 @@ from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.features.bridges.mirroring import Mirroring
 from rivven.features.bridges.rule_check import RuleCheck
-from rivven.log.worker_jobs import find_job
 from rivven.records.batch import iterate_batches, read_records
 from rivven.records.control import read_marker
 from rivven.rules.outcomes import RecordRefusal
 from rivven.testing.files import Fault
+from rivven.workers.jobs import find_job
 from tests.simulation.bridges.sources import SimulatedSource
 from tests.simulation.replication.nodes import World
 

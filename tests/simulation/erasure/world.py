@@ -33,10 +33,10 @@ from rivven.log.encryption.sealing import DataKey
 from rivven.log.erasure import jobs, listed
 from rivven.log.erasure.segments import SegmentEraser, Throttle
 from rivven.log.rewriting import SourceSegment, Target
-from rivven.log.threads import on_worker
 from rivven.records.batch import iterate_batches, read_records
 from rivven.remote import head_writer
 from rivven.testing.files import Directory
+from rivven.workers.threads import on_worker
 from tests.simulation.replication.nodes import SETTINGS
 from tests.simulation.tiering.single import SingleWorld
 from tests.simulation.tiering.world import TieredWorld

@@ -83,7 +83,7 @@ class Disk(CrashFiles):
 
 
 class Threads:
-    """Implements `log.threads.Threads` and its workers."""
+    """Implements `workers.threads.Threads` and its workers."""
 
     def __init__(self, loop):
         self.loop, self.process, self.jobs = loop, CURRENT.get(), deque()

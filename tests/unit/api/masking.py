@@ -7,12 +7,12 @@ from rivven.features.data_rules.enforcer import Enforcer
 from rivven.features.data_rules.jobs import _runners
 from rivven.features.data_rules.reports import Reports
 from rivven.features.data_rules.topic_rules import TopicRules
-from rivven.log.worker import run_job
-from rivven.log.worker_jobs import frame, raised, unframe
 from rivven.rights.authorizer import Decision
 from rivven.rules.rule import DataRule, MaskField
 from rivven.telemetry import Metrics
 from rivven.types import Operation
+from rivven.workers.jobs import frame, raised, unframe
+from rivven.workers.process import run_job
 from tests.conformance.client import read_all
 from tests.unit.api.fetching import Fetched
 from tests.unit.api.requests import context, fetch

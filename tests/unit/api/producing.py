@@ -5,7 +5,7 @@ from typing import Any
 
 from rivven.api.produce import ProduceHandler
 from rivven.core.tasks import Tasks
-from rivven.log.workers import WorkerPool
+from rivven.workers.pool import WorkerPool
 from tests.unit.api.requests import context, handles_of
 from tests.unit.cluster.data_plane import DataPlane
 

@@ -13,7 +13,7 @@ from rivven.errors import ErrorCode as E
 from rivven.errors import RivvenError
 from rivven.features.data_rules import enforcer, reports, topic_rules
 from rivven.features.data_rules.topic_rules import TopicRules
-from rivven.log.worker_jobs import WorkersBusy
+from rivven.workers.jobs import WorkersBusy
 from tests.conformance.client import read_all
 from tests.features.data_rules.canary import CANARY, masked_order, order
 from tests.unit.api.masking import CARDS, Site

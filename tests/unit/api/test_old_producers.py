@@ -30,11 +30,11 @@ from rivven.log.directory import LogDirectory
 from rivven.log.erasure import listed
 from rivven.log.producers import Producers
 from rivven.log.retention import delete_records_before
-from rivven.log.workers import WorkerPool
 from rivven.protocol import messages as m
 from rivven.records.batch import Record, build_batch, parse_header
 from rivven.telemetry import Metrics
 from rivven.testing.threads import StepThreads
+from rivven.workers.pool import WorkerPool
 from tests.unit.api.producing import Produced
 from tests.unit.api.requests import context, fetch, handles_of, produce
 from tests.unit.cluster.data_plane import NOW_MS, DataPlane, append, batch_of

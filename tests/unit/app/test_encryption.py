@@ -23,9 +23,9 @@ from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig
 from rivven.keys.keyring_file import KeyringFile, open_keyring
 from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH
-from rivven.log.workers import WorkerPool
 from rivven.machine.state_machine import JournalRecord
 from rivven.telemetry import Metrics
+from rivven.workers.pool import WorkerPool
 from rivven_keys.provider import KeyRefused, ProviderUnavailable, WrappedKey
 
 

@@ -102,7 +102,7 @@ def test_every_limit_is_on_the_page_or_refuses_nobody() -> None:
     named = {limit.source for limit in ROWS if ":" in limit.source}
     # Fields of settings, and two sizes of pools that nobody is refused for, are not named like limits.
     constants = {source for source in named if not re.search(r"^rivven_(keys|shared)\.|:\w+\.", source)}
-    assert constants - known == {"core.turns:TURN_SECONDS", "log.workers:OPENER_THREADS"}
+    assert constants - known == {"core.turns:TURN_SECONDS", "workers.pool:OPENER_THREADS"}
     missing = {
         item for item in known - named if not any(fnmatch(item, pattern) for pattern in REFUSES_NOBODY)
     }

@@ -32,7 +32,7 @@ NOT_FOR_USERS = {
     "cluster.replication.service": "repairs that the node begins itself",
     "remote.store": "uploads that the node begins itself",
     "core.watched_files": "the broker's own files",
-    "log.worker": "the one job of a worker process",
+    "workers.process": "the one job of a worker process",
 }
 """Modules that build a ledger, a queue or workers which no user's request can fill."""
 

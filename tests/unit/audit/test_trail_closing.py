@@ -13,7 +13,7 @@ from rivven.audit.chain import Line
 from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import OpenDone, Opened, QueueLimits, SinkQueue, WriteDone
 from rivven.audit.trail import AuditTrail, TrailSettings
-from rivven.log.threads import LoopThreads
+from rivven.workers.threads import LoopThreads
 from tests.unit.clock import ManualClock
 
 STOP = AuditEvent("lifecycle", "stop", "broker")

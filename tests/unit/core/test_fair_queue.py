@@ -7,7 +7,7 @@ import threading
 
 from rivven.core.fair_queue import FairQueue
 from rivven.core.turns import Scheduler
-from rivven.log.threads import LoopThreads, on_worker
+from rivven.workers.threads import LoopThreads, on_worker
 
 
 def test_a_long_line_delays_another_principal_by_one_job():

@@ -21,8 +21,8 @@ from rivven.log.encryption.sealing import (
     seal_batch,
 )
 from rivven.log.encryption.traces import Traces
-from rivven.log.threads import Job, LoopThreads, Threads
 from rivven.testing.files import CrashFiles
+from rivven.workers.threads import Job, LoopThreads, Threads
 from rivven_keys.provider import KeyContext, KeyProviderError, ProviderUnavailable
 from tests.unit.clock import ManualClock
 from tests.unit.keys.scripted_provider import ScriptedProvider

@@ -23,9 +23,9 @@ from rivven.log.identity import (
 )
 from rivven.log.offline.verify import verify
 from rivven.log.retention import delete_expired, delete_records_before
-from rivven.log.threads import LoopThreads
 from rivven.testing.files import CrashFiles, Fault
 from rivven.testing.threads import StepThreads
+from rivven.workers.threads import LoopThreads
 from tests.unit.clock import ManualClock
 from tests.unit.log.harness import DIRECTORY, LIMITS, NOW, ROOT, TOPIC, Broker, batch_of, broker
 

@@ -13,12 +13,15 @@ import pytest
 from rivven.app.storage import Storage
 from rivven.clock import SystemClock
 from rivven.config.models import Config
-from rivven.log import files, worker, worker_jobs, workers
+from rivven.log import files
 from rivven.log.checkpoint import ENDS_NAME, SYNC_SECONDS
 from rivven.log.committer import SYNCFS_FROM
-from rivven.log.worker_jobs import frame, length_prefix, unframe
 from rivven.telemetry import Metrics
 from rivven.testing.files import Fault
+from rivven.workers import jobs as worker_jobs
+from rivven.workers import pool as workers
+from rivven.workers import process as worker
+from rivven.workers.jobs import frame, length_prefix, unframe
 from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker
 from tests.unit.waiting import until
 

@@ -17,8 +17,8 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.log.directory import LogDirectory
 from rivven.log.files import OsFiles
 from rivven.log.identity import DirectoryLocked
-from rivven.log.threads import LoopThreads, ThreadWorker
 from rivven.records.batch import parse_header
+from rivven.workers.threads import LoopThreads, ThreadWorker
 from tests.unit.descriptors import DIRECTORY, open_files
 from tests.unit.log.harness import batch_of
 

@@ -12,9 +12,9 @@ from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, StorageFaile
 from rivven.log.committer import SyncPlan
 from rivven.log.reader import SKIPPED_BATCHES_MAX
 from rivven.log.retention import delete_expired, delete_records_before
-from rivven.log.threads import times_blocked
 from rivven.records.batch import crc_matches, parse_header, patch_offset_and_epoch, seal_batch
 from rivven.testing.segment_keys import StaticSegmentKeys
+from rivven.workers.threads import times_blocked
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
 
 

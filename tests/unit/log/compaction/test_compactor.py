@@ -22,10 +22,10 @@ from rivven.log.encryption.sealing import SEGMENT_MAGIC, parse_segment_header
 from rivven.log.encryption.sealing import seal_batch as seal_frame
 from rivven.log.files import OsFiles
 from rivven.log.rewriting import SourceSegment, read_batches
-from rivven.log.worker_jobs import JobTooLong, WorkerLost, find_job
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
 from rivven.testing.segment_keys import StaticSegmentKeys
+from rivven.workers.jobs import JobTooLong, WorkerLost, find_job
+from rivven.workers.pool import WorkerPool
 from tests.shipped.dense_batches import many_headers
 from tests.unit.clock import ManualClock
 from tests.unit.internals import clean_dirtiest

@@ -17,10 +17,10 @@ from rivven.log.directory import LogDirectory
 from rivven.log.encryption.reencryption import Reencryptor
 from rivven.log.files import OsFiles
 from rivven.log.partition_log import PartitionLog
-from rivven.log.threads import LoopThreads
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records
 from rivven.testing.segment_keys import StaticSegmentKeys
+from rivven.workers.pool import WorkerPool
+from rivven.workers.threads import LoopThreads
 from tests.unit.internals import clean_dirtiest
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
 from tests.unit.log.harness import only_replica

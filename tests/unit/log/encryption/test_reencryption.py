@@ -25,8 +25,8 @@ from rivven.log.encryption.reencryption import (
 from rivven.log.encryption.reencryption_jobs import copy_part
 from rivven.log.partition_log import PartitionLog
 from rivven.log.rewriting import SourceSegment, Target
-from rivven.log.worker_jobs import WorkerLost
 from rivven.testing.files import CrashFiles, Fault
+from rivven.workers.jobs import WorkerLost
 from tests.unit.clock import ManualClock
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys as Keys
 from tests.unit.log.harness import DIRECTORY, TOPIC, Broker, batch_of, broker

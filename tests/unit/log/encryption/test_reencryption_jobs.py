@@ -11,12 +11,12 @@ import pytest
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.log.encryption.reencryption_jobs import copy_part, reencrypt_part
 from rivven.log.rewriting import SegmentWriter, SourceSegment, Target, read_batches, seal_for
-from rivven.log.worker_jobs import find_job
-from rivven.log.workers import WorkerPool
 from rivven.records.batch import Record, build_batch
 from rivven.testing.canary import leaks
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
+from rivven.workers.jobs import find_job
+from rivven.workers.pool import WorkerPool
 
 TOPIC = UUID(int=7)
 

@@ -19,9 +19,7 @@ from typing import Any, NamedTuple, TypeVar
 from rivven.core.fair_queue import FairQueue
 from rivven.core.tasks import Tasks
 from rivven.core.turns import whose_turn
-from rivven.log.files import SyncListener
-from rivven.log.threads import LoopThreads, Worker, on_worker
-from rivven.log.worker_jobs import (
+from rivven.workers.jobs import (
     FRAME_BYTES_MAX,
     JOBS,
     SYNC_FAILED,
@@ -34,6 +32,7 @@ from rivven.log.worker_jobs import (
     raised,
     unframe,
 )
+from rivven.workers.threads import LoopThreads, Worker, on_worker
 
 _log = logging.getLogger("rivven.log")
 
@@ -41,14 +40,14 @@ JOBS_WAITING_MAX = 4096
 """Most waiting jobs. The broker already limits the memory of their requests; this limits the list itself.
 
 Pool (Workers): jobs that wait for a worker process. Refusal: `KAFKA_STORAGE_ERROR` (56). Share: nine tenths.
-Kept in: core.fair_queue, log.workers.
+Kept in: core.fair_queue, workers.pool.
 """
 
 CLIENT_PROCESSES_MAX = 4
 """Processes for work that clients wait for. A second one starts only while another principal has a job.
 
 Pool (Workers): worker processes that validate batches and look up timestamps. Refusal: the job waits.
-Share: one process, round robin. Kept in: log.workers, app.broker.
+Share: one process, round robin. Kept in: workers.pool, app.broker.
 """
 
 IDLE_SECONDS = 30.0
@@ -63,14 +62,14 @@ JOB_SECONDS_MAX = 60.0
 Compaction has its own limit.
 
 Pool (Workers): time of one batch validation or timestamp lookup in a worker, in seconds.
-Refusal: `KAFKA_STORAGE_ERROR` (56). Share: round robin. Kept in: log.workers.
+Refusal: `KAFKA_STORAGE_ERROR` (56). Share: round robin. Kept in: workers.pool.
 """
 
 OPENER_THREADS = 2
 """With two threads, a large batch need not wait for another, and the loop keeps its share of two cores.
 
 Pool (Workers): threads that decompress batches and metrics. Refusal: the job waits. Share: all, round robin;
-an extra thread serves other principals. Kept in: log.threads.
+an extra thread serves other principals. Kept in: workers.threads.
 """
 
 _KEPT_ENVIRONMENT = (
@@ -118,7 +117,7 @@ class WorkerPool:
         job_seconds_max: float = JOB_SECONDS_MAX,
         niceness: int = 0,
         start_failed: Callable[[], None] = lambda: None,
-        sync_failed: SyncListener = lambda _path, _error: None,
+        sync_failed: Callable[[str, OSError], None] = lambda _path, _error: None,
     ) -> None:
         self._sync_failed = sync_failed
         self._start_failed = start_failed
@@ -314,7 +313,7 @@ class _Process:
                 sys.executable,
                 "-P",  # the modules of this process only, never those of the current directory
                 "-m",
-                "rivven.log.worker",
+                "rivven.workers.process",
                 str(niceness),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,

@@ -16,7 +16,7 @@ import threading
 import traceback
 from typing import BinaryIO
 
-from rivven.log.worker_jobs import (
+from rivven.workers.jobs import (
     FRAME_BYTES_MAX,
     SYNC_FAILED,
     failed_syncs,

@@ -10,16 +10,13 @@ import marshal
 from collections.abc import Callable
 from importlib import import_module
 from struct import Struct
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rivven.errors import CorruptMessage, ErrorCode, InvalidRecord, RivvenError
 from rivven.records.unreadable import RecordsUnreadable
 
-if TYPE_CHECKING:
-    from rivven.log.files import Files
-
 JOBS = {
-    "answer_ready": "rivven.log.worker_jobs",
+    "answer_ready": "rivven.workers.jobs",
     "open_and_validate": "rivven.records.validation",
     "first_unreadable": "rivven.features.bridges.batches",
     "key_events": "rivven.features.bridges.batches",
@@ -94,16 +91,6 @@ SYNC_FAILED = "sync"
 
 failed_syncs: list[OSError] = []
 """In a worker process: the failed syncs of the running job."""
-
-
-def watched(files: Files) -> Files:
-    """Wrap the file system of a job that writes, so that its failed syncs reach the broker."""
-    from rivven.log.files import SyncGuardedFiles
-
-    def failed(path: str, error: OSError) -> None:
-        failed_syncs.append(OSError(error.errno or 0, error.strerror or str(error), path))
-
-    return SyncGuardedFiles(files, failed)
 
 
 def answer_ready() -> None:

@@ -16,13 +16,13 @@ import pytest
 
 from rivven.core.turns import Scheduler
 from rivven.errors import CorruptMessage, ErrorCode, InvalidRecord, RivvenError
-from rivven.log import worker_jobs
-from rivven.log.worker_jobs import WorkerFailed, WorkerLost, WorkersBusy, failure, frame, raised, unframe
-from rivven.log.workers import IDLE_SECONDS, WorkerPool
 from rivven.records.batch import Record, build_batch, parse_header
 from rivven.records.compression import GZIP, NONE, ZSTD
 from rivven.records.record_checks import RecordRules
 from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
+from rivven.workers import jobs as worker_jobs
+from rivven.workers.jobs import WorkerFailed, WorkerLost, WorkersBusy, failure, frame, raised, unframe
+from rivven.workers.pool import IDLE_SECONDS, WorkerPool
 from tests.unit.waiting import until
 
 on_linux = pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="needs /proc")
@@ -41,7 +41,7 @@ def worker_ids() -> list[int]:
             parent = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
         except OSError:
             continue
-        if b"rivven.log.worker" in line and parent == os.getpid():
+        if b"rivven.workers.process" in line and parent == os.getpid():
             found.append(int(entry.name))
     return found
 
@@ -255,7 +255,7 @@ async def test_a_closed_pool_refuses_and_fails_what_was_waiting() -> None:
 
 
 async def test_the_queue_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rivven.log.workers.JOBS_WAITING_MAX", 2)
+    monkeypatch.setattr("rivven.workers.pool.JOBS_WAITING_MAX", 2)
     pool = WorkerPool()
     waiting = [asyncio.create_task(pool.run("max_timestamp_offset", bytes(KEYED))) for _ in range(2)]
     await asyncio.sleep(0)  # both are queued, the worker's task has not begun
@@ -272,7 +272,7 @@ async def asked_by(who, pool):
 
 @on_linux
 async def test_a_principal_with_a_stuck_job_and_a_full_queue_holds_up_no_other(monkeypatch) -> None:
-    monkeypatch.setattr("rivven.log.workers.JOBS_WAITING_MAX", 20)
+    monkeypatch.setattr("rivven.workers.pool.JOBS_WAITING_MAX", 20)
     pool = WorkerPool(2)
     try:
         await asked_by("greedy", pool)
@@ -292,7 +292,7 @@ async def test_the_worker_ends_with_its_broker() -> None:
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
-        "rivven.log.worker",
+        "rivven.workers.process",
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.DEVNULL,
     )
