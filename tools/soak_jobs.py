@@ -39,10 +39,10 @@ class Job:
 
 
 LOG = "log workers records testing/files"
-KEYS = "keys rivven_keys/ rivven_shared/ log"
+KEYS = "keys rivven_keys/ rivven_shared/ log workers"
 GROUPS = "groups machine shards"
 CLUSTER = "cluster machine peers native/"
-TRANSACTIONS = "transactions shards log"
+TRANSACTIONS = "transactions shards log workers"
 CONNECTIONS = "server tls identity security"
 
 FEATURES_IN = {
@@ -56,10 +56,10 @@ FEATURES_IN = {
 # Where a test takes seeds in batches, a job has whole batches.
 SERIES = [
     ("simulation/balance/test_balance_simulation.py", CLUSTER, 300, 3_000),
-    ("simulation/bridges/test_mirror_simulation.py", f"features/bridges {CLUSTER} log", 30, 300),
+    ("simulation/bridges/test_mirror_simulation.py", f"features/bridges {CLUSTER} log workers", 30, 300),
     ("simulation/compaction/test_compaction_crashes.py", LOG, 1_000, 10_000),
     ("simulation/erasure/test_erasure_simulation.py", f"features/erasure {CLUSTER} log remote", 25, 500),
-    ("simulation/fetch/test_same_answers.py", f"api {CLUSTER} log", 100, 1_000),
+    ("simulation/fetch/test_same_answers.py", f"api {CLUSTER} log workers", 100, 1_000),
     ("simulation/groups/test_consumer_simulation.py", GROUPS, 180, 1_200),
     ("simulation/groups/test_groups_simulation.py", GROUPS, 1_000, 10_000),
     ("simulation/groups/test_load_simulation.py", GROUPS, 1_000, 10_000),
@@ -85,8 +85,8 @@ SERIES = [
     ("simulation/replication/test_fetch_costs.py", f"api {CLUSTER} groups", 50, 500),
     ("simulation/replication/test_full_disks.py", f"app {CLUSTER}", 100, 1_000),
     ("simulation/replication/test_paused_coordinators.py", f"{CLUSTER} groups shards", 100, 1_000),
-    ("simulation/replication/test_doubts.py", f"{CLUSTER} log", 300, 3_000),
-    ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log", 100, 1_000),
+    ("simulation/replication/test_doubts.py", f"{CLUSTER} log workers", 300, 3_000),
+    ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log workers", 100, 1_000),
     ("simulation/replication/test_rules.py", CLUSTER, 10_000, 100_000),
     ("simulation/tiering/test_operator_simulation.py", f"{CLUSTER} remote", 40, 1_000),
     ("simulation/tiering/test_tiering_simulation.py", f"{CLUSTER} log remote", 30, 1_000),

@@ -1,6 +1,6 @@
 """A worker job that checks whether each batch of a segment is readable and has correct timestamps.
 
-It is for data that older brokers stored unchecked (see `upgrade_check`). Values are plain (`worker_jobs`).
+It is for data that older brokers stored unchecked (see `upgrade_check`). Values are plain (`workers.jobs`).
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ class StepWorker:
 
 
 class StepThreads:
-    """Implements `rivven.workers.threads.Threads`. Without `random_` the order is: loop first, then workers in
+    """Implements `workers.threads.Threads`. Without `random_` the order is: loop first, then workers in
     turn."""
 
     def __init__(self, random_: random.Random | None = None) -> None:

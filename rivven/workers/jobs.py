@@ -1,4 +1,4 @@
-"""What a worker process can be asked to do, and how jobs and their failures cross the pipe.
+"""How jobs, their results and their failures cross the pipe between the broker and a worker process.
 
 Both ends import this module, so it stays small: the worker imports a job's own module when first asked.
 Values are plain (numbers, text, bytes, tuples, None); marshal carries them because it can carry nothing else.
@@ -7,60 +7,12 @@ Values are plain (numbers, text, bytes, tuples, None); marshal carries them beca
 from __future__ import annotations
 
 import marshal
-from collections.abc import Callable
-from importlib import import_module
 from struct import Struct
 from typing import Any
 
 from rivven.errors import CorruptMessage, ErrorCode, InvalidRecord, RivvenError
 from rivven.records.unreadable import RecordsUnreadable
-
-JOBS = {
-    "answer_ready": "rivven.workers.jobs",
-    "open_and_validate": "rivven.records.validation",
-    "first_unreadable": "rivven.features.bridges.batches",
-    "key_events": "rivven.features.bridges.batches",
-    "keys_among": "rivven.features.bridges.batches",
-    "first_offset_with_timestamp": "rivven.records.timestamps",
-    "max_timestamp_offset": "rivven.records.timestamps",
-    "compaction_begin": "rivven.log.compaction.jobs",
-    "compaction_clean": "rivven.log.compaction.jobs",
-    "compaction_end": "rivven.log.compaction.jobs",
-    "examine_segment": "rivven.log.upgrade_check_jobs",
-    "check_part": "rivven.log.damage_check_jobs",
-    "reencrypt_part": "rivven.log.encryption.reencryption_jobs",
-    "find_listed": "rivven.log.erasure.jobs",
-    "erase_part": "rivven.log.erasure.jobs",
-    "erase_batches": "rivven.log.erasure.jobs",
-    "export_metrics": "rivven.telemetry.client_export",
-    "search_batches": "rivven.records.search",
-    "whole_records": "rivven.records.search",
-    "search_decoded": "rivven.features.registry.record_codec",
-    "encode_part": "rivven.features.registry.record_codec",
-    "cache_keys": "rivven.records.cache_entries",
-    "cache_value": "rivven.records.cache_entries",
-    "delays_in": "rivven.records.job_delays",
-    "missing_in": "rivven.records.missing",
-    "dead_letters": "rivven.features.dead_letters.letters",
-    "first_unusable": "rivven.rules.review",
-    "masks_against_schemas": "rivven.rules.review",
-    "newest_records": "rivven.rules.review",
-    "unmatched_in_topic": "rivven.rules.unmatched",
-    "masked_in_topic": "rivven.rules.unmatched",
-    "apply_rules": "rivven.features.data_rules.jobs",
-    "schema_shape": "rivven.features.data_rules.jobs",
-    "parse_schema": "rivven.schemas.jobs",
-    "compare_schemas": "rivven.schemas.jobs",
-    "format_schema": "rivven.schemas.jobs",
-    "field_names": "rivven.schemas.jobs",
-    "sample_value": "rivven.schemas.jobs",
-    "resolves_to": "rivven.schemas.jobs",
-    "search_trail": "rivven.audit.jobs",
-    "read_trail": "rivven.audit.jobs",
-    "find_tokens": "rivven.audit.jobs",
-    "verify_trail": "rivven.audit.jobs",
-}
-"""Function name to the module that defines it."""
+from rivven.workers.registry import JOBS
 
 FRAME_BYTES_MAX = 256 * 1024 * 1024
 """Largest frame either side accepts: a batch inflated to its limit and recompressed badly still fits."""
@@ -113,10 +65,9 @@ def unframe(body: bytes) -> Any:
     return marshal.loads(body)  # noqa: S302 - a private pipe between two processes of this program
 
 
-def find_job(name: str) -> Callable[..., Any]:
-    """The function of a job. Raises KeyError for a name that is not listed."""
-    function: Callable[..., Any] = getattr(import_module(JOBS[name]), name)
-    return function
+def job_request(name: str, arguments: tuple[Any, ...]) -> bytes:
+    """The framed request for a registered job. It names the module, which a new worker does not know yet."""
+    return frame((JOBS[name], name, arguments))
 
 
 def failure(error: Exception) -> tuple[str, Any]:

@@ -21,17 +21,17 @@ from rivven.core.tasks import Tasks
 from rivven.core.turns import whose_turn
 from rivven.workers.jobs import (
     FRAME_BYTES_MAX,
-    JOBS,
     SYNC_FAILED,
     JobTooLong,
     WorkerFailed,
     WorkerLost,
     WorkersBusy,
-    frame,
+    job_request,
     length_prefix,
     raised,
     unframe,
 )
+from rivven.workers.registry import JOBS
 from rivven.workers.threads import LoopThreads, Worker, on_worker
 
 _log = logging.getLogger("rivven.log")
@@ -139,7 +139,7 @@ class WorkerPool:
         return self._serving
 
     async def run(self, name: str, *args: Any) -> Any:
-        """Run a function of `worker_jobs.JOBS` on plain values in a worker and return what it returns.
+        """Run a job of `registry.JOBS` on plain values in a worker and return what it returns.
 
         Raises what the function raised (RivvenError and OSError as such), WorkerLost, WorkersBusy or
         WorkerFailed. Bytes among the arguments may be any buffer; they must stay as they are until it is
@@ -202,7 +202,7 @@ class WorkerPool:
             return process
         try:
             # Copy only now, because copying every job on arrival blocked the loop for 50 ms.
-            request = frame((job.name, job.args))
+            request = job_request(job.name, job.args)
             process = process or await self._start_process()
             async with asyncio.timeout(self._job_seconds_max):
                 succeeded, value = await process.ask(request)
@@ -298,7 +298,7 @@ class _Process:
         try:
             async with asyncio.timeout(JOB_SECONDS_MAX):
                 with contextlib.suppress(ConnectionError, EOFError):
-                    await self.ask(frame(("answer_ready", ())))
+                    await self.ask(job_request("answer_ready", ()))
                     return
                 code = await self._process.wait()
         except TimeoutError:

@@ -1,4 +1,4 @@
-"""A worker process: runs jobs one after another until its standard input ends. Started by `workers`.
+"""A worker process: runs jobs one after another until its standard input ends. Started by `pool`.
 
 It loops over records so that no thread of the broker has to (one busy thread beside the event loop takes an
 echo from 28 µs to 10 ms). A thread watches standard input, so the process ends at once with its broker even
@@ -14,6 +14,7 @@ import signal
 import sys
 import threading
 import traceback
+from importlib import import_module
 from typing import BinaryIO
 
 from rivven.workers.jobs import (
@@ -21,11 +22,11 @@ from rivven.workers.jobs import (
     SYNC_FAILED,
     failed_syncs,
     failure,
-    find_job,
     frame,
     length_prefix,
     unframe,
 )
+from rivven.workers.registry import find_job
 
 
 def main() -> None:
@@ -49,9 +50,10 @@ def main() -> None:
 
 def run_job(request: bytes) -> bytes:
     """The framed answer to one request: (True, result) or (False, failure)."""
-    name, arguments = unframe(request)
+    module, name, arguments = unframe(request)
     failed_syncs.clear()
     try:
+        import_module(module)  # Its package registers the job in this process.
         framed = frame((True, find_job(name)(*arguments)))
     except Exception as error:  # noqa: BLE001 - whatever a job raises is its answer
         answer = failure(error)

@@ -1,1 +1,5 @@
 """Data rules: masks, validation and PII detection. A broker loads the engine only once a topic has a rule."""
+
+from rivven.workers.registry import register_jobs
+
+register_jobs("rivven.features.data_rules.jobs", "apply_rules", "schema_shape")

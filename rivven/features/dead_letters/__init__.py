@@ -1,1 +1,5 @@
 """Dead letters of share groups (KIP-1191)."""
+
+from rivven.workers.registry import register_jobs
+
+register_jobs("rivven.features.dead_letters.letters", "dead_letters")

@@ -2,7 +2,7 @@
 
 The key map stays in the process between the jobs of a pass, so a pass belongs to the one process that
 began it: after the loss of that process its next job fails and the pass is given up. Values are plain
-(see `worker_jobs`).
+(see `workers.jobs`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Re-encryption as jobs of a worker process: one part of a segment after another under a new data key.
 
 A job keeps no state. Its arguments say where to continue, so a lost worker costs one part. Records stay as
-they are; only a wrong timestamp in a header is corrected. Values are plain (see `worker_jobs`).
+they are; only a wrong timestamp in a header is corrected. Values are plain (see `workers.jobs`).
 """
 
 from __future__ import annotations

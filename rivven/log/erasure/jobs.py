@@ -1,6 +1,6 @@
 """Erasure as jobs of a worker process: a part of a segment, or of a piece, at a time.
 
-A job keeps no state, and its values are plain (see `worker_jobs`). `wanted` has the arguments of `Erasing`.
+A job keeps no state, and its values are plain (see `workers.jobs`). `wanted` has the arguments of `Erasing`.
 Every job raises CorruptMessage, KeyUnavailable and OSError.
 """
 

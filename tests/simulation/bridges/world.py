@@ -17,7 +17,7 @@ from rivven.records.batch import iterate_batches, read_records
 from rivven.records.control import read_marker
 from rivven.rules.outcomes import RecordRefusal
 from rivven.testing.files import Fault
-from rivven.workers.jobs import find_job
+from rivven.workers.registry import find_job
 from tests.simulation.bridges.sources import SimulatedSource
 from tests.simulation.replication.nodes import World
 

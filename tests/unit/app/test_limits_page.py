@@ -15,6 +15,7 @@ ROWS = [limit for limits in (*LIMITS.values(), *POOLS.values()) for limit in lim
 
 REFUSES_NOBODY = {
     "log.*": "how work on files is cut into pieces",
+    "workers.jobs:FRAME_BYTES_MAX": "above the largest batch, however it is compressed",
     "records.*": "how work on records is cut into pieces",
     "machine.*": "how journals are written",
     "server.*": "buffers and times of a connection",

@@ -21,7 +21,7 @@ from rivven.testing.files import Fault
 from rivven.workers import jobs as worker_jobs
 from rivven.workers import pool as workers
 from rivven.workers import process as worker
-from rivven.workers.jobs import frame, length_prefix, unframe
+from rivven.workers.jobs import job_request, length_prefix, unframe
 from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker
 from tests.unit.waiting import until
 
@@ -125,7 +125,7 @@ async def test_a_worker_process_reports_it(tmp_path: Path, monkeypatch: pytest.M
         return unframe(worker.run_job(request[length_prefix.size :])[length_prefix.size :])
 
     async def start(_niceness: int) -> object:
-        return SimpleNamespace(ask=ask, end=lambda: ask(frame(("answer_ready", ()))))
+        return SimpleNamespace(ask=ask, end=lambda: ask(job_request("answer_ready", ())))
 
     source, target, failed = tmp_path / "source", str(tmp_path / "target"), []
     source.write_bytes(batch_of(b"x"))

@@ -12,7 +12,8 @@ from rivven.records.batch import Record, build_batch
 from rivven.records.compression import CODECS
 from rivven.rules.rule import DataRule, MaskField, Validate
 from rivven.telemetry import Metrics
-from rivven.workers.jobs import WorkersBusy, find_job
+from rivven.workers.jobs import WorkersBusy
+from rivven.workers.registry import find_job
 from tests.unit.cluster.data_plane import NOW_MS
 from tests.unit.server.prepared import calls_of_a_repeated_produce, nodes, produce_frame  # noqa: F401
 

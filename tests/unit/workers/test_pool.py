@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 import threading
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -20,8 +21,17 @@ from rivven.records.batch import Record, build_batch, parse_header
 from rivven.records.compression import GZIP, NONE, ZSTD
 from rivven.records.record_checks import RecordRules
 from rivven.records.unreadable import InflateLimitExceeded, RecordsUnreadable
-from rivven.workers import jobs as worker_jobs
-from rivven.workers.jobs import WorkerFailed, WorkerLost, WorkersBusy, failure, frame, raised, unframe
+from rivven.workers import registry
+from rivven.workers.jobs import (
+    JobTooLong,
+    WorkerFailed,
+    WorkerLost,
+    WorkersBusy,
+    failure,
+    frame,
+    raised,
+    unframe,
+)
 from rivven.workers.pool import IDLE_SECONDS, WorkerPool
 from tests.unit.waiting import until
 
@@ -318,10 +328,11 @@ async def test_the_worker_gets_no_secrets_from_the_environment(monkeypatch: pyte
 
 
 def test_only_listed_functions_can_be_asked_for() -> None:
-    for name in worker_jobs.JOBS:
-        assert callable(worker_jobs.find_job(name))
+    import_module("rivven.app.broker")  # It imports every package that registers jobs.
+    for name in registry.JOBS:
+        assert callable(registry.find_job(name))
     with pytest.raises(KeyError):
-        worker_jobs.find_job("system")
+        registry.find_job("system")
 
 
 @pytest.mark.parametrize(
@@ -331,7 +342,7 @@ def test_only_listed_functions_can_be_asked_for() -> None:
         CorruptMessage("crc"),
         InflateLimitExceeded("big"),
         RecordsUnreadable("odd"),
-        worker_jobs.JobTooLong("over"),
+        JobTooLong("over"),
         RivvenError("other", ErrorCode.INVALID_CONFIG),
         OSError(28, "No space left on device", "/x"),
     ],

@@ -24,8 +24,9 @@ from rivven.log.files import OsFiles
 from rivven.log.rewriting import SourceSegment, read_batches
 from rivven.records.batch import Record, build_batch, iterate_batches, parse_header, read_records, seal_batch
 from rivven.testing.segment_keys import StaticSegmentKeys
-from rivven.workers.jobs import JobTooLong, WorkerLost, find_job
+from rivven.workers.jobs import JobTooLong, WorkerLost
 from rivven.workers.pool import WorkerPool
+from rivven.workers.registry import find_job
 from tests.shipped.dense_batches import many_headers
 from tests.unit.clock import ManualClock
 from tests.unit.internals import clean_dirtiest

@@ -15,8 +15,8 @@ from rivven.records.batch import Record, build_batch
 from rivven.testing.canary import leaks
 from rivven.testing.files import CrashFiles
 from rivven.testing.segment_keys import StaticSegmentKeys
-from rivven.workers.jobs import find_job
 from rivven.workers.pool import WorkerPool
+from rivven.workers.registry import find_job
 
 TOPIC = UUID(int=7)
 
