@@ -73,8 +73,6 @@ nav:
       - operate/kubernetes.md
       - operate/kustomize.md
       - operate/apply.md
-      - operate/apply-schemas.md
-      - operate/apply-strimzi.md
       - operate/processes.md
       - operate/speed.md
       - operate/regions.md
@@ -84,7 +82,6 @@ nav:
       - operate/throttles.md
       - operate/monitoring.md
       - operate/console.md
-      - operate/console-messages.md
       - operate/troubleshooting.md
   - Secure:
       - secure/security.md
@@ -134,11 +131,9 @@ nav:
       - reference/alerts.md
       - reference/debug.md
       - reference/cluster.md
-      - reference/chart.md
       - reference/old-releases.md
       - reference/bridges.md
       - reference/bucket.md
-      - reference/console.md
       - reference/clients.md
       - reference/interop.md
       - reference/tool-rights.md

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from rivven_client.failures import ClientFailed
 from rivven_client.security import Rule
 from tests.conformance.client import Client, fresh
 from tests.conformance.deleting import protect
+from tests.dev.runbook import blocks
 from tests.shipped import trail
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
@@ -24,8 +24,9 @@ from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
 
-MANUAL = (Path(__file__).resolve().parents[2] / "docs" / "operate" / "apply.md").read_text()
-SHOP, DOCUMENTS = re.findall(r"```yaml\n(.*?)```", MANUAL, re.DOTALL)
+MANUAL = Path(__file__).resolve().parents[2] / "docs" / "operate" / "apply.md"
+_, SHOP = blocks(MANUAL, "The first file")[0]
+_, DOCUMENTS = blocks(MANUAL, "Tenant, Namespace and Stream")[0]
 PASSWORD = "Canary-pass 71!"
 EXTRA = {"storage": {"encryption": {"enabled": True}}, "auth": {"scram": {"iterations": 4096}}}
 EVERYTHING = ("--prune", "--allow-delete", "topics,tenants,masks,denials")

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.dev.runbook import blocks
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
@@ -39,8 +40,8 @@ def run(broker, content, *words, code=0, account=None):
     return done.stdout + done.stderr
 
 
-def example(page):
-    return re.findall(r"```yaml\n(.*?)```", (PAGES / page).read_text(), re.DOTALL)[0]
+def example(heading):
+    return blocks(PAGES / "apply.md", heading)[0][1]
 
 
 def record(name, **fields):
@@ -59,7 +60,7 @@ def pair(prefix, amount="int", **more):
 
 
 def test_a_user_of_strimzi_keeps_its_password_and_gets_only_its_rights(broker, admin, tmp_path):
-    till, documents = Account("till", "q7ZpL2mXv9RtB4nKc8WdY3hJf6GsA1eU"), example("apply-strimzi.md")
+    till, documents = Account("till", "q7ZpL2mXv9RtB4nKc8WdY3hJf6GsA1eU"), example("Strimzi's files")
     (tmp_path / "till").mkdir()
     (tmp_path / "till" / "password").write_text(till.password)
     assert till.password not in run(broker, documents, "--secrets", str(tmp_path))
@@ -167,7 +168,7 @@ def test_an_export_carries_history_with_gaps_breaks_and_tags(broker, admin, tmp_
     (tmp_path / "invoice.proto").write_text(
         'syntax = "proto3"; import "money.proto"; message I { Money m = 1; }'
     )
-    (tmp_path / "schemas.yaml").write_text(example("apply-schemas.md"))
+    (tmp_path / "schemas.yaml").write_text(example("Schemas"))
     rivven_as(broker, None, "apply", "-f", str(tmp_path), check=True)
     admin.register_schema("c-money", '"int"')
     admin.delete_schema("c-money")

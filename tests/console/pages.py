@@ -55,8 +55,7 @@ class Console(Browser):
         return secret
 
     def picture(self, name):
-        guides = "".join(page.read_text() for page in ROOT.glob("docs/operate/console*.md"))
-        assert f"(../console/{name}.png)" in guides
+        assert f"(../console/{name}.png)" in (ROOT / "docs/operate/console.md").read_text()
         if SCREENSHOTS:
             self.run("document.getElementById('toasts').replaceChildren()")
             width, height = self.run("[innerWidth, innerHeight]")
