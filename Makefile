@@ -94,10 +94,11 @@ nightly:  ## before a release: all jobs of `make soak` without a budget; it take
 pythons:  ## the tests of TLS with every other Python from 3.11 to 3.14 that the machine has
 	@$(PYTHON) tools/pythons.py
 
-docs:  ## build the manual as a site in build/manual; a broken link or anchor fails it
+docs:  ## build the manual and the book for contributors as sites in build/; a broken link or anchor fails it
 	@$(PYTHON) tools/environment.py docs $(VENV)/docs
 	NO_MKDOCS_2_WARNING=1 $(VENV)/docs/bin/mkdocs build
-	@echo "rivven: open build/manual/index.html"
+	NO_MKDOCS_2_WARNING=1 $(VENV)/docs/bin/mkdocs build --config-file mkdocs-contributors.yml
+	@echo "rivven: open build/manual/index.html, or build/contributors/internals/index.html"
 
 dist:  ## build wheels, sdists and SBOMs into ./dist reproducibly, and install each in an empty environment
 	@$(PYTHON) tools/environment.py run $(VENV)

@@ -1,7 +1,11 @@
-# The manual as a site: `make docs`. Every page under docs/ has its line in `nav`.
+# The manual as a site: `make docs`. Every page under docs/ has its line in `nav`, here or in mkdocs-contributors.yml.
 site_name: Rivven
 site_description: A log broker in Python that speaks Apache Kafka's protocol
 site_dir: build/manual # Not site/, where docs/operate/kustomize.md keeps secrets: a build empties this folder.
+exclude_docs: |
+  /DESIGN.md
+  /internals/
+  /adr/
 strict: true
 validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn, anchors: warn}
 hooks: [tools/site_links.py]
@@ -27,7 +31,6 @@ extra:
   polyfills: [assets/iframe-worker.js] # Without a file of this name, `offline` loads one from another host.
 plugins:
   - search: {separator: '[\s\-,:!=\[\]()"`/;]+|\.(?!\w)'} # A name like retention.ms stays one word.
-  - meta
   - offline
 markdown_extensions:
   - toc: {permalink: true}
@@ -148,42 +151,3 @@ nav:
       - reference/transforms.md
       - reference/postgres.md
       - reference/python-client.md
-  - Internals:
-      - DESIGN.md
-      - internals/formats.md
-      - internals/soak.md
-      - Decisions:
-          - adr/0001-dependencies.md
-          - adr/0002-own-codec.md
-          - adr/0003-log-layout.md
-          - adr/0004-records-and-codecs.md
-          - adr/0005-machines-and-journals.md
-          - adr/0006-groups-as-machines.md
-          - adr/0007-security-seams.md
-          - adr/0008-config-and-cli.md
-          - adr/0009-identities-and-sessions.md
-          - adr/0010-authorisation-chain.md
-          - adr/0011-audit-trail.md
-          - adr/0012-admin-api.md
-          - adr/0013-quotas.md
-          - adr/0014-sealed-segments.md
-          - adr/0015-keys.md
-          - adr/0016-living-tls.md
-          - adr/0017-shredding.md
-          - adr/0018-cluster.md
-          - adr/0019-transactions.md
-          - adr/0020-share-groups.md
-          - adr/0021-repeated-requests.md
-          - adr/0022-processes.md
-          - adr/0024-tenants.md
-          - adr/0025-governance.md
-          - adr/0026-compiled-tls.md
-          - adr/0027-no-operator.md
-          - adr/0028-connect.md
-          - adr/0029-bridges.md
-          - adr/0030-remote-storage.md
-          - adr/0031-kept-topics.md
-          - adr/0032-agreed-time.md
-          - adr/0033-notes-of-workers.md
-          - adr/0034-waiting-jobs.md
-          - adr/0035-erasure-by-offset.md

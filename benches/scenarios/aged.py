@@ -1,6 +1,6 @@
 """A broker with a long history, at a size and at ten times that: its start, its longest stall and its memory.
 
-docs/operate/speed.md has the method. The soak runs the smaller size for its checks alone.
+docs/internals/benchmarks.md has the method. The soak runs the smaller size for its checks alone.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def measure(report: Report, directory: Path, beside: Candidate | None) -> None:
             print(f"{side.name}, {size}:", *starts, sep="\n  ", flush=True)
             shutil.rmtree(broker.data)
         shutil.rmtree(directory)
-    method = f"The history was written by {writer.name}. [Speed](../docs/operate/speed.md) has the method."
+    method = f"The history was written by {writer.name}; see [the method](../docs/internals/benchmarks.md)."
     report.section("aged broker", f"{figures_table(columns)}\n\n{method}")
 
 

@@ -10,14 +10,13 @@ import pytest
 import yaml
 
 from tests.architecture.source import ROOT
-from tools.site_links import for_site
+from tools.site_links import anchors, book_of, for_site
 
 CODE_REFERENCE = re.compile(
     r"`((?:rivven|rivven_cli|rivven_client|rivven_connect|rivven_keys|rivven_shared|tests|tools|benches|config|docs)/[\w./-]+)`"
 )
 COMMIT = re.compile(r"(?<![\w-])(?=[a-f]*\d)(?=\d*[a-f])(?:[0-9a-f]{8,12}|[0-9a-f]{40})(?![\w-])")
 DOCS = ROOT / "docs"
-"""A guide aims at 1,500 words at most."""
 
 
 def guides() -> list[Path]:
@@ -54,11 +53,6 @@ def test_every_python_example_compiles_as_a_file() -> None:
         compile(text, str(page), "exec")
 
 
-def anchors(page: Path) -> set[str]:
-    headings = re.findall(r"^#+ (.+)$", page.read_text(encoding="utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", title).strip().lower().replace(" ", "-") for title in headings}
-
-
 def test_readme_leads_to_every_page() -> None:
     seen, waiting = set[Path](), [ROOT / "README.md"]
     while waiting:
@@ -83,17 +77,27 @@ def navigated(entry: object) -> list[str]:
     ]
 
 
-def test_the_navigation_has_every_page_once() -> None:
-    listed = navigated(yaml.safe_load((ROOT / "mkdocs.yml").read_text(encoding="utf-8"))["nav"])
-    written = [page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")]
-    assert sorted(listed) == sorted(written), "`nav` in mkdocs.yml needs one line for each page"
+def pages_of(book: str) -> list[Path]:
+    return [page for page in DOCS.rglob("*.md") if book_of(page, DOCS) == book]
 
 
-def test_the_index_links_every_page() -> None:
+@pytest.mark.parametrize(
+    ("book", "settings"), [("manual", "mkdocs.yml"), ("contributors", "mkdocs-contributors.yml")]
+)
+def test_navigation_of_a_book_has_each_of_its_pages_once(book: str, settings: str) -> None:
+    listed = navigated(yaml.safe_load((ROOT / settings).read_text(encoding="utf-8"))["nav"])
+    written = [page.relative_to(DOCS).as_posix() for page in pages_of(book)]
+    assert sorted(listed) == sorted(written), f"`nav` in {settings} needs one line for each page"
+
+
+@pytest.mark.parametrize(("book", "name"), [("manual", "index.md"), ("contributors", "internals/index.md")])
+def test_index_of_a_book_links_each_of_its_pages(book: str, name: str) -> None:
     """A link to a folder counts for all its pages, which only the ADRs use."""
-    links = set(re.findall(r"\]\(([^)#]+)", (DOCS / "index.md").read_text(encoding="utf-8")))
-    written = {page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md") if page.parent.name != "adr"}
-    assert written - links == {"index.md"} and "adr/" in links
+    index = DOCS / name
+    links = re.findall(r"\]\(([^)#]+)", index.read_text(encoding="utf-8"))
+    linked = {(index.parent / link).resolve() for link in links}
+    missing = [page for page in pages_of(book) if linked.isdisjoint({page.resolve(), page.parent.resolve()})]
+    assert missing == [index]
 
 
 def test_no_guide_names_a_commit() -> None:
@@ -112,7 +116,8 @@ def test_no_guide_names_a_commit() -> None:
     [
         ("the [unit](../../deploy/rivven.service)", "the unit (`deploy/rivven.service`)"),
         ("[RESULTS.md](../../benches/RESULTS.md#method)", "`benches/RESULTS.md`"),
-        ("[decisions](../adr/)", "[decisions](../adr/0001-dependencies.md)"),
+        ("[decisions](../adr/)", '<a href="../../contributors/adr/0001-dependencies.html">decisions</a>'),
+        ("[map](../DESIGN.md)", '<a href="../../contributors/DESIGN.html">map</a>'),
         ("[levels](../operate/cluster.md#upgrade)", "[levels](../operate/cluster.md#upgrade)"),
         ("[left to the strict build](../../gone.md)", "[left to the strict build](../../gone.md)"),
     ],
@@ -120,3 +125,12 @@ def test_no_guide_names_a_commit() -> None:
 def test_the_site_has_no_link_that_leaves_it(written: str, shown: str) -> None:
     docs = (ROOT / "docs").resolve()
     assert for_site(written, docs / "start/install.md", docs) == shown
+
+
+def test_link_into_the_other_book_is_refused_if_its_anchor_is_no_heading() -> None:
+    docs = DOCS.resolve()
+    page = docs / "DESIGN.md"
+    shown = for_site("[pauses](operate/speed.md#pauses)", page, docs)
+    assert shown == '<a href="../manual/operate/speed.html#pauses">pauses</a>'
+    with pytest.raises(ValueError, match="#gone, which is no heading"):
+        for_site("[pauses](operate/speed.md#gone)", page, docs)

@@ -93,7 +93,7 @@ def assert_pages_show_the_results(root: Path) -> None:
 
 def test_the_pages_show_only_what_was_measured() -> None:
     assert_pages_show_the_results(ROOT)
-    assert all(f"`{name}`" in (ROOT / "docs/operate/speed.md").read_text() for name in NAMES)
+    assert all(f"`{name}`" in (ROOT / "docs/internals/benchmarks.md").read_text() for name in NAMES)
 
 
 def whole_run() -> Report:
