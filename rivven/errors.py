@@ -41,6 +41,22 @@ class NotLeaderOrFollower(RivvenError):
         super().__init__(message)
 
 
+class ErasureNotAllowed(RivvenError):
+    """An erasure names a topic whose settings do not allow it. `topic` is the name that the caller knows."""
+
+    code = ErrorCode.POLICY_VIOLATION
+
+    def __init__(self, message: str, *, topic: str = "") -> None:
+        super().__init__(message)
+        self.topic = topic
+
+
+class NoBucket(RivvenError):
+    """A request concerns the bucket, and this node's configuration names none."""
+
+    code = ErrorCode.RESOURCE_NOT_FOUND
+
+
 class TopicIsMirror(RivvenError):
     """A client may not change a mirror. No client tries again after this code."""
 

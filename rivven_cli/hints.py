@@ -6,13 +6,13 @@ what it needs. The broker then says which of that is missing, and what would gra
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Any
 
 from rivven.text import shell_word
 from rivven_client import rest
 from rivven_client.admin import AdminApi
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
 
@@ -43,8 +43,6 @@ NEEDS: Mapping[str, tuple[tuple[str, str, str], ...]] = {
 }
 """For commands that speak Kafka's protocol: action, resource type, and the parameter with the names."""
 
-_NAMED_BY_THE_BROKER = re.compile(r"you are not allowed to do this: it needs ([A-Z_]+) on (.+)", re.DOTALL)
-
 Need = tuple[str, str]
 """An action and a resource."""
 
@@ -56,11 +54,12 @@ def needs_of(command: str, parameters: Mapping[str, Any], failure: ClientFailed)
             return [(action, kind)]
         names = parameters[parameter] or ()
         found += [(action, f"{kind}:{name}") for name in ([names] if isinstance(names, str) else names)]
-    if named := _NAMED_BY_THE_BROKER.fullmatch(str(failure)):
-        if all(resource != named[2] for _, resource in found):
-            return [(named[1], named[2])]
-    elif command == "query" and (topic := re.fullmatch(r"([\w.-]+): Topic authorization .*", failure.reason)):
-        return [("consume", f"topic:{topic[1]}")]
+    facts = failure.facts
+    if failure.code == FailureCode.RIGHT_MISSING:
+        if all(resource != facts["resource"] for _, resource in found):
+            return [(facts["operation"], facts["resource"])]
+    elif command == "query" and failure.code == "TOPIC_AUTHORIZATION_FAILED" and "about" in facts:
+        return [("consume", f"topic:{facts['about']}")]
     return list(dict.fromkeys(found))[:_SHOWN]
 
 

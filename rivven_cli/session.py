@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 import click
 
 from rivven_cli.exits import CommandFailed, from_client
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -142,7 +143,7 @@ class CliSession:
                     f"operator's login does not act inside a tenant: use a profile of one of its users, or "
                     f"run `rivven tenant describe {tenant}` without these options"
                 )
-            if not failure.reason.startswith("the source "):  # `schema import` logs in there with --from-*.
+            if failure.code != FailureCode.SOURCE_REGISTRY_FAILED:  # Its login comes from --from-*.
                 return login_hint(self._find_profile())
         return ""
 

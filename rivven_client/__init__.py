@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from rivven_client.consumer import Consumer
     from rivven_client.credentials import OIDC, TLS, Login
     from rivven_client.erasure.people import People
+    from rivven_client.failure_codes import FailureCode
     from rivven_client.failures import (
         ClientFailed,
         FailureKind,
@@ -52,6 +53,7 @@ _PLACES = {
     "CircuitOpen": "resilience",
     "Connection": "connection",
     "Consumer": "consumer",
+    "FailureCode": "failure_codes",
     "FailureKind": "failures",
     "Format": "formats",
     "JSON": "formats",
@@ -99,6 +101,7 @@ __all__ = [
     "ClientFailed",
     "Connection",
     "Consumer",
+    "FailureCode",
     "FailureKind",
     "Format",
     "Job",

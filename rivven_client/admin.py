@@ -16,10 +16,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from copy import copy
 from dataclasses import replace
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 from urllib.parse import quote, urlencode, urlsplit
 
 from rivven_client.bearer import jwt_of
+from rivven_client.error_texts import (
+    Recognised,
+    code_of_older_field,
+    code_of_older_problem,
+    is_unknown_registry_route,
+)
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NoQuorum, OutcomeUnknown, Unavailable
 from rivven_client.handshake import tls_context
 from rivven_client.profile import Profile
@@ -48,8 +55,6 @@ _KINDS = {
 _BUSY_ERROR = "CONCURRENT_TRANSACTIONS"
 """The error name that marks a 409 as transient, until another operation ends. Lasting conflicts are 409 too.
 """
-
-_NO_ROUTE = re.compile(b"there is no such page|HTTP 404 Not Found")
 
 _NO_VALUE = b'"error":"RESOURCE_NOT_FOUND"'
 """Marks the 404 of a cache key without a value, as opposed to that of a missing cache."""
@@ -224,7 +229,7 @@ class AdminApi:
             return text
         if raw and answer.status == 404 and _NO_VALUE in text:
             return None
-        if self._dry_run and answer.status == 404 and _NO_ROUTE.search(text):
+        if self._dry_run and answer.status == 404 and _lacks_route(_problem_in(text)):
             raise ClientFailed(f"the node at {self.url} is too old for this dry run", FailureKind.INVALID)
         return self._answer(answer.status, text)
 
@@ -235,7 +240,9 @@ class AdminApi:
             words = (error.reason or "no reason given").lower().replace("_", " ").replace("eof", "EOF")
             words = words.replace("wrong version number", "this port does not speak TLS")
             reason = getattr(error, "verify_message", "") or f"TLS failed: {words}"
-            return ClientFailed(f"{self.url}: {reason}", FailureKind.TLS)
+            closed = "EOF" in (error.reason or "")  # OpenSSL's code, such as UNEXPECTED_EOF_WHILE_READING.
+            code = FailureCode.TLS_CLOSED if closed else ""
+            return ClientFailed(f"{self.url}: {reason}", FailureKind.TLS, code=code)
         reason = getattr(error, "strerror", None) or "it gave no complete HTTP answer"
         return (OutcomeUnknown if sent else Unavailable)(
             f"cannot talk to the Admin API at {self.url} ({reason})", FailureKind.UNREACHABLE
@@ -244,25 +251,12 @@ class AdminApi:
     def _answer(self, status: int, text: bytes) -> Any:
         if len(text) > ANSWER_BYTES_MAX:
             raise ClientFailed(f"{self.url}: an answer of more than {ANSWER_BYTES_MAX} bytes")
+        if status >= 400:
+            _raise_problem(status, _problem_in(text))
         try:
-            content = json.loads(text) if text.strip() else None
+            return json.loads(text) if text.strip() else None
         except ValueError:
-            if status < 400:
-                raise ClientFailed(f"{self.url}: an answer that is not JSON") from None
-            content = None
-        if status < 400:
-            return content
-        problem = content if isinstance(content, dict) else {}
-        reason = problem.get("detail") or problem.get("title") or f"status {status}"
-        wrong = [f"{field.get('field')}: {field.get('reason')}" for field in problem.get("fields") or ()]
-        kind = _KINDS.get(status, FailureKind.INVALID if status < 500 else FailureKind.OTHER)
-        if status == 409 and problem.get("error") == _BUSY_ERROR:
-            kind = FailureKind.BUSY
-        if problem.get("error") == "NOT_CONTROLLER":  # A node without a quorum has done nothing.
-            raise Unspent(NoQuorum(str(reason), FailureKind.UNREACHABLE))
-        if problem.get("error") == "REQUEST_TIMED_OUT":
-            kind = FailureKind.TIMEOUT
-        raise ClientFailed("; ".join([str(reason), *wrong]), kind)
+            raise ClientFailed(f"{self.url}: an answer that is not JSON") from None
 
     def _connection(self) -> http.client.HTTPConnection:
         url, seconds = self._urls[0], self._timeout_s
@@ -293,3 +287,42 @@ class AdminApi:
             jwt = jwt_of(profile, self._timeout_s)
             return {} if jwt is None else {"Authorization": f"Bearer {jwt}"}
         return {"Authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
+
+
+def _problem_in(text: bytes) -> dict[str, Any]:
+    """The problem document in an error's body. It is empty if the body is none, such as a proxy's page."""
+    try:
+        content = json.loads(text)
+    except ValueError:
+        return {}
+    return content if isinstance(content, dict) else {}
+
+
+def _code_of(status: int, problem: Mapping[str, Any]) -> Recognised:
+    if "code" not in problem:
+        return code_of_older_problem(status, problem)
+    facts = problem.get("facts")
+    return Recognised(str(problem["code"]), facts if isinstance(facts, dict) else {})
+
+
+def _lacks_route(problem: Mapping[str, Any]) -> bool:
+    """Whether a 404 is about the route itself, and not about a name in it."""
+    return _code_of(404, problem).code == FailureCode.NO_SUCH_ROUTE or is_unknown_registry_route(problem)
+
+
+def _raise_problem(status: int, problem: Mapping[str, Any]) -> NoReturn:
+    """Raises ClientFailed for an error of the Admin API, or Unspent if another node may be asked."""
+    reason = str(problem.get("detail") or problem.get("title") or f"status {status}")
+    code, facts = _code_of(status, problem)
+    if problem.get("error") == "NOT_CONTROLLER":  # A node without a quorum has done nothing.
+        raise Unspent(NoQuorum(reason, FailureKind.UNREACHABLE, code=code))
+    kind = _KINDS.get(status, FailureKind.INVALID if status < 500 else FailureKind.OTHER)
+    if status == 409 and problem.get("error") == _BUSY_ERROR:
+        kind = FailureKind.BUSY
+    if problem.get("error") == "REQUEST_TIMED_OUT":
+        kind = FailureKind.TIMEOUT
+    fields = {}
+    for wrong in problem.get("fields") or ():
+        reason += f"; {wrong.get('field')}: {wrong.get('reason')}"
+        fields[str(wrong.get("field"))] = wrong.get("code") or code_of_older_field(str(wrong.get("reason")))
+    raise ClientFailed(reason, kind, code=code, facts=facts, fields=fields)

@@ -10,7 +10,8 @@ from typing import NamedTuple
 import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.calls import Item
-from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.failure_codes import FieldCode
+from rivven_client.failures import ClientFailed
 
 PAGE_EVENTS = 1_000
 """The most events in one answer of the Admin API."""
@@ -42,7 +43,7 @@ def search_trail(api: AdminApi, query: Mapping[str, str | int], count: float, se
     try:
         page = rest.audit_events(api, query={**query, "limit": limit, "cursor": "newest"})
     except ClientFailed as failure:
-        if failure.kind is not FailureKind.INVALID or "cursor" not in failure.reason:
+        if failure.fields.get("query.cursor") != FieldCode.UNKNOWN_FIELD:
             raise
         return _search_old_node(api, query, count)
     events, newest = page["items"], page["newest"]

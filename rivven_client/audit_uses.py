@@ -22,6 +22,7 @@ from rivven_client.audit_chain import (
     time_of,
 )
 from rivven_client.calls import Item
+from rivven_client.error_texts import is_counted_together
 
 IMPLIED = {
     **dict.fromkeys(("produce", "consume", "join", "write", "delete", "alter"), "describe"),
@@ -153,7 +154,7 @@ class TrailUses:
             event = replace(event, timestamp=self._part.until, details=details | {"count": self._part.number})
         elif at >= self.until and (at >= self._late or not self._counts_back(trail, event)):
             return
-        together = (event.reason or "").startswith("counted together")
+        together = is_counted_together(event.reason, event.details)
         if together and (kind != "authorization" or not event.principal):
             self._flooded(event)
             if not event.principal:
@@ -223,7 +224,7 @@ class TrailUses:
     def _decision(self, event: TrailEvent, ours: bool) -> None:
         at, details, allowed = event.timestamp, event.details, event.result == "allowed"
         who, action, resource = event.principal or "", event.action or "", event.resource or ""
-        together = (event.reason or "").startswith("counted together")
+        together = is_counted_together(event.reason, event.details)
         if together:
             reason = f"decisions about {who} were counted together, without their names"
             until = shifted(at, 0.001) if self._part else at  # A single event must leave a gap too.

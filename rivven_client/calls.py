@@ -56,7 +56,7 @@ def reads(
             try:
                 return method(self, *given, **named)
             except OutcomeUnknown as failure:
-                raise Unavailable(failure.reason, failure.kind) from None
+                raise Unavailable(failure.reason, failure.kind).with_code_of(failure) from None
 
         return self.read(read)
 
@@ -80,7 +80,7 @@ def changes(
                 raise
             except Unavailable as failure:
                 if failure.kind is FailureKind.UNREACHABLE and self.connection.answered:
-                    raise OutcomeUnknown(failure.reason, failure.kind) from None
+                    raise OutcomeUnknown(failure.reason, failure.kind).with_code_of(failure) from None
                 raise
 
         return self.change(change)

@@ -269,9 +269,10 @@ class Connection:
         elif failure.kind is FailureKind.UNREACHABLE:
             if self._down_since is None:
                 self._down_since = time.monotonic()
-            if "brokers are down" not in failure.reason or self._down_reason is None:
+            all_down = failure.code == "_ALL_BROKERS_DOWN"  # This error only counts them, and names no cause.
+            if not all_down or self._down_reason is None:
                 self._down_reason = failure
-            if "brokers are down" in failure.reason:
+            if all_down:
                 self.outage.suspect()
 
     def _logged(self, level: int, form: str, facility: str, client: str, line: str) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 import rivven_client.rest as rest
 from rivven_client.admin import AdminApi
 from rivven_client.calls import Calls, Item, awaited, changes, reads
+from rivven_client.failure_codes import FieldCode
 from rivven_client.failures import ClientFailed
 
 _log = logging.getLogger(__name__)
@@ -52,7 +53,7 @@ def _send(request: Callable[..., Any], body: Item, lift: Sequence[str], dry_run:
 
 def lacks_member(failure: ClientFailed, member: str) -> bool:
     """Whether a node has refused a request because its version does not know this member of the body."""
-    return any(f"body.{member}: {words}" in failure.reason for words in ("Extra inputs", "unknown key"))
+    return failure.fields.get(f"body.{member}") == FieldCode.UNKNOWN_FIELD
 
 
 def replace_rules(

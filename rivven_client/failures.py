@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Self
 
+from rivven_client.error_texts import code_of_kafka_message, is_interrupted_login, is_tls_alert
 from rivven_client.wording import from_librdkafka
 
 if TYPE_CHECKING:
@@ -35,18 +37,44 @@ class ClientFailed(Exception):
     """A failed operation, with a one-line reason and its kind.
 
     The constructor returns the subclass for `kind`, if there is one, so that callers can catch by remedy.
+
+    `reason` is for people, and may be reworded. Programs decide by `code`: a `FailureCode`, or the name of a
+    Kafka error, or `HTTP_` and a status. It is empty if the failure has none. `facts` has the names that
+    belong to the code, and `fields` has a `FieldCode` for each field that the Admin API has refused.
     """
 
-    def __new__(cls, reason: str = "", kind: FailureKind = FailureKind.OTHER) -> Self:
+    def __new__(cls, reason: str = "", kind: FailureKind = FailureKind.OTHER, **_named: Any) -> Self:
         return super().__new__(_CLASSES.get(kind, cls) if cls is ClientFailed else cls, reason)
 
-    def __init__(self, reason: str, kind: FailureKind = FailureKind.OTHER) -> None:
+    def __init__(
+        self,
+        reason: str,
+        kind: FailureKind = FailureKind.OTHER,
+        *,
+        code: str = "",
+        facts: Mapping[str, str] | None = None,
+        fields: Mapping[str, str] | None = None,
+    ) -> None:
         super().__init__(reason)
         self.reason = " ".join(reason.split())
         self.kind = kind
+        self.code = str(code)
+        self.facts = dict(facts or {})
+        self.fields = dict(fields or {})
+
+    def with_code_of(self, cause: ClientFailed) -> Self:
+        """Takes over the code of a failure that this one rewords or puts into another class."""
+        self.code = cause.code
+        self.facts = cause.facts
+        self.fields = cause.fields
+        return self
 
     def __reduce__(self) -> tuple[Any, ...]:  # for pickling, as in a process pool
-        return type(self), (self.reason, self.kind)
+        return (
+            type(self),
+            (self.reason, self.kind),
+            {"code": self.code, "facts": self.facts, "fields": self.fields},
+        )
 
 
 class Unavailable(ClientFailed):
@@ -124,21 +152,31 @@ _KINDS = {
     ),
 }
 
-_LOGIN_INTERRUPTED = ("Local: Broker transport failure", "Local: Timed out")
-"""librdkafka reports a connection that is lost during a login with the code of a refused login."""
-
 
 def from_kafka_error(error: KafkaError, about: str = "") -> ClientFailed:
     """The failure for an error of librdkafka or of the broker; `about` names what was asked for."""
+    failure = _classified(error, about)
+    failure.code = error.name()
+    is_from_broker = error.code() > 0  # librdkafka's own codes are negative.
+    if is_from_broker and (found := code_of_kafka_message(error.str())):
+        failure.code = found.code
+        failure.facts = found.facts
+    if about:
+        failure.facts["about"] = about
+    return failure
+
+
+def _classified(error: KafkaError, about: str) -> ClientFailed:
+    """Words the error's reason, and chooses its class and its kind."""
     from confluent_kafka import KafkaError
 
     code = error.code()
     original = error.str()
     reason = from_librdkafka(original)
     reason = f"{about}: {reason}" if about else reason
-    if "SSL alert number" in original:  # TLS 1.3 reports this after the handshake, as a disconnect.
+    if is_tls_alert(original):
         return ClientFailed(reason, FailureKind.CERTIFICATE)
-    if code == KafkaError._AUTHENTICATION and any(cause in original for cause in _LOGIN_INTERRUPTED):
+    if code == KafkaError._AUTHENTICATION and is_interrupted_login(original):
         return ClientFailed(reason, FailureKind.UNREACHABLE)
     if code == KafkaError.MSG_SIZE_TOO_LARGE:
         reason += " for the topic's max.message.bytes or the client's message.max.bytes"

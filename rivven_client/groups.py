@@ -224,7 +224,9 @@ def commit_offsets(connection: Connection, group: str, offsets: Mapping[TopicPar
         if part.error is not None:
             failure = from_kafka_error(part.error, f"{part.topic}-{part.partition}")
             denied = failure.kind is FailureKind.DENIED
-            raise failure if denied else ClientFailed(failure.reason, FailureKind.INVALID)
+            if denied:
+                raise failure
+            raise ClientFailed(failure.reason, FailureKind.INVALID).with_code_of(failure)
 
 
 def positions(connection: Connection, group: str) -> tuple[dict[TopicPartitionKey, int], bool]:
@@ -246,7 +248,8 @@ def set_start_offsets(connection: Connection, group: str, offsets: Mapping[Topic
         except ClientFailed as failure:
             if failure.kind is not FailureKind.EXISTS:
                 raise
-            raise ClientFailed(f"{group}: {failure.reason}", FailureKind.INVALID) from None
+            reason = f"{group}: {failure.reason}"
+            raise ClientFailed(reason, FailureKind.INVALID).with_code_of(failure) from None
 
 
 def group_settings(connection: Connection, group: str) -> tuple[dict[str, str], dict[str, str]]:

@@ -5,13 +5,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
 from rivven_client.connection import Connection
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.groups import alter_group, group_from_api, group_settings
 from rivven_client.job_group import JOBS
@@ -39,8 +39,6 @@ TOPIC_SETTINGS = {"cleanup.policy": "delete", "retention.ms": str(30 * _DAY_MS),
 
 _FOR_COPIES = ("encryption.enabled", "encryption.key", "max.message.bytes")
 """A dead-letter topic needs these as its queue has them, or letters lose their copies."""
-_BOUND = re.compile(r"(\S+) must be at (?:most|least) (\d+) \(tenants\.topic_limits\)")
-_OPERATORS = re.compile(r"(\S+) is the operator's to set")
 
 
 @dataclass(slots=True)
@@ -139,7 +137,8 @@ def _plan_group(connection: Connection, name: str, group: str, given: Mapping[st
         if new:
             alter_group(connection, group, new, validate_only=True)
     except ClientFailed as refusal:
-        if JOBS in given or f"{JOBS} need cluster level" not in refusal.reason:
+        level_too_low = refusal.code == FailureCode.GROUP_SETTING_NEEDS_LEVEL
+        if JOBS in given or not level_too_low or refusal.facts["setting"] != JOBS:
             raise
         del new[JOBS], after[JOBS]
         if new:
@@ -208,14 +207,16 @@ def _permitted(
         try:
             create_topic(connection, name, partitions, settings, validate_only=True, copies=copies)
         except Refused as refusal:
-            found = _BOUND.search(refusal.reason) or _OPERATORS.search(refusal.reason)
-            if found is None or found[1] not in yielding:
+            if refusal.code not in (FailureCode.SETTING_OUT_OF_BOUNDS, FailureCode.SETTING_RESERVED):
                 raise
-            yielding.remove(found[1])
-            if found.re is _BOUND:
-                settings[found[1]] = found[2]
+            setting = refusal.facts["setting"]
+            if setting not in yielding:
+                raise
+            yielding.remove(setting)
+            if refusal.code == FailureCode.SETTING_OUT_OF_BOUNDS:
+                settings[setting] = refusal.facts["bound"]
             else:
-                del settings[found[1]]
+                del settings[setting]
         else:
             return settings
 

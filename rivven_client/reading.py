@@ -667,7 +667,7 @@ class BatchReading:
             try:
                 return ask()
             except OutcomeUnknown as failure:  # The call only reads, so it changed nothing.
-                raise Unavailable(failure.reason, failure.kind) from None
+                raise Unavailable(failure.reason, failure.kind).with_code_of(failure) from None
             except Unavailable:
                 if _now() - self._waiting_since + UNREACHABLE_AFTER_S > self._outage.patience_s:
                     raise
@@ -896,7 +896,9 @@ class BatchReading:
         except KafkaException as raised:
             failure = from_kafka_error(raised.args[0])
             if raised.args[0].name() in _REBALANCING | _NO_COORDINATOR:
-                failure = Unavailable(f"the group is changing: {failure.reason}", FailureKind.BUSY)
+                failure = Unavailable(
+                    f"the group is changing: {failure.reason}", FailureKind.BUSY
+                ).with_code_of(failure)
             raise failure from None
 
 

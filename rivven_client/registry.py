@@ -191,10 +191,9 @@ class RegistryApi(AdminApi):
             # Not NOT_FOUND, which would look like a missing schema and make a consumer skip the record.
             raise ClientFailed(f"{self.url} has no schema registry", FailureKind.SETTINGS) from None
         if code == _NO_QUORUM:
-            raise Unspent(NoQuorum(reason, FailureKind.UNREACHABLE))
-        raise ClientFailed(
-            reason, _KINDS.get(status, FailureKind.INVALID if status < 500 else FailureKind.OTHER)
-        )
+            raise Unspent(NoQuorum(reason, FailureKind.UNREACHABLE, code=str(code)))
+        kind = _KINDS.get(status, FailureKind.INVALID if status < 500 else FailureKind.OTHER)
+        raise ClientFailed(reason, kind, code=str(code))
 
 
 def _setting_path(kind: str, subject: str | None) -> str:

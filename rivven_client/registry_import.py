@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from rivven_client.admin import Query
 from rivven_client.calls import Item
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.registry import RegistryApi, context_of, in_context, registry_path
 
@@ -221,10 +222,11 @@ def _reading(source: RegistryApi) -> Iterator[None]:
     try:
         yield
     except ClientFailed as failure:
-        raise ClientFailed(f"the source {source.url}: {failure.reason}", failure.kind) from None
+        reason = f"the source {source.url}: {failure.reason}"
+        raise ClientFailed(reason, failure.kind, code=FailureCode.SOURCE_REGISTRY_FAILED) from None
     except (LookupError, TypeError, ValueError, AttributeError):
         reason = f"the source {source.url} does not answer as a schema registry does"
-        raise ClientFailed(reason, FailureKind.INVALID) from None
+        raise ClientFailed(reason, FailureKind.INVALID, code=FailureCode.SOURCE_REGISTRY_FAILED) from None
 
 
 def _or_nothing(registry: RegistryApi, *parts: str) -> Any:

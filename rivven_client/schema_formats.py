@@ -251,9 +251,11 @@ def _asking(about: str) -> Iterator[None]:
     try:
         yield
     except (Refused, NotAllowed) as failure:
-        raise type(failure)(f"{about}: {failure.reason}", failure.kind) from None
+        raise type(failure)(f"{about}: {failure.reason}", failure.kind).with_code_of(failure) from None
     except ClientFailed as failure:
-        raise Unavailable(f"{about}: the registry is unavailable: {failure.reason}", failure.kind) from None
+        raise Unavailable(
+            f"{about}: the registry is unavailable: {failure.reason}", failure.kind
+        ).with_code_of(failure) from None
     except (LookupError, TypeError, ValueError):
         raise Unavailable(f"{about}: the answer is not that of a schema registry") from None
 

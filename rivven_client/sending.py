@@ -448,7 +448,8 @@ class Sender:
                     if isinstance(cause, NotAllowed) or raised.args[0].name() in _BAD_RECORD:
                         return cause
                     failure = Unavailable(cause.reason, FailureKind.BUSY)
-        return Unavailable(f"the transaction is aborted and may be run again: {failure.reason}", failure.kind)
+        reason = f"the transaction is aborted and may be run again: {failure.reason}"
+        return Unavailable(reason, failure.kind).with_code_of(failure)
 
     def _explained(self, error: KafkaError, topic: str, message: Message | None) -> ClientFailed:
         name = error.name()
@@ -459,7 +460,7 @@ class Sender:
         failure = from_kafka_error(error, topic)
         self.gap |= self.transactional and name in _BAD_RECORD
         if self.transactional and name in _LOST_TRANSACTION:
-            return ClientFailed(failure.reason)
+            return ClientFailed(failure.reason).with_code_of(failure)
         if name in ("_PURGE_QUEUE", "_MSG_TIMED_OUT") and self._outage.certain:
             cause = self.refusal or self._connection.unreachable()
             age_s = None if message is None else message.latency()
@@ -467,9 +468,9 @@ class Sender:
                 return ClientFailed(f"{topic}: not sent: {cause.reason}", cause.kind)
             return OutcomeUnknown(f"{topic}: no answer: {cause.reason}", cause.kind)
         if name in _NEVER_WRITTEN:
-            return Unavailable(failure.reason, FailureKind.BUSY)
+            return Unavailable(failure.reason, FailureKind.BUSY).with_code_of(failure)
         if name in _MAYBE_WRITTEN or not isinstance(failure, (Unavailable, NotAllowed, Refused)):
-            return OutcomeUnknown(failure.reason, failure.kind)
+            return OutcomeUnknown(failure.reason, failure.kind).with_code_of(failure)
         return failure
 
     def _hand_over(
@@ -530,7 +531,7 @@ class Sender:
             told = error if isinstance(error, ClientFailed) else Unavailable(repr(error))
             self._unregistered[topic] = told
         failure = self._unregistered[topic]
-        raise type(failure)(f"{topic}: not sent: {failure.reason}", failure.kind)
+        raise type(failure)(f"{topic}: not sent: {failure.reason}", failure.kind).with_code_of(failure)
 
     def _has_key(self, payloads: Payloads, topic: str) -> bool:
         """Whether the topic's data key is ready. If not, a thread fetches it. Its failure is raised for one

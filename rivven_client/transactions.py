@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 from weakref import WeakSet
 
+from rivven_client.error_texts import is_outside_transaction
 from rivven_client.failures import (
     ClientFailed,
     FailureKind,
@@ -291,7 +292,8 @@ class ProducerTransactions:
                 # The broker knew of nothing to abort. That ends the client, but nobody has fenced it.
                 self._sender.ended = True
                 self._renew()
-            elif "state Ready" not in error.str():  # Ctrl-C can come between an abort and updating `_owed`.
+            # Ctrl-C can come between an abort and updating `_owed`.
+            elif not is_outside_transaction(error.str()):
                 raise
 
     def _call(
@@ -318,7 +320,7 @@ class ProducerTransactions:
             self._serve(0)
             self._sender.check_reachable(began)
             if not _passes(error):
-                if "state Ready" in error.str() and self._owed == "commit":
+                if is_outside_transaction(error.str()) and self._owed == "commit":
                     return  # Ctrl-C came between a successful commit and updating `_owed`.
                 raise _failure(error)
             waited_s = time.monotonic() - began
@@ -339,7 +341,9 @@ class ProducerTransactions:
             self._fenced, self._owed = error.str(), None
             return self._refusal()
         failure = from_kafka_error(error, "transaction")
-        return failure if isinstance(failure, NotAllowed) else Refused(failure.reason, FailureKind.INVALID)
+        if isinstance(failure, NotAllowed):
+            return failure
+        return Refused(failure.reason, FailureKind.INVALID).with_code_of(failure)
 
     def _refusal(self) -> Refused:
         return Refused(
@@ -363,7 +367,7 @@ def _failure(error: KafkaError) -> ClientFailed:
     """Classifies an error before the commit. Nothing is visible yet, so the outcome is never unknown."""
     failure = from_kafka_error(error, "transaction")
     if _passes(error) and isinstance(failure, Refused):
-        return Unavailable(failure.reason, FailureKind.BUSY)
-    return (
-        failure if isinstance(failure, (NotAllowed, Refused)) else Unavailable(failure.reason, failure.kind)
-    )
+        return Unavailable(failure.reason, FailureKind.BUSY).with_code_of(failure)
+    if isinstance(failure, (NotAllowed, Refused)):
+        return failure
+    return Unavailable(failure.reason, failure.kind).with_code_of(failure)

@@ -71,8 +71,7 @@ def require_user(config: Config, config_path: Path | None, *, has_user: bool) ->
     try:
         require_credentials(has_user or not needs_user, config_path)
     except NoCredentials as error:
-        reason, _, command = str(error).partition("; ")
-        raise StartFailed(reason, command, ExitCode.NO_CREDENTIALS) from None
+        raise StartFailed(error.reason, error.hint, ExitCode.NO_CREDENTIALS) from None
 
 
 def require_founder(config: Config, config_path: Path | None, *, has_user: bool, alone: bool = False) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rivven.app.metadata import location_of
 from rivven.app.services import Services
-from rivven.cluster.metadata.regions import KeptLocation, check_location
+from rivven.cluster.metadata.regions import BucketMisplaced, KeptLocation, check_location
 from rivven.core.failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 
@@ -14,9 +14,10 @@ async def claim_region(s: Services) -> None:
     location, node_id, image = location_of(s.config), s.config.node.id, s.metadata.image
     try:
         check_location(image, node_id, location)
+    except BucketMisplaced as error:
+        raise _refused(s, "bucket", error.message) from None
     except RivvenError as error:
-        resource = "bucket" if error.message.startswith("the bucket") else f"node:{node_id}"
-        raise _refused(s, resource, error.message) from None
+        raise _refused(s, f"node:{node_id}", error.message) from None
     if location.bucket is not None and (reason := s.regions.refusal("", location.bucket, "the bucket")):
         raise _refused(s, "bucket", reason)
     if s.cluster is None and location != image.of(KeptLocation).location:

@@ -49,6 +49,9 @@ COUNTED_SINCE: Final = "counted_since"
 COUNTED_UNTIL: Final = "counted_until"
 """The details of a count that may cover more than the minute before its line: the bounds of its events."""
 
+COUNTED_TOGETHER: Final = "counted_together"
+"""The detail that marks a count without names. Reports of 0.5.0 know such a line by its reason instead."""
+
 COUNT_SECONDS: Final = {"count_seconds": HOUR_MS // 1000}
 """The detail that tells a report, at a node's start, how far back a crash may lose counts."""
 
@@ -376,6 +379,7 @@ def _key(subject: Asking, action: Asked, decision: Decided) -> _Kind:
 
 def _event(count: _Count, number: int, *, first_use: bool, request_id: str = "") -> AuditEvent:
     subject, action, decision = count.subject, count.action, count.decision
+    together = {COUNTED_TOGETHER: True} if isinstance(decision, _Together) else {}
     event = AuditEvent(
         AUTHORIZATION,
         action_word(action.operation, action.resource_type),
@@ -393,6 +397,7 @@ def _event(count: _Count, number: int, *, first_use: bool, request_id: str = "")
             "engine": decision.engine,
             "rule": decision.rule,
             **subject_details(subject),
+            **together,
         },
     )
     return in_realm(event, subject.principal.realm)

@@ -34,7 +34,15 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Final, NamedTuple, TypeVar
 
-from rivven.audit.aggregation import COUNTED_SINCE, COUNTED_UNTIL, HOUR_MS, LINE_BYTES, MINUTE_MS, text_bytes
+from rivven.audit.aggregation import (
+    COUNTED_SINCE,
+    COUNTED_TOGETHER,
+    COUNTED_UNTIL,
+    HOUR_MS,
+    LINE_BYTES,
+    MINUTE_MS,
+    text_bytes,
+)
 from rivven.audit.events import (
     AUDIT,
     CHANGES,
@@ -394,7 +402,7 @@ def _without_names(event: AuditEvent) -> AuditEvent:
         client_ip=event.client_ip if _user_of(event) == event.client_ip else "",
         tenant=event.tenant,
         namespace=event.namespace,
-        details=_marks_of(event),
+        details={**_marks_of(event), COUNTED_TOGETHER: True},
     )
 
 

@@ -21,7 +21,12 @@ DEV_ADMIN = "admin"
 
 
 class NoCredentials(Exception):
-    """A server that requires authentication has no user; the message says which command makes one."""
+    """A server that requires authentication has no user; `hint` says which command makes one."""
+
+    def __init__(self, reason: str, hint: str) -> None:
+        super().__init__(f"{reason}; {hint}")
+        self.reason = reason
+        self.hint = hint
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +54,6 @@ def require_credentials(any_user: bool, config_path: Path | None) -> None:
         return
     config = f" --config {shlex.quote(str(config_path))}" if config_path is not None else ""
     raise NoCredentials(
-        "no user exists yet, so nobody could log in; make the first one with: "
-        f"rivven server init{config} --admin admin"
+        "no user exists yet, so nobody could log in",
+        f"make the first one with: rivven server init{config} --admin admin",
     )

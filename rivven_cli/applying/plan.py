@@ -16,6 +16,7 @@ from rivven_cli.applying.queues import refuse_overlaps
 from rivven_cli.applying.things import ApplySite, PlannedChange, ThingKey, WantedThing
 from rivven_cli.exits import CommandFailed, Exit, from_client
 from rivven_client import rest
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 
@@ -131,7 +132,7 @@ def _refusing(about: str) -> Iterator[None]:
     try:
         yield
     except ClientFailed as failure:
-        if "no such page" in failure.reason:
+        if failure.code == FailureCode.NO_SUCH_ROUTE:
             hint = "nothing was changed; upgrade all nodes, then run `rivven cluster upgrade`"
             raise CommandFailed(f"{about}this node's version cannot do that", hint, Exit.REFUSED) from None
         failed = from_client(failure)

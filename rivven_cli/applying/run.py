@@ -24,6 +24,7 @@ from rivven_cli.output import show_one, show_rows, warn
 from rivven_cli.session import CliSession
 from rivven_client import rest
 from rivven_client.admin import AdminApi
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 
 _NOT_IN_FILES = {
@@ -45,7 +46,7 @@ def exported(session: CliSession) -> dict[str, list[Members]]:
                 site.require(site.tenant, "DESCRIBE" if site.tenant else "ALTER")
             found[section] = handler(site).exported()
         except ClientFailed as failure:
-            if "no such page" in failure.reason:  # An older broker lacks this resource kind.
+            if failure.code == FailureCode.NO_SUCH_ROUTE:  # An older broker lacks this resource kind.
                 continue
             if failure.kind is not FailureKind.DENIED or not above:
                 raise

@@ -33,6 +33,7 @@ from rivven_cli.applying.things import (
 )
 from rivven_cli.output import warn
 from rivven_client import rest, topics, trials
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_client.own_rights import may
 from rivven_client.quorum import current_admin
@@ -203,7 +204,7 @@ class TopicHandler(Handler):
                 copies=after.get("replicas"),
             )
         except ClientFailed as failure:
-            if trial and "number of brokers" in failure.reason:
+            if trial and failure.code == FailureCode.TOO_FEW_BROKERS:
                 how = "add nodes, or lower replicas (in a Stream, replication_factor)"
                 raise ValueError(f"{failure.reason}; {how}") from None
             raise

@@ -69,7 +69,7 @@ def shrink(
             if all(node["state"] == "up" for node in staying):
                 _go_on(session, found, leaving, marked)
         except ClientFailed as failure:
-            if failure.kind not in _PASSING and "there is no node" not in failure.reason:
+            if failure.kind not in _PASSING and failure.code != "BROKER_ID_NOT_REGISTERED":
                 raise
     message = f"nodes {ids} {'would be' if dry_run else 'are'} drained and removed"
     facts = {"nodes": ids, "removed": bool(ids) and not dry_run}

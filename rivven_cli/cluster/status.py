@@ -15,6 +15,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -182,7 +183,7 @@ def node_in(found: Status, node_id: int) -> dict[str, Any]:
 
 def is_passing(failure: ClientFailed) -> bool:
     """Whether the failure may be transient: caused by a restart, an election or a slow node."""
-    return failure.kind in _NO_ANSWER or (failure.kind is FailureKind.TLS and "EOF" in failure.reason)
+    return failure.kind in _NO_ANSWER or failure.code == FailureCode.TLS_CLOSED
 
 
 def watch(session: CliSession, within: float | None) -> Iterator[Status]:

@@ -16,6 +16,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import done, dry_run_option, output_option, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
@@ -34,7 +35,7 @@ def _needing_a_bucket() -> Iterator[None]:
     try:
         yield
     except ClientFailed as failure:
-        if "has no storage.remote" not in failure.reason:
+        if failure.code != FailureCode.NO_BUCKET:
             raise
         hint = "name a bucket under storage.remote in the broker's configuration, and restart it"
         raise CommandFailed(failure.reason, hint, Exit.NOT_FOUND) from None

@@ -30,6 +30,7 @@ from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.undo import time_text
 from rivven_client import rest
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 
 if TYPE_CHECKING:
@@ -178,9 +179,9 @@ def _tried(session: CliSession, plan: ErasureFindings, ticket: str, dry_run: boo
         if dry_run:
             warn(f"an order would be refused: {failure.reason}")
             return False
-        named = [
-            each for each in plan.topics if f"topic {each.topic} does not allow erasure" in failure.reason
-        ]
+        if failure.code != FailureCode.ERASURE_NOT_ALLOWED:
+            raise
+        named = [each for each in plan.topics if each.topic == failure.facts.get("topic")]
         if not named:
             raise
         hint = f"allow it with `rivven topic alter {shell_word(named[0].topic)} --set erasure.enable=true`"

@@ -129,9 +129,9 @@ def produce(
     try:
         _write(session, topic, blocks, compression, output)
     except ClientFailed as failure:
-        if "max.message.bytes" in failure.reason:
+        if failure.code == "MSG_SIZE_TOO_LARGE":
             raise _too_large(session, topic, failure) from None
-        if "failed to validate record" not in failure.reason:
+        if failure.code != "INVALID_RECORD":
             raise
         # librdkafka drops the broker's text, which names the rule and the field.
         hint = (

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import os
-import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -28,6 +27,7 @@ from rivven_cli.output import (
 from rivven_cli.rules.scan import scan
 from rivven_cli.session import CliSession, pass_session
 from rivven_client import rest
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 if TYPE_CHECKING:
@@ -37,12 +37,6 @@ FILE_BYTES_MAX = 2 << 20
 """The size limit of a rules file: twice the Admin API's largest body, which leaves room for comments."""
 
 _WORDS = ("added", "changed", "removed")
-_LACKING = (
-    ("no such page", "no rules on data"),
-    ("not with this method", "no `rules create` and no `rules delete`"),
-    ("body.dry_run: Extra inputs", "no dry run for rules"),
-)
-"""Error texts of older nodes, each with the missing feature that it indicates."""
 
 
 @click.group()
@@ -78,12 +72,26 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
     try:
         yield document["rules"]
     except ClientFailed as failure:
-        if not (found := re.search(r"body\.(rules\.\S+): ", failure.reason)):
+        wrong = [field.removeprefix("body.") for field in failure.fields if field.startswith("body.rules.")]
+        if not wrong:
             raise
         lines = {".".join(map(str, path)): line for path, line in lines_of(content).items()}
-        nearest = max((path for path in lines if f"{found[1]}.".startswith(f"{path}.")), key=len)
+        nearest = max((path for path in lines if f"{wrong[0]}.".startswith(f"{path}.")), key=len)
         reason = f"{name}, line {lines[nearest]}: {failure.reason.replace('body.rules', 'rules')}"
-        raise ClientFailed(reason, failure.kind) from None
+        raise ClientFailed(reason, failure.kind).with_code_of(failure) from None
+
+
+def _feature_that_node_lacks(failure: ClientFailed) -> str | None:
+    """What an older node lacks, or None if the failure has another cause than the node's version."""
+    from rivven_client.data_rules import lacks_member
+
+    if failure.code == FailureCode.NO_SUCH_ROUTE:
+        return "no rules on data"
+    if failure.code == FailureCode.METHOD_NOT_ALLOWED:
+        return "no `rules create` and no `rules delete`"
+    if lacks_member(failure, "dry_run"):
+        return "no dry run for rules"
+    return None
 
 
 def _summary(change: Mapping[str, Any]) -> str:
@@ -119,7 +127,7 @@ def _change(
             revision, lift = _ask_before_lifting(send, revision, lift)
         answer = send(revision, lift, dry_run)
     except ClientFailed as failure:
-        if (lacking := next((what for sign, what in _LACKING if sign in failure.reason), None)) is None:
+        if (lacking := _feature_that_node_lacks(failure)) is None:
             raise
         reason = f"the node at {session.admin.url} runs an older version, which has {lacking}"
         raise CommandFailed(

@@ -141,7 +141,7 @@ class TombstoneRun:
                     )
                     writer.close()
                 except ClientFailed as failure:
-                    if "policy" not in failure.reason.lower() and "mirror" not in failure.reason:
+                    if failure.code != "POLICY_VIOLATION":  # A mirror refuses every write with this code.
                         raise
                     cure = (
                         "a mirror gets its tombstones from its source: erase there, and then run this again"

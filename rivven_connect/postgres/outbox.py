@@ -14,6 +14,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from confluent_kafka.admin import OffsetSpec
 
 from rivven_client.connection import Connection
+from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable, from_kafka_error
 from rivven_client.topics import create_topic, offsets_at, partition_numbers, topic_settings
 from rivven_connect.postgres.database import START_OVER
@@ -165,7 +166,7 @@ class Outbox:
                     raise
                 create_topic(self._connection, name, partitions, settings, validate_only=False)
         except ClientFailed as failure:
-            if "differs only in" in failure.reason and name != self.topic:
+            if failure.code == FailureCode.TOPIC_NAME_COLLIDES and name != self.topic:
                 raise SourceStopped(f"{failure.reason}; give the table another topic in `topics`") from None
             if failure.kind in (FailureKind.DENIED, FailureKind.INVALID):
                 raise SourceStopped(

@@ -50,7 +50,7 @@ where it cannot be (503).
 - `Host` must be a name of the Admin API (`admin.names`, the host of `admin.bind`, the advertised hosts
   of listeners), else 421; probes may use any. An `Origin` of another site is refused. There is no CORS.
 - Errors are problem documents (RFC 9457, `application/problem+json`) with `title`, `status`, `detail`,
-  and where it fits `error` (Kafka's name) and `fields`.
+  a stable [`code`](#error-codes), and where it fits `facts`, `error` (Kafka's name) and `fields`.
 - Lists take `?limit=` (100 by default) and `?after=`, the `next` of the page before; `next` is null
   at the end.
 - Names in paths are percent-encoded, also `/` as `%2F`.
@@ -66,6 +66,24 @@ address only.
 A route that "has a dry run" is also served with `/dry-run` before its path, as in
 `DELETE /dry-run/v1/tenants/acme`. The broker then changes nothing, and answers with 204 or with the refusal.
 Other routes, and older nodes, answer with 404.
+
+## Error codes
+
+Let programs decide by a problem's `code`. Its `detail` is for people, and may be reworded in any release.
+Nodes of 0.5.0 and earlier send no `code`.
+
+| `code` | status | meaning | `facts` |
+|---|---|---|---|
+| `NO_SUCH_ROUTE` | 404 | the node has no such path, perhaps because it is older | |
+| `METHOD_NOT_ALLOWED` | 405 | the path exists, but not with this method | |
+| `INVALID_FIELDS` | 422 | see `fields`, each with the `code` `UNKNOWN_FIELD` or `INVALID_VALUE` | |
+| `RIGHT_MISSING` | 403 | the caller lacks a right that the answer may name | `operation`, `resource` |
+| `ERASURE_NOT_ALLOWED` | 422 | the topic lacks `erasure.enable=true` | `topic` |
+| `NO_BUCKET` | 404 | the node has no `storage.remote` | |
+
+Any other problem has a general code: the same as its `error`, such as `TOPIC_ALREADY_EXISTS`, or else its
+status, such as `HTTP_403`. A later release may give such a problem a code of its own, and keeps its `status`
+and `error`.
 
 ## In a tenant
 

@@ -33,7 +33,7 @@ from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_settings import ERASABLE, ERASURE_LEVEL, running_config
 from rivven.cluster.metadata.topics import Topic, Topics, WatchTrims
 from rivven.core.shares import Ledger
-from rivven.errors import ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
+from rivven.errors import ErasureNotAllowed, ErrorCode, InvalidRequest, RivvenError, UnknownTopicOrPartition
 from rivven.log.erasure import listed
 from rivven.protocol.namespaces import local, realm_of, tenant_of
 
@@ -174,7 +174,8 @@ def _checked(asked: ErasedTopic, image: MetadataImage) -> ErasedTopic:
     if topic.internal:
         raise _refused(f"{name} is an internal topic, whose records cannot be erased")
     if not _erasable(topic):
-        raise _refused(f"the topic {name} does not allow erasure; set {ERASABLE}=true on it")
+        reason = f"the topic {name} does not allow erasure; set {ERASABLE}=true on it"
+        raise ErasureNotAllowed(reason, topic=name)
     if any(each.partition >= topic.partitions for each in asked.ranges):
         raise UnknownTopicOrPartition(f"the topic {name} has only {topic.partitions} partitions")
     holders = image.of(Holders).by_topic.get(topic.topic_id)

@@ -104,12 +104,20 @@ def check_same_region(members: Mapping[int, Location], node_id: int, location: L
         raise RivvenError(reason, ErrorCode.INCONSISTENT_CLUSTER_ID)
 
 
+class BucketMisplaced(RivvenError):
+    """A node lies in a permitted region, but its bucket does not."""
+
+    code = ErrorCode.INCONSISTENT_CLUSTER_ID
+
+
 def check_location(image: Any, node_id: int, location: Location) -> None:
     """Raises INCONSISTENT_CLUSTER_ID unless a node may serve this cluster and all its tenants."""
     check_same_region(locations_of(image, node_id), node_id, location)
     for whose, permitted in image.region_limits():
         if why := misplaced(location, node_id, permitted, whose):
-            raise RivvenError(why, ErrorCode.INCONSISTENT_CLUSTER_ID)
+            if outside(location.region, permitted, whose):
+                raise RivvenError(why, ErrorCode.INCONSISTENT_CLUSTER_ID)
+            raise BucketMisplaced(why)
 
 
 def checked_regions(asked: Iterable[str], image: Image, whose: str) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from rivven.audit.aggregation import COUNTED_TOGETHER
 from rivven.audit.events import (
     ALLOWED,
     DATA_RULE,
@@ -115,7 +116,9 @@ class Reports:
         key: tuple[object, ...] = (*who, event.resource, event.action, *event.details.values())
         if key not in self._counts and not self._shares.fits(event.tenant or who, 1, KINDS_MAX):
             key = (*who, event.action)
-            event = replace(event, resource="topic:*", reason="counted together", details={})
+            event = replace(
+                event, resource="topic:*", reason="counted together", details={COUNTED_TOGETHER: True}
+            )
         if (known := self._counts.get(key)) is not None:
             known[1][0] += count
             return known[1]

@@ -22,7 +22,7 @@ from rivven.http.admin.isolation import QUORUM_HEADER, UNHEARD_FIELD, UNHEARD_HE
 from rivven.http.admin.mounts import CONSOLE_ROOT, LateMount
 from rivven.http.admin.oauth import as_oauth, check_head, read_form
 from rivven.http.admin.places import other_paths, plain_path
-from rivven.http.admin.problems import MEDIA_TYPE, Problem, not_found
+from rivven.http.admin.problems import MEDIA_TYPE, Problem, ProblemCode
 from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, Media, Raw, Route
 from rivven.http.admin.validation import answer_json, validated
 from rivven.http.peer import peer_in
@@ -104,8 +104,9 @@ class Router:
                     return row, place | parameters if also_in_realms else parameters
                 allowed.add(row.method)
         if allowed:
-            raise Problem(405, "not with this method", headers=[("Allow", ", ".join(sorted(allowed)))])
-        raise not_found(f"there is no such page; {PATH} lists them")
+            headers = [("Allow", ", ".join(sorted(allowed)))]
+            raise Problem(405, "not with this method", code=ProblemCode.METHOD_NOT_ALLOWED, headers=headers)
+        raise Problem(404, f"there is no such page; {PATH} lists them", code=ProblemCode.NO_SUCH_ROUTE)
 
     async def _serve(self, row: Route, request: Request) -> Response:
         call = await _admitted(row, self._admit, request)

@@ -2,18 +2,22 @@
 
 A problem says what the caller may know. Why authentication failed, which rule denied and where the code
 broke is for the log, never for the answer.
+
+Programs decide by a problem's `code`, so its `detail` may be reworded. The exceptions are the texts that
+clients of 0.5.0 and earlier match, which `tests/architecture/test_released_texts.py` lists.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from enum import StrEnum
 from http import HTTPStatus
 from typing import Any
 
 from pydantic import BaseModel, Field
 
 from rivven.config.wording import from_pydantic
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErasureNotAllowed, ErrorCode, NoBucket, RivvenError
 from rivven.text import cut_short, hide_secrets, json_shown
 
 MEDIA_TYPE = "application/problem+json"
@@ -26,11 +30,23 @@ DETAIL_CHARACTERS_MAX = 1_000
 """The length limit of a problem's detail, which may quote names that the caller sent."""
 
 
+class ProblemCode(StrEnum):
+    """Codes for the problems that neither the status nor Kafka's name tells apart. Released codes stay."""
+
+    NO_SUCH_ROUTE = "NO_SUCH_ROUTE"
+    METHOD_NOT_ALLOWED = "METHOD_NOT_ALLOWED"
+    INVALID_FIELDS = "INVALID_FIELDS"
+    RIGHT_MISSING = "RIGHT_MISSING"
+    ERASURE_NOT_ALLOWED = "ERASURE_NOT_ALLOWED"
+    NO_BUCKET = "NO_BUCKET"
+
+
 class FieldProblem(BaseModel):
     """One place of a request that is wrong. The value itself is never repeated: it may be a secret."""
 
     field: str = Field(description="Where: body.name, query.limit.")
     reason: str = Field(description="What is wrong with it.")
+    code: str = Field(default="INVALID_VALUE", description="For programs: UNKNOWN_FIELD or INVALID_VALUE.")
 
 
 class ProblemDocument(BaseModel):
@@ -40,18 +56,22 @@ class ProblemDocument(BaseModel):
     title: str = Field(description="The meaning of the status code.")
     status: int = Field(description="The HTTP status code.")
     detail: str = Field(default="", description="What is wrong with this request.")
+    code: str = Field(description="What is wrong, for programs. Unlike `detail`, it is never reworded.")
+    facts: dict[str, str] | None = Field(default=None, description="The names that belong to the code.")
     error: str | None = Field(default=None, description="Kafka's name of the error, where there is one.")
     fields: list[FieldProblem] | None = Field(default=None, description="The wrong fields of a request.")
 
 
 class Problem(Exception):
-    """Ends a request with this status. `detail` is sent to the caller."""
+    """Ends a request with this status. `detail` and `facts` are sent to the caller."""
 
     def __init__(
         self,
         status: int,
         detail: str = "",
         *,
+        code: ProblemCode | None = None,
+        facts: Mapping[str, str] | None = None,
         error: str | None = None,
         fields: Sequence[FieldProblem] = (),
         headers: Sequence[tuple[str, str]] = (),
@@ -59,20 +79,38 @@ class Problem(Exception):
         super().__init__(f"{status} {detail}")
         self.status = status
         self.detail = detail
+        self._code = code
+        self.facts = dict(facts or {})
         self.error = error
         self.fields = list(fields[:FIELDS_MAX])
         self.headers = tuple(headers)
+
+    @property
+    def code(self) -> str:
+        """The most specific code: Rivven's own, else Kafka's name of the error, else the status."""
+        if self._code is not None:
+            return self._code.value
+        if self.fields:
+            return ProblemCode.INVALID_FIELDS.value
+        return self.error or f"HTTP_{self.status}"
 
     def body(self) -> bytes:
         """The document, UTF-8."""
         document = ProblemDocument(
             title=HTTPStatus(self.status).phrase,
             status=self.status,
-            detail=hide_secrets(cut_short(self.detail, DETAIL_CHARACTERS_MAX))[:DETAIL_CHARACTERS_MAX],
+            detail=_safe_to_send(self.detail),
+            code=self.code,
+            facts={name: _safe_to_send(value) for name, value in self.facts.items()} or None,
             error=self.error,
             fields=self.fields or None,
         )
         return json_shown(document.model_dump_json(exclude_none=True)).encode() + b"\n"
+
+
+def _safe_to_send(text: str) -> str:
+    """A text may quote the caller, who may have sent a very long name, or a secret in the place of one."""
+    return hide_secrets(cut_short(text, DETAIL_CHARACTERS_MAX))[:DETAIL_CHARACTERS_MAX]
 
 
 def not_found(detail: str) -> Problem:
@@ -129,20 +167,27 @@ _STATUS_OF = {code: status for status, codes in _STATUS_BY_CODE.items() for code
 
 def from_error(error: RivvenError) -> Problem:
     """The problem of a failure that has a Kafka error code; codes not listed are faults of the request."""
+    code = None
+    facts = {}
+    # An error that another node has forwarded has lost its class, so its code is Kafka's name.
+    if isinstance(error, ErasureNotAllowed):
+        code = ProblemCode.ERASURE_NOT_ALLOWED
+        facts = {"topic": error.topic}
+    elif isinstance(error, NoBucket):
+        code = ProblemCode.NO_BUCKET
     return Problem(
-        _STATUS_OF.get(error.code, 422),
-        error.message,
-        error=error.code.name,
+        _STATUS_OF.get(error.code, 422), error.message, code=code, facts=facts, error=error.code.name
     )
 
 
 def from_validation(errors: Sequence[Any]) -> Problem:
     """The problem for pydantic's list of errors about a body or query."""
-    fields = [
-        FieldProblem(field=".".join(map(str, error["loc"])), reason=from_pydantic(error))
-        for error in errors[:FIELDS_MAX]
-    ]
-    return Problem(422, _WRONG_FIELDS, fields=fields)
+    return Problem(422, _WRONG_FIELDS, fields=[_field_problem(error) for error in errors[:FIELDS_MAX]])
+
+
+def _field_problem(error: Any) -> FieldProblem:
+    code = "UNKNOWN_FIELD" if error["type"] == "extra_forbidden" else "INVALID_VALUE"
+    return FieldProblem(field=".".join(map(str, error["loc"])), reason=from_pydantic(error), code=code)
 
 
 def wrong_field(field: str, reason: str) -> Problem:

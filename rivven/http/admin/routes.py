@@ -18,7 +18,7 @@ from rivven.api.permissions import Filter, Open, Permission, Reach, Self_
 from rivven.api.session import Session
 from rivven.audit.events import Fact
 from rivven.core.actions import pattern_text
-from rivven.http.admin.problems import Problem
+from rivven.http.admin.problems import Problem, ProblemCode
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.access import Access
 from rivven.rights.authorizer import Subject
@@ -235,4 +235,9 @@ def denied() -> Problem:
 def lacks(operation: Operation, resource_type: ResourceType, name: str) -> Problem:
     """Returns the 403 problem that names the missing right. `name` must come from the caller's request."""
     resource = pattern_text(resource_type, name, PatternType.LITERAL)
-    return Problem(403, f"you are not allowed to do this: it needs {operation.name} on {resource}")
+    return Problem(
+        403,
+        f"you are not allowed to do this: it needs {operation.name} on {resource}",
+        code=ProblemCode.RIGHT_MISSING,
+        facts={"operation": operation.name, "resource": resource},
+    )

@@ -21,7 +21,7 @@ from rivven.http.admin.authentication import BEARER, RequestAuthentication
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.hygiene import Receive, Scope, Send, read_body, require_json
 from rivven.http.admin.mounts import CONSOLE_ROOT
-from rivven.http.admin.problems import Problem, not_found
+from rivven.http.admin.problems import Problem, ProblemCode, not_found
 from rivven.http.admin.routes import AdminRequest, Route
 from rivven.http.admin.services import AdminServices
 from rivven.http.console.logins import BrowserLogin, Logins
@@ -108,7 +108,7 @@ class Console:
             ("POST", f"{CONSOLE_ROOT}/sso/session"): self._finish_sso,
         }.get((method, path))
         if serve is None:
-            raise not_found("there is no such page")
+            raise Problem(404, "there is no such page", code=ProblemCode.NO_SUCH_ROUTE)
         if method != "GET":
             require_json(request.headers.getlist("content-type"), request.headers.getlist("content-encoding"))
         return await serve(request)

@@ -17,6 +17,7 @@ def test_a_problem_is_a_document_of_rfc_9457() -> None:
         "title": "Conflict",
         "status": 409,
         "detail": "there is one already",
+        "code": "DUPLICATE_RESOURCE",
         "error": "DUPLICATE_RESOURCE",
     }
 
@@ -55,7 +56,9 @@ def test_wrong_fields_are_named_but_not_repeated() -> None:
         ]
     )
     text = problem.body().decode()
-    assert json.loads(text)["fields"] == [{"field": "body.password", "reason": "too short"}]
+    assert json.loads(text)["fields"] == [
+        {"field": "body.password", "reason": "too short", "code": "INVALID_VALUE"}
+    ]
     assert "hunter2" not in text
     assert len(from_validation([{"loc": (), "type": "missing"}] * 500).fields) == FIELDS_MAX
 

@@ -1,0 +1,104 @@
+"""Recognises errors and audit events by their wording, where no code tells them apart. Pure.
+
+The rest of the client and the commands decide by `ClientFailed.code`. A broker's text is read only here:
+
+- Nodes of 0.5.0 and earlier send problems without a code. Their texts can no longer change.
+- Kafka's protocol has no room for a code of ours. One of its codes covers many refusals, so only the
+  broker's message says which one it is. `tests/architecture/test_released_texts.py` pins these messages.
+- Audit trails of 0.5.0 and earlier stay readable for years, and their events lack a newer detail.
+- librdkafka gives one code to errors that need different handling.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from rivven_client.failure_codes import FailureCode, FieldCode
+
+
+class Recognised(NamedTuple):
+    code: str
+    facts: dict[str, str]
+
+
+# In both tables, the named groups of a pattern become the failure's facts.
+_DETAILS_OF_OLDER_NODES = {
+    FailureCode.NO_SUCH_ROUTE: r"^there is no such page",
+    FailureCode.METHOD_NOT_ALLOWED: r"^not with this method",
+    FailureCode.RIGHT_MISSING: (
+        r"^you are not allowed to do this: it needs (?P<operation>[A-Z_]+) on (?P<resource>.+)"
+    ),
+    FailureCode.ERASURE_NOT_ALLOWED: r"topic (?P<topic>\S+) does not allow erasure",
+    FailureCode.NO_BUCKET: r"^this node has no storage\.remote",
+}
+_MESSAGES_IN_KAFKAS_PROTOCOL = {
+    FailureCode.TOO_FEW_BROKERS: r"number of brokers",
+    FailureCode.TOPIC_NAME_COLLIDES: r"differs only in",
+    FailureCode.GROUP_SETTING_NEEDS_LEVEL: r"groups with (?P<setting>\S+) need cluster level",
+    FailureCode.SETTING_OUT_OF_BOUNDS: (
+        r"(?P<setting>\S+) must be at (?:most|least) (?P<bound>\d+) \(tenants\.topic_limits\)"
+    ),
+    FailureCode.SETTING_RESERVED: r"(?P<setting>\S+) is the operator's to set",
+}
+
+_UNKNOWN_FIELD_OF_OLDER_NODES = ("unknown key", "Extra inputs")
+"""The first is Rivven's wording. Earlier releases passed on pydantic's, which is the second."""
+
+_LOGIN_INTERRUPTED = ("Local: Broker transport failure", "Local: Timed out")
+
+
+def code_of_older_problem(status: int, problem: Mapping[str, Any]) -> Recognised:
+    """The code that today's nodes send for a problem, given an older node's document of it."""
+    if found := _recognise(str(problem.get("detail", "")), _DETAILS_OF_OLDER_NODES):
+        return found
+    if problem.get("fields"):
+        return Recognised(FailureCode.INVALID_FIELDS.value, {})
+    error = str(problem.get("error", ""))
+    is_kafkas_name = error.isupper()  # A proxy, or the listener for metrics, may put a sentence there.
+    return Recognised(error if is_kafkas_name else f"HTTP_{status}", {})
+
+
+def code_of_older_field(reason: str) -> str:
+    """The code that today's nodes send for a wrong field, given an older node's reason for it."""
+    if reason.startswith(_UNKNOWN_FIELD_OF_OLDER_NODES):
+        return FieldCode.UNKNOWN_FIELD.value
+    return FieldCode.INVALID_VALUE.value
+
+
+def is_unknown_registry_route(problem: Mapping[str, Any]) -> bool:
+    """Whether a schema registry lacks the route. Its errors have Confluent's form, without a code of ours."""
+    return problem.get("message") == "HTTP 404 Not Found"
+
+
+def code_of_kafka_message(message: str) -> Recognised | None:
+    """Rivven's code for a broker's message in Kafka's protocol, or None if Kafka's code has to do."""
+    return _recognise(message, _MESSAGES_IN_KAFKAS_PROTOCOL)
+
+
+def is_counted_together(reason: str | None, details: Mapping[str, Any]) -> bool:
+    """Whether an audit event counts other events without their names. Up to 0.5.0 only its reason says so."""
+    return "counted_together" in details or (reason or "").startswith("counted together")
+
+
+def is_tls_alert(librdkafka_text: str) -> bool:
+    """TLS 1.3 refuses a client's certificate after the handshake, which librdkafka calls a disconnect."""
+    return "SSL alert number" in librdkafka_text
+
+
+def is_interrupted_login(librdkafka_text: str) -> bool:
+    """librdkafka reports a connection that is lost during a login with the code of a refused login."""
+    return any(cause in librdkafka_text for cause in _LOGIN_INTERRUPTED)
+
+
+def is_outside_transaction(librdkafka_text: str) -> bool:
+    """librdkafka has one code for a call in any wrong state. In the state Ready no transaction is open."""
+    return "state Ready" in librdkafka_text
+
+
+def _recognise(text: str, patterns: Mapping[FailureCode, str]) -> Recognised | None:
+    for code, pattern in patterns.items():
+        if found := re.search(pattern, text):
+            return Recognised(code.value, found.groupdict())
+    return None

@@ -1,0 +1,77 @@
+"""The broker's texts that released clients (0.5.0 and earlier) match, and which must not be reworded.
+
+Those clients know no `code`. Today's client still needs the texts that travel in Kafka's protocol: see
+`rivven_client/error_texts.py`. A row may go only when its clients are no longer supported.
+"""
+
+from __future__ import annotations
+
+import ast
+from typing import NamedTuple
+
+import pytest
+
+from tests.architecture.source import ROOT
+
+
+class Pinned(NamedTuple):
+    file: str
+    text: str
+    """A part of one string in the file, with `{}` for each value. `^` and `$` mark the string's ends."""
+    matched_by: str
+
+
+PINNED = [
+    # The Admin API
+    Pinned("rivven/http/admin/application.py", "there is no such page", "apply, export, rules, dry runs"),
+    Pinned("rivven/http/admin/application.py", "not with this method", "rules"),
+    Pinned("rivven/http/admin/routes.py", "^you are not allowed to do this: it needs {} on {}$", "hints"),
+    Pinned("rivven/config/wording.py", "^unknown key", "rules, apply"),
+    Pinned("rivven/cluster/metadata/nodes.py", "there is no node", "cluster shrink"),
+    Pinned("rivven/cluster/metadata/erasure_rules.py", "topic {} does not allow erasure", "erase"),
+    Pinned("rivven/features/tiered_storage/start.py", "has no storage.remote", "remote"),
+    # Kafka's protocol
+    Pinned("rivven/cluster/metadata/topics.py", "number of brokers", "apply"),
+    Pinned("rivven/cluster/metadata/assignment.py", "number of {}", "apply"),
+    Pinned("rivven/cluster/metadata/assignment.py", "^brokers$", "apply"),
+    Pinned("rivven/cluster/metadata/topics.py", "collides", "the PostgreSQL source"),
+    Pinned("rivven/cluster/metadata/topics.py", "differs only in", "the PostgreSQL source"),
+    Pinned("rivven/cluster/metadata/nodes.py", "{} need cluster level", "queues"),
+    Pinned("rivven/cluster/metadata/group_configs.py", "groups with {}$", "queues"),
+    Pinned("rivven/api/tenant_settings.py", "{} is the operator's to set", "queues"),
+    Pinned("rivven/api/tenant_settings.py", "{} must be {} (tenants.topic_limits)", "queues"),
+    Pinned("rivven/api/tenant_settings.py", "^at most {}$", "queues"),
+    Pinned("rivven/api/tenant_settings.py", "^at least {}$", "queues"),
+    Pinned("rivven/errors.py", "the topic is a mirror", "erase"),
+    # The schema registry, whose texts are also Confluent's
+    Pinned("rivven/features/registry/application.py", "^HTTP 404 Not Found$", "dry runs"),
+    Pinned("rivven/features/registry/registration_routes.py", "^Invalid schema", "schema"),
+    Pinned("rivven/features/registry/registration_routes.py", "^{oldSchema:", "schema"),
+    Pinned("rivven/features/registry/registration_routes.py", "^{oldSchemaVersion: {}}$", "schema"),
+    Pinned("rivven/features/registry/registration_routes.py", "^{compatibility: '{}'}$", "schema"),
+    Pinned("rivven/schemas/jobs.py", "^Invalid schema", "schema"),
+    Pinned("rivven/schemas/avro/compatibility.py", "^{errorType:'{}', description:'", "schema"),
+    Pinned("rivven/schemas/json/format.py", '^{errorType:"{}", description:"', "schema"),
+    # The reasons of audit events
+    Pinned("rivven/audit/aggregation.py", "^counted together", "audit report"),
+    Pinned("rivven/audit/flood.py", "^counted together", "audit report"),
+    Pinned("rivven/features/data_rules/reports.py", "^counted together", "audit report"),
+]
+
+
+def strings_in(node: ast.AST) -> list[str]:
+    """The strings of the code, each between `^` and `$`. Docstrings are left out, as no client gets them."""
+    if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+        return []
+    if isinstance(node, ast.JoinedStr):
+        parts = [str(part.value) if isinstance(part, ast.Constant) else "{}" for part in node.values]
+        return [f"^{''.join(parts)}$"]
+    if isinstance(node, ast.Constant) and isinstance(node.value, str):
+        return [f"^{node.value}$"]
+    return [text for child in ast.iter_child_nodes(node) for text in strings_in(child)]
+
+
+@pytest.mark.parametrize("pinned", PINNED, ids=lambda pinned: pinned.text)
+def test_text_that_released_clients_match_is_not_reworded(pinned: Pinned) -> None:
+    strings = strings_in(ast.parse((ROOT / pinned.file).read_text(encoding="utf-8")))
+    assert any(pinned.text in text for text in strings), f"released clients need it for: {pinned.matched_by}"
