@@ -40,8 +40,8 @@ SLOW = (
     "tests/dev/test_demo.py::test_the_demo",
     "tests/cli/test_query.py::test_times_and_the_latest_of_each_key",
     "tests/cli/test_query.py::test_protobuf_across_versions",
-    "tests/unit/keys/test_gcp_kms.py::test_payloads_open_after_a_rotation_but_not_under_a_strangers_key",
-    "tests/unit/keys/test_pkcs11.py::test_payloads_open_after_a_rotation_but_not_under_a_strangers_key",
+    "tests/unit/keys/test_gcp_kms.py::test_gcp_kms_payloads_decrypt_after_rotation_but_not_with_a_foreign_key",
+    "tests/unit/keys/test_pkcs11.py::test_pkcs11_payloads_decrypt_after_rotation_but_not_with_a_foreign_key",
 )
 """The README's lines, and the extras that have no fast test."""
 

@@ -17,7 +17,7 @@ def create_role(node, name):
     assert web_of(node).post("/v1/roles", {"name": name, "permissions": permissions}).status == 200
 
 
-def test_a_follower_names_a_missing_node_and_takes_it_up_again(cluster, tmp_path):
+def test_audit_follow_reports_a_missing_node_and_resumes_when_it_returns(cluster, tmp_path):
     profile = cluster[1].connection().librdkafka_file(tmp_path / "client.properties")
     command = [RIVVEN, "--command-config", profile, "--admin-url", cluster[1].admin_url(), "audit", "tail"]
     command += ["--remote", "--follow", "--resource", "role:followed-*", "--result", "success", "-o", "json"]
@@ -43,7 +43,7 @@ def test_a_follower_names_a_missing_node_and_takes_it_up_again(cluster, tmp_path
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="chromium is not installed")
-def test_the_console_merges_the_trails_and_names_who_is_missing(cluster, tmp_path):
+def test_console_merges_the_audit_trails_and_names_missing_nodes(cluster, tmp_path):
     names = [f"paged-{number:02}" for number in range(60)]
     for number, name in enumerate(names):
         create_role(cluster[1 + number % 3], name)

@@ -76,7 +76,7 @@ def is_named(cluster, asked, node_id, disk):
     return node["disk"] == disk and blamed and "network" not in advice and "start it" not in advice
 
 
-def test_the_status_names_a_slow_disk_and_a_hanging_one(tmp_path):
+def test_cluster_status_names_a_slow_disk_and_a_hanging_one(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     cluster.patch(2, SLOW_SYNCS)
     with cluster:
@@ -89,7 +89,7 @@ def test_the_status_names_a_slow_disk_and_a_hanging_one(tmp_path):
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_a_node_with_a_full_disk_steps_aside_and_returns_by_itself(tmp_path, java, role):
+def test_node_with_a_full_disk_leaves_the_isr_and_rejoins_by_itself(tmp_path, java, role):
     with (
         on_own_disks(tmp_path, small_ext4) as cluster,
         under_load(cluster, role, java) as (load, node, others),
@@ -104,7 +104,7 @@ def test_a_node_with_a_full_disk_steps_aside_and_returns_by_itself(tmp_path, jav
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_a_slow_disk_is_waited_for_and_a_hanging_one_is_left_out(tmp_path, role):
+def test_cluster_waits_for_a_slow_disk_and_excludes_a_hanging_one(tmp_path, role):
     cluster = three_racks(tmp_path)
     for node_id in cluster.nodes:
         cluster.patch(node_id, SLOW_SYNCS)
@@ -126,7 +126,7 @@ def test_a_slow_disk_is_waited_for_and_a_hanging_one_is_left_out(tmp_path, role)
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_the_others_go_on_without_a_node_whose_disk_has_died(tmp_path, role):
+def test_cluster_continues_without_a_node_whose_disk_has_died(tmp_path, role):
     with on_own_disks(tmp_path, failing_ext4) as cluster, under_load(cluster, role) as (load, node, others):
         fill(node.directory / "disk-place" / "ballast")
         goes_on_with(load, others)

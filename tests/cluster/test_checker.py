@@ -23,7 +23,7 @@ SOUND = list(enumerate([b"p:0", b"p:1", b"p:2", b"p:4"]))
         ([*SOUND[:3], (3, b"p:3")], "nodes .*{}.* differ"),
     ],
 )
-def test_a_planted_fault_is_noticed(node, rows, complaint):
+def test_fault_test_checker_detects_a_fault_planted_in_one_replica(node, rows, complaint):
     ledger, copies = Ledger(), {key: {0: SOUND} for key in (1, 2, 3)}
     for number in range(5):
         ledger.sent(0, b"p:%d" % number)
@@ -37,7 +37,7 @@ def test_a_planted_fault_is_noticed(node, rows, complaint):
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_the_real_loss_of_an_unclean_election_is_noticed(tmp_path):
+def test_fault_test_checker_detects_the_loss_from_an_unclean_election(tmp_path):
     careless = {"min.insync.replicas": 1, "unclean.leader.election.enable": True}
     with three_racks(tmp_path, settings=careless) as cluster, Workload(cluster, replicas=[(2, 3)]) as load:
         cluster[3].kill()

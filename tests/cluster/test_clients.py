@@ -61,7 +61,7 @@ def test_librdkafka_administers_all_nodes(cluster):
     cluster.until(lambda: not any(cluster.partitions(name, node) for node in cluster.running))
 
 
-def test_followers_and_nodes_without_a_copy_name_the_leader(cluster):
+def test_followers_and_nodes_without_a_replica_name_the_leader(cluster):
     topic = cluster.create_topic(replicas=[(2, 3)])
     write(cluster, topic, b"a")
     for node in (1, 3):
@@ -72,7 +72,7 @@ def test_followers_and_nodes_without_a_copy_name_the_leader(cluster):
             assert client.list_offset(topic, -1).error_code == E.NOT_LEADER_OR_FOLLOWER
 
 
-def test_producer_ids_differ_and_are_good_at_every_node(cluster):
+def test_producer_ids_are_unique_and_valid_at_every_node(cluster):
     topic, ids = cluster.create_topic(replicas=[(1, 2)]), set()
     write(cluster, topic, b"a")
     for node in cluster.running:
@@ -85,7 +85,7 @@ def test_producer_ids_differ_and_are_good_at_every_node(cluster):
     assert offsets == [1, 2, 3]
 
 
-def test_each_node_describes_the_sizes_and_producers_of_its_own_copies(cluster):
+def test_each_node_describes_the_sizes_and_producers_of_its_own_replicas(cluster):
     topic, asked = cluster.create_topic(replicas=[(1, 2), (2, 3)]), m.DescribeProducersRequest
     write(cluster, topic, b"a")
     with cluster.client(1) as client:
@@ -168,7 +168,7 @@ async def test_aiokafka_follows_a_leader_that_moves(cluster, end):
 
 
 @pytest.mark.slow
-def test_what_acks_wait_for_when_a_follower_is_missing(cluster):
+def test_each_acks_setting_waits_for_the_right_replicas_when_a_follower_is_missing(cluster):
     topic = cluster.create_topic(replicas=[(1, 3)])
     write(cluster, topic, b"first")
     with cluster.client(1) as client:
@@ -201,7 +201,7 @@ def test_allowing_unclean_elections_brings_an_offline_partition_back(cluster):
         assert client.values(topic) == [b"kept", b"new"]
 
 
-def test_a_skipped_sequence_is_refused_at_once(cluster):
+def test_skipped_producer_sequence_is_refused_at_once(cluster):
     topic = cluster.create_topic(factor=2)
     with cluster.client(cluster.leader(topic)) as client:
         producer_id, epoch = client.producer_id()

@@ -33,7 +33,7 @@ def site(tmp_path):
         yield site
 
 
-def test_every_section_with_commands_is_typed():
+def test_every_cluster_runbook_section_with_commands_has_a_test():
     tests = "".join(path.read_text() for path in Path(__file__).parent.glob("*.py"))
     for heading in GUIDES:
         assert f'section("{heading}")' in tests or not section(heading)
@@ -82,7 +82,7 @@ def test_a_cluster_shrinks_as_far_as_its_replicas_allow(site):
 
 
 @pytest.mark.nightly
-def test_a_lost_disk(site):
+def test_runbook_for_a_lost_disk_restores_the_node_with_all_records(site):
     site.found()
     assert "stop it first" in site.types("rivven cluster replace 2 --yes", code=16)
     site.lose(2)
@@ -97,7 +97,7 @@ def test_a_lost_disk(site):
 
 
 @pytest.mark.nightly
-def test_a_lost_majority(site):
+def test_runbook_for_a_lost_majority_recovers_the_cluster(site):
     site.found()
     site.types(f"{JOIN} # on 4\nrivven cluster status --wait\nrivven cluster rebalance --yes")
     index = site.web().get("/v1/metadata").json["metadata"]["index"]
@@ -118,7 +118,7 @@ def test_a_lost_majority(site):
 
 
 @pytest.mark.nightly
-def test_a_single_node_grows(site):
+def test_runbook_grows_a_single_node_into_a_replicated_cluster(site):
     file = site.machines[1].etc / "rivven.yaml"
     clustered = file.read_text()
     file.write_text(yaml.safe_dump(yaml.safe_load(clustered) | {"cluster": None}))
@@ -132,7 +132,7 @@ def test_a_single_node_grows(site):
 
 
 @pytest.mark.nightly
-def test_the_secret_is_rotated_and_all_nodes_restart(site):
+def test_runbooks_rotate_the_cluster_secret_and_restart_all_nodes_without_loss(site):
     site.found()
     making, *steps = section("Rotate the secret")
     site.types(making)
@@ -151,7 +151,7 @@ def test_the_secret_is_rotated_and_all_nodes_restart(site):
 
 
 @pytest.mark.nightly
-def test_a_restored_backup(site):
+def test_runbook_brings_back_a_node_that_was_restored_from_a_backup(site):
     site.found()
     data, backup = site.machines[2].data, site.directory / "backup"
     site.types("systemctl stop rivven # on 2")
@@ -170,7 +170,7 @@ def test_a_restored_backup(site):
 
 
 @pytest.mark.nightly
-def test_a_partition_without_a_leader(site):
+def test_runbook_makes_a_partition_without_a_leader_writable_again(site):
     site.found()
     site.types("rivven consume orders --group readers --from-beginning --exit-at-end")
     site.types("rivven topic alter orders --replication-factor 1\nrivven cluster status --wait")
@@ -190,7 +190,7 @@ def test_a_partition_without_a_leader(site):
 
 
 @pytest.mark.nightly
-def test_a_recovery_from_an_old_node_loses_what_it_says(site):
+def test_recovery_from_an_outdated_node_loses_only_what_it_announces(site):
     site.found()
     site.types("systemctl stop rivven # on 1\nrivven topic create unknown\nrivven produce unknown forgotten")
     site.types("rivven produce orders forgotten")
@@ -210,7 +210,7 @@ def test_a_recovery_from_an_old_node_loses_what_it_says(site):
 
 
 @pytest.mark.nightly
-def test_the_whole_cluster_goes_back_to_its_backups(site):
+def test_runbook_restores_the_entire_cluster_from_its_backups(site):
     def start_all():
         with ThreadPoolExecutor() as threads:
             list(threads.map(site.types, (f"systemctl start rivven # on {node}" for node in (1, 2, 3))))

@@ -10,7 +10,7 @@ from tests.conformance.streaming import Thread, internal, part
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-def test_the_next_coordinator_finishes_a_revocation(tmp_path):
+def test_next_group_coordinator_finishes_a_partition_revocation(tmp_path):
     with in_racks(tmp_path) as cluster:
         name = cluster.create_topic(replicas=[(1, 2, 3), (2, 3, 1)])
         for node in (1, 2, 3):  # Two of them forward the change.

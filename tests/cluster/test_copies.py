@@ -29,7 +29,7 @@ def produce(cluster, topic, *values, **arguments):
         return client.produced(topic, *values, **arguments)
 
 
-def test_a_damaged_copy_is_made_anew(cluster):
+def test_damaged_replica_is_copied_again_from_the_leader(cluster):
     topic = cluster.create_topic(replicas=[(3, 1, 2)])
     produce(cluster, topic, b"first", b"second")
     with cluster.client() as client:
@@ -44,7 +44,7 @@ def test_a_damaged_copy_is_made_anew(cluster):
     assert cluster[3].metric("rivven_replica_renewals_total") == 1
 
 
-def test_a_follower_behind_the_log_start_begins_there(cluster):
+def test_follower_behind_the_log_start_resumes_at_the_log_start(cluster):
     topic, asked = cluster.create_topic(replicas=[(1, 2, 3)]), m.DeleteRecordsRequest
     produce(cluster, topic, b"0")
     cluster[3].stop()
@@ -79,7 +79,7 @@ def test_a_follower_that_missed_a_tombstone_keeps_no_deleted_value(cluster):
     assert set(cluster.until(lambda: values_at(cluster, 3, topic))) == {b"other"}
 
 
-def test_an_unclean_election_loses_records_and_says_so(cluster):
+def test_unclean_election_loses_records_and_reports_the_loss(cluster):
     topic = cluster.create_topic(
         replicas=[(2, 3)], min_insync_replicas=1, unclean_leader_election_enable="true"
     )
@@ -95,7 +95,7 @@ def test_an_unclean_election_loses_records_and_says_so(cluster):
     assert_logs(cluster[2], f"{topic}-0: 2 records are lost by an unclean election")
 
 
-def test_records_stay_readable_after_a_restart_of_all_while_a_synced_copy_is_away(cluster):
+def test_records_stay_readable_after_a_full_restart_while_an_in_sync_replica_is_away(cluster):
     topic = cluster.create_topic(replicas=[(2, 3)])
     produce(cluster, topic, b"readable")
     cluster[3].kill()

@@ -142,7 +142,9 @@ def coordinated_by_first_partition(prefix):
         (1, "AM MA AB BA", None, 2),
     ],
 )
-def test_a_leader_that_is_cut_off_lets_its_clients_go(network, defaults, java, role, links, port, processes):
+def test_isolated_leader_sends_its_clients_to_the_new_leader(
+    network, defaults, java, role, links, port, processes
+):
     cluster, nodes = defaults, roles(defaults)
     old = nodes.pop(role)
     named = dict(zip("AMB", (old, *nodes), strict=True))
@@ -215,7 +217,7 @@ def test_a_leader_that_is_cut_off_lets_its_clients_go(network, defaults, java, r
         *((links, PEER_PORT, "") for links in ("AM", "MA", "AB", "AM AB", "MA BA", "MA MB", "AM BM")),
     ],
 )
-def test_only_one_side_acknowledges(network, load, links, port, alone):
+def test_only_one_side_of_a_network_partition_acknowledges_writes(network, load, links, port, alone):
     load.prefer_leaders()
     named = dict(zip("MAB", roles(load.cluster), strict=True))
     pairs = [(named[source], named[target]) for source, target in links.split()]
@@ -229,7 +231,7 @@ def test_only_one_side_acknowledges(network, load, links, port, alone):
     assert len(load.cluster.running) == 3
 
 
-def test_nobody_acknowledges_when_all_links_are_cut(network, load):
+def test_no_node_acknowledges_writes_when_all_links_are_cut(network, load):
     cluster, line = load.cluster, "cannot reach a majority of the voters"
     before = {node: cluster[node].logged().count(line) for node in NODES}
     load.burst()

@@ -125,7 +125,7 @@ def warned_of(said):
     return list(map(int, re.findall(r"node (\d+) has not heard", said.err)))
 
 
-def test_a_node_that_stops_refuses_every_route_but_those_for_diagnosis(site):
+def test_node_stopped_by_isolation_refuses_every_route_but_those_for_diagnosis(site):
     stopped, answered = web(site.cluster, 4), set()
     index = stopped.get("/v1/metadata").json["metadata"]["index"]
     paths = web(site.cluster, 2).get("/openapi.json").json["paths"]
@@ -149,7 +149,7 @@ def test_a_node_that_stops_refuses_every_route_but_those_for_diagnosis(site):
     assert web(site.cluster, 1).get("/v1/users").status == 200
 
 
-def test_a_node_that_stops_has_no_console(site):
+def test_node_stopped_by_isolation_serves_no_console(site):
     stopped, visitor = web(site.cluster, 4), site.before.visitor
     assert {visitor.ask("GET", route).status for route in ("/me", "/topics", "/v1/cluster")} == {503}
     assert stopped.post("/console/session", None).status == stopped.get("/console/").status == 503
@@ -157,7 +157,7 @@ def test_a_node_that_stops_has_no_console(site):
     assert Visitor(web(site.cluster, 1)).get("/me")["node"] == 1
 
 
-def test_the_api_names_the_nodes_that_have_not_heard_of_a_revocation(site):
+def test_admin_api_names_the_nodes_that_have_not_received_a_revocation(site):
     admin, user, role = web(site.cluster, 2), fresh("user"), fresh("role")
     permissions = {"permissions": [{"resource": "topic:x", "actions": ["describe"]}]}
     made = [
@@ -200,7 +200,7 @@ def test_a_token_is_revoked_although_the_first_addresses_have_no_quorum(site, ri
     assert "leaked" in rivven("auth token list", nodes=(4, 1)).out, "an old copy is better than none"
 
 
-def test_commands_over_kafkas_protocol_find_the_majority_and_name_the_others(rivven):
+def test_cli_commands_over_kafkas_protocol_find_the_majority_and_name_isolated_nodes(rivven):
     user, topic = fresh("user"), fresh()
     rule = f"--principal user:{user} --resource topic:{topic} --action describe"
     for line in (
@@ -231,7 +231,7 @@ def test_commands_over_kafkas_protocol_find_the_majority_and_name_the_others(riv
 
 
 @pytest.mark.nightly
-def test_readings_hold_while_nodes_with_different_views_answer_at_once(site, rivven):
+def test_describing_a_topic_works_while_nodes_with_different_views_answer_at_once(site, rivven):
     """On a busy machine librdkafka connects to a second node by itself. Here it always does."""
     rivven(f"topic create {(topic := fresh())} --replication-factor 2 --partitions 1")
     profile = find_profile(command_config=site.profile)
@@ -242,7 +242,7 @@ def test_readings_hold_while_nodes_with_different_views_answer_at_once(site, riv
 
 
 @pytest.mark.nightly
-def test_a_change_is_sent_elsewhere_after_the_controller_has_refused_it(site):
+def test_metadata_change_is_sent_to_another_node_after_the_controller_refuses_it(site):
     connection = Connection(find_profile(command_config=site.profile), 60)
 
     def made_after_a_refusal():
@@ -262,7 +262,7 @@ def test_a_change_is_sent_elsewhere_after_the_controller_has_refused_it(site):
     site.cluster.until(lambda: web(site.cluster, 2).as_user(user).get("/v1/whoami").status == 200)
 
 
-def test_the_sdk_finds_the_majority(site):
+def test_sdk_finds_the_majority_beside_isolated_nodes(site):
     node, role = site.cluster[1], fresh("role")
     login = {
         "servers": f"{address(1)}:9092",
@@ -278,7 +278,7 @@ def test_the_sdk_finds_the_majority(site):
             AdminApi(replace(admin.connection.profile, admin_url=url(4, 4))).post("/v1/tokens", {"name": "x"})
 
 
-def test_status_tells_a_cut_from_a_lost_majority(site, rivven):
+def test_cluster_status_distinguishes_a_network_cut_from_a_lost_majority(site, rivven):
     said = rivven("cluster status").out
     assert "node 1 runs, but is cut off" in said and "node 4 runs, but is cut off" in said
     assert all(f"{address(node)}:9092" in said for node in NODES)
@@ -292,7 +292,7 @@ def test_status_tells_a_cut_from_a_lost_majority(site, rivven):
     assert "the disk of node 4 is full" in said
 
 
-def test_the_trails_of_all_nodes_are_searched_and_verified(site, rivven):
+def test_audit_trails_of_all_nodes_are_searched_and_verified(site, rivven):
     cluster, names = site.cluster, [fresh("role") for _ in range(3)]
     for node, name in zip((3, 2, 3), names, strict=True):
         rivven(f"role create {name} --permission topic:x:describe", nodes=(node,))
@@ -324,7 +324,7 @@ def test_the_trails_of_all_nodes_are_searched_and_verified(site, rivven):
 
 
 @pytest.mark.nightly
-def test_status_does_not_advise_a_recovery_while_most_voters_run(site, rivven):
+def test_cluster_status_does_not_advise_a_recovery_while_most_voters_run(site, rivven):
     cluster = site.cluster
     with site.network.cut([(2, 3), (3, 2)]):
         cluster.until(lambda: not (states(cluster, 2) or states(cluster, 3)))

@@ -17,7 +17,7 @@ def third_without_admin(node_id):
     return {"admin": None} if node_id == 3 else {}
 
 
-def test_all_nodes_are_reached_and_missing_ones_are_named(tmp_path):
+def test_debug_command_reaches_all_nodes_and_names_missing_ones(tmp_path):
     with ShippedCluster(tmp_path, extra=third_without_admin) as cluster:
         cluster.wait_whole()
         first = cluster[1]
@@ -49,7 +49,7 @@ def test_a_node_that_isolation_has_stopped_gives_only_status_and_metrics(tmp_pat
         assert set(files) == {"summary.json", "cluster.json", "node-1/status.json", "node-1/metrics.txt"}
 
 
-def test_older_nodes_are_named(tmp_path):
+def test_debug_command_names_nodes_of_an_older_version(tmp_path):
     cluster = ShippedCluster(tmp_path / "cluster", settings=FOR_EARLIER_COMMITS, extra=third_without_admin)
     cluster[1].program = cluster[3].program = program_of(THIRD_RELEASE, tmp_path)
     with cluster:

@@ -53,7 +53,7 @@ def running(directory):
 
 
 @pytest.mark.nightly
-def test_a_killed_node_comes_back(tmp_path):
+def test_killed_node_of_a_dev_cluster_comes_back(tmp_path):
     with running(tmp_path) as log:
         assert "voter" in "".join(types(tmp_path, line) for line in TRY.splitlines())
         assert "already" in types(tmp_path, START, code=5)
@@ -65,7 +65,7 @@ def test_a_killed_node_comes_back(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_second_run_goes_on_with_the_data_even_on_other_ports(tmp_path):
+def test_second_run_of_a_dev_cluster_keeps_the_data_even_on_other_ports(tmp_path):
     with running(tmp_path):
         for line in TRY.splitlines():
             types(tmp_path, line)

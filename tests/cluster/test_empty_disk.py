@@ -9,7 +9,7 @@ from tests.shipped.command import RIVVEN, execute
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
-def test_the_refused_start_leaves_nothing_and_the_node_can_still_join(tmp_path):
+def test_refused_start_on_an_empty_disk_leaves_no_files_and_the_node_can_still_join(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     node, join = cluster[2], cluster.sections[2]["join"]
     cluster.change(2, join=[])

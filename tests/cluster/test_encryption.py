@@ -55,7 +55,7 @@ def listed(keys):
     return entry
 
 
-def test_no_disk_has_the_text_and_shredding_waits_for_a_node_that_is_away(tmp_path):
+def test_no_disk_has_plaintext_and_shredding_waits_for_an_absent_node(tmp_path):
     with ShippedCluster(tmp_path, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[2])
         erased = written(cluster, "erased", [1, 2, 3])
@@ -81,7 +81,7 @@ def test_no_disk_has_the_text_and_shredding_waits_for_a_node_that_is_away(tmp_pa
 
 
 @pytest.mark.nightly
-def test_a_former_holder_signs_and_a_replaced_one_is_not_covered(tmp_path):
+def test_former_replica_holder_signs_the_certificate_and_a_replaced_node_is_not_covered(tmp_path):
     with ShippedCluster(tmp_path, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[1])
         for name in ("erased", "kept"):
@@ -120,7 +120,7 @@ def test_a_plaintext_history_survives_a_move_and_a_replaced_disk(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_former_holder_that_missed_a_deletion_destroys_its_keys(tmp_path):
+def test_former_replica_holder_that_missed_a_topic_deletion_destroys_its_keys(tmp_path):
     with ShippedCluster(tmp_path, 2, extra=encrypted()) as cluster:
         deleted, kept = (written(cluster, name, [2]) for name in ("deleted", "kept"))
         for name in ("deleted", "kept"):
@@ -135,7 +135,7 @@ def test_a_former_holder_that_missed_a_deletion_destroys_its_keys(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_node_that_never_got_its_copy_destroys_no_kek_of_another_name(tmp_path):
+def test_node_that_never_got_its_replica_destroys_no_kek_of_another_name(tmp_path):
     with ShippedCluster(tmp_path, 2, extra=encrypted()) as cluster:
         keys = KeysCommand(cluster[2])
         for name in ("erased", "kept"):
@@ -156,7 +156,7 @@ def test_a_node_that_never_got_its_copy_destroys_no_kek_of_another_name(tmp_path
 
 
 @pytest.mark.nightly
-def test_a_node_whose_copy_moves_away_during_a_reencryption_drops_the_old_key(tmp_path):
+def test_node_whose_replica_moves_away_during_a_reencryption_drops_the_old_key(tmp_path):
     slow = encrypted(reencrypt_bytes_per_second=64 << 10)
     with ShippedCluster(tmp_path, 2, extra=lambda node: slow if node == 2 else encrypted()) as cluster:
         keys = KeysCommand(cluster[1])
@@ -170,7 +170,7 @@ def test_a_node_whose_copy_moves_away_during_a_reencryption_drops_the_old_key(tm
 
 
 @pytest.mark.slow
-def test_an_encrypted_node_grows_and_its_keys_rotate_everywhere(tmp_path):
+def test_encrypted_node_grows_into_a_cluster_and_its_keys_rotate_on_all_nodes(tmp_path):
     cluster = ShippedCluster(tmp_path, 2, extra=encrypted())
     keys = KeysCommand(cluster[1])
     cluster[1].change(cluster=None)
@@ -241,7 +241,7 @@ def test_encryption_is_switched_on_node_by_node_and_never_off(tmp_path):
 
 
 @pytest.mark.nightly
-def test_two_nodes_do_not_share_a_keyring(tmp_path):
+def test_two_nodes_cannot_share_a_keyring(tmp_path):
     with ShippedCluster(tmp_path, 1, extra=encrypted(file={"path": str(tmp_path / "keyring")})) as cluster:
         with pytest.raises(BrokerDidNotStart, match="nodes 1 and 2 name the same KEK"):
             cluster.add(2).start()
@@ -250,7 +250,7 @@ def test_two_nodes_do_not_share_a_keyring(tmp_path):
 
 
 @pytest.mark.nightly
-def test_named_keys_in_vault_and_a_part_that_vault_holds_up(tmp_path):
+def test_cluster_shredding_with_named_vault_keys_is_pending_until_vault_allows_every_part(tmp_path):
     def section(key):
         settings = {"address": vault.url, "key": f"node-{key}", "auth": {"token": f"file:{tmp_path}/token"}}
         return encrypted(key_source="vault", vault=settings)
@@ -287,7 +287,7 @@ def test_named_keys_in_vault_and_a_part_that_vault_holds_up(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_certificate_is_pending_until_kms_has_destroyed_the_keys_of_all_nodes(tmp_path, monkeypatch):
+def test_erasure_certificate_is_pending_until_kms_has_destroyed_the_keys_of_all_nodes(tmp_path, monkeypatch):
     from tests.shipped.kms import REGION, ScriptedKms, environment
 
     def section(key):
@@ -318,7 +318,9 @@ def test_a_certificate_is_pending_until_kms_has_destroyed_the_keys_of_all_nodes(
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("source", "state"), [("pkcs11", "complete"), ("kms", "pending")])
-def test_nodes_shred_with_their_own_keys_in_one_token_or_at_google(tmp_path, monkeypatch, source, state):
+def test_nodes_shred_with_their_own_keys_in_one_pkcs11_token_or_in_gcp_kms(
+    tmp_path, monkeypatch, source, state
+):
     from tests.shipped.gcp_kms import KEY, FakeCloudKms
     from tests.shipped.softhsm import SoftToken
 
@@ -344,7 +346,7 @@ def test_nodes_shred_with_their_own_keys_in_one_token_or_at_google(tmp_path, mon
 
 
 @pytest.mark.nightly
-def test_a_node_that_hangs_and_one_that_crashed_erase_the_old_topic_of_a_name(tmp_path):
+def test_hung_and_crashed_nodes_shred_the_old_topic_and_spare_its_successor(tmp_path):
     with ShippedCluster(tmp_path, 4, extra=encrypted()) as cluster:
         [hung] = set(cluster.nodes) - set(cluster.voters())
         asked = cluster.quorum().leader_id

@@ -98,20 +98,20 @@ def suffer(directory, java, seed, numbers):
 
 @pytest.mark.slow
 @pytest.mark.timeout(480)
-def test_each_kind_of_fault_loses_nothing(tmp_path):
+def test_cluster_loses_no_record_under_each_kind_of_node_fault(tmp_path):
     suffer(tmp_path, None, 0, range(EACH_KIND))
 
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_ten_faults_lose_nothing(tmp_path, java, seed):
+def test_cluster_loses_no_record_in_a_series_of_ten_faults(tmp_path, java, seed):
     suffer(tmp_path, java, seed, range(10))
 
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
-def test_leaders_that_move_in_a_burst_double_nothing(tmp_path, java):
+def test_burst_of_leader_changes_duplicates_no_record(tmp_path, java):
     """Producers hear of a new leader at about the moment at which it does so itself."""
     asked = m.AlterPartitionReassignmentsRequest
     with three_racks(tmp_path) as cluster, Workload(cluster, java) as load, cluster.client() as client:
@@ -129,7 +129,7 @@ def test_leaders_that_move_in_a_burst_double_nothing(tmp_path, java):
 
 
 @pytest.mark.slow
-def test_a_new_leader_knows_the_last_five_batches_of_the_former_after_newer_ones(tmp_path):
+def test_new_leader_deduplicates_the_former_leaders_last_five_batches_after_newer_ones(tmp_path):
     def offsets(node, sequences):
         with cluster.client(node) as client:
             cluster.until(lambda: not client.list_offset(topic, -1).error_code, f"node {node} to lead")

@@ -202,7 +202,7 @@ def count_wide_records(client: AnyNode) -> list[int]:
         pytest.param(3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]),
     ],
 )
-def test_the_release_serves_and_verifies_what_a_clean_stop_under_load_leaves(tmp_path, size, encrypted):
+def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leaves(tmp_path, size, encrypted):
     installation = Installation(tmp_path, size, encrypted)
     nodes, usage = installation.nodes, Usage(installation)
     with installation.running(installation.released) as client:

@@ -33,7 +33,7 @@ def described(cluster, group):
         return client.call(ApiKey.DESCRIBE_GROUPS, 5, m.DescribeGroupsRequest(groups=[group])).groups[0]
 
 
-def test_a_group_is_at_exactly_one_node(cluster):
+def test_consumer_group_has_exactly_one_coordinator_node(cluster):
     group = fresh()
     own = coordinator(cluster, group)
     topic = cluster.create_topic(replicas=[(own % 3 + 1,)])
@@ -85,7 +85,7 @@ async def test_aiokafka_finds_its_offset_after_the_coordinator_has_moved(cluster
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("end", ["kill", "stop"])
-def test_a_member_carries_on_without_a_rebalance(cluster, end):
+def test_group_member_continues_without_a_rebalance_when_its_coordinator_moves(cluster, end):
     topic, group, assignments = cluster.create_topic(), fresh(), []
     write(cluster, topic, b"before")
 
@@ -112,7 +112,7 @@ def test_a_member_carries_on_without_a_rebalance(cluster, end):
         assert (len(assignments), described(cluster, group)) == (1, before)
 
 
-def test_a_waiting_join_is_answered_when_its_coordinator_stops(cluster):
+def test_waiting_group_join_is_answered_when_its_coordinator_stops(cluster):
     group = fresh()
     own = coordinator(cluster, group)
     with cluster.client(own) as client:
@@ -124,7 +124,7 @@ def test_a_waiting_join_is_answered_when_its_coordinator_stops(cluster):
 
 
 @pytest.mark.slow
-def test_a_coordinator_that_is_left_alone_confirms_no_commit(cluster):
+def test_coordinator_without_followers_confirms_no_offset_commit(cluster):
     topic, group = cluster.create_topic(), fresh()
     own = coordinator(cluster, group)
     with cluster.client(own) as client:
@@ -140,7 +140,7 @@ def test_a_coordinator_that_is_left_alone_confirms_no_commit(cluster):
 
 
 @pytest.mark.slow
-def test_a_full_share_moves_with_its_coordinator(tmp_path):
+def test_users_full_group_share_stays_full_when_the_coordinator_moves(tmp_path):
     settings = {"group.offsets.max.bytes": 200_000, "offsets.topic.num.partitions": 1}
     with ShippedCluster(tmp_path, settings=settings) as cluster:
         topic = cluster.create_topic()

@@ -46,7 +46,7 @@ def reset(node):
     )
 
 
-def test_tokens_decoys_and_revocations_are_the_same_on_all_nodes(tmp_path):
+def test_tokens_scram_decoys_and_revocations_are_the_same_on_all_nodes(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     cluster[1].change(cluster=None)
     with cluster[1] as alone:
@@ -120,7 +120,7 @@ def test_tokens_are_revoked_when_the_last_users_file_loses_their_owner(tmp_path)
 
 
 @pytest.mark.nightly
-def test_a_deletion_that_arrives_in_a_snapshot_ends_sessions(tmp_path):
+def test_user_deletion_that_arrives_in_a_snapshot_ends_its_sessions(tmp_path):
     with ShippedCluster(tmp_path, 2) as cluster:
         with cluster.client(2) as admin:
             user = admin.create_user()

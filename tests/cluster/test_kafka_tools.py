@@ -39,7 +39,7 @@ def changes(cluster, action):
     return [line for line in lines if (line["event_type"], line["action"]) == ("cluster_change", action)]
 
 
-def test_a_partition_is_made_moved_and_given_to_its_first_replica(cluster, run, tmp_path):
+def test_kafka_tools_create_and_reassign_a_partition_and_elect_its_preferred_leader(cluster, run, tmp_path):
     topic, file = fresh(), tmp_path / "plan.json"
     run("TopicCommand", f"--create --topic {topic} --replica-assignment 1:2")
     values = [b"a" * 50_000, b"b" * 50_000]
@@ -74,14 +74,14 @@ def test_a_partition_is_made_moved_and_given_to_its_first_replica(cluster, run, 
     assert changes(cluster, "elect-leaders")[0]["details"]["unclean"] is False
 
 
-def test_a_move_that_must_keep_the_replication_factor(cluster, run, tmp_path):
+def test_kafka_reassign_tool_refuses_a_disallowed_replication_factor_change(cluster, run, tmp_path):
     move, file = {"topic": cluster.create_topic(), "partition": 0, "replicas": [1]}, tmp_path / "plan.json"
     file.write_text(json.dumps({"version": 1, "partitions": [move]}))
     arguments = f"--reassignment-json-file {file} --execute --disallow-replication-factor-change"
     assert "would change from 3 to 1" in run(REASSIGN, arguments, fails=True)
 
 
-def test_metadata_quorum(run):
+def test_kafka_metadata_quorum_tool_shows_three_voters_and_one_leader(run):
     status = run("MetadataQuorumCommand", "describe --status")
     voters = json.loads(re.search(r"CurrentVoters:\s*(.*)", status)[1])
     assert sorted(voter["id"] for voter in voters) == [1, 2, 3]
@@ -89,7 +89,7 @@ def test_metadata_quorum(run):
     assert roles == ["Leader", "Follower", "Follower"]
 
 
-def test_features(run):
+def test_kafka_features_tool_shows_the_cluster_level_and_refuses_an_unknown_one(run):
     assert re.search(
         rf"rivven\.cluster\.version.*FinalizedVersionLevel: {LEVELS[1]}\b", run("FeatureCommand", "describe")
     )
@@ -97,7 +97,7 @@ def test_features(run):
     assert "not all nodes know level 99" in refusal
 
 
-def test_consumer_groups(cluster, run):
+def test_kafka_consumer_groups_tool_shows_offsets_and_lag(cluster, run):
     topic, group = cluster.create_topic(), fresh()
     write(cluster, topic, b"a", b"b", b"c")
     with cluster.client(coordinator(cluster, group)) as client:
@@ -106,7 +106,7 @@ def test_consumer_groups(cluster, run):
     assert re.search(rf"{group} +{topic} +0 +1 +3 +2 ", described)
 
 
-def test_unregistering_a_node_without_replicas(cluster, run):
+def test_kafka_cluster_tool_unregisters_a_node_without_replicas(cluster, run):
     cluster.add(4)
     cluster.start(4)
     assert cluster[4].stop() == 0

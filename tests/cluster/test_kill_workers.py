@@ -183,7 +183,7 @@ class JobLedger:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_job_is_done_or_a_dead_letter(tmp_path, seed):
+def test_every_job_is_done_or_dead_lettered_after_worker_and_node_kills(tmp_path, seed):
     """In a plain share group."""
     chance = random.Random(seed)
     with ShippedCluster(tmp_path, settings=SETTINGS) as cluster, ExitStack() as stack:

@@ -18,13 +18,13 @@ def client(request, node):
     return request.param
 
 
-def test_members_share_the_partitions_of_all_nodes(cluster, node, client):
+def test_nodejs_group_members_share_the_partitions_of_all_nodes(cluster, node, client):
     topic = cluster.create_topic(6)
     settings = {"topic": topic, "group": topic, "partitions": 6, "sizes": list(SIZES)}
     assert_history(node.run(client, "group", cluster.connection(), **settings)["history"], 6)
 
 
-def test_administration(cluster, node, client):
+def test_nodejs_clients_administer_topics_groups_and_acls_of_a_cluster(cluster, node, client):
     name = fresh()
     result = node.run(client, "admin", cluster.connection(), topic=name, group=name)
     expected = {"brokers": 3, "partitions": 3, "retention": "7200000", "principals": ["User:bob"]}
@@ -33,14 +33,14 @@ def test_administration(cluster, node, client):
     assert all(result[key] for key in ("created", "listed", "grouped", "ungrouped", "gone"))
 
 
-def test_a_zombie_is_fenced(cluster, node, client):
+def test_zombie_nodejs_producer_is_fenced(cluster, node, client):
     topic = cluster.create_topic()
     assert node.run(client, "transaction", cluster.connection(), topic=topic)["failed"]
     with cluster.client(cluster.leader(topic)) as wire:
         assert committed_values(wire, topic) == [b"first", b"second"]
 
 
-def test_nothing_is_lost_or_doubled_when_the_leader_is_killed(cluster, node, client):
+def test_nodejs_clients_lose_and_duplicate_nothing_when_the_leader_is_killed(cluster, node, client):
     topic, count = cluster.create_topic(), 1000
     leader = cluster.leader(topic)
     program = node.start(client, "steady", cluster.connection(), topic=topic, count=count)

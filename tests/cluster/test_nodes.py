@@ -50,7 +50,7 @@ def committed(client, topic):
         return client.committed("readers", topic).committed_offset
 
 
-def test_every_node_takes_a_change_and_has_it_when_it_answers(cluster):
+def test_every_node_accepts_a_metadata_change_and_has_applied_it_when_it_answers(cluster):
     producer_ids = set()
     for node_id in cluster.running:
         with cluster.client(node_id) as client:
@@ -69,7 +69,7 @@ def test_every_node_takes_a_change_and_has_it_when_it_answers(cluster):
     cluster.until(lambda: any("command:CreateAcls" in trail.read_text() for trail in trails))
 
 
-def test_a_node_that_stops_has_handed_over_before_it_ends(cluster):
+def test_stopping_node_hands_over_its_leadership_before_it_exits(cluster):
     node_id = cluster.quorum().leader_id
     others = [other for other in cluster.running if other != node_id]
     topic = cluster.create_topic(replicas=[[node_id, *others]])
@@ -79,7 +79,7 @@ def test_a_node_that_stops_has_handed_over_before_it_ends(cluster):
     assert not any(f"fencing node {node_id}: its process" in cluster[other].logged() for other in others)
 
 
-def test_a_backup_is_refused_even_after_those_who_knew_are_gone(cluster):
+def test_node_restored_from_a_backup_is_refused_even_after_the_other_nodes_restart(cluster):
     node, topic = cluster[3], cluster.create_topic(replicas=[[3, 1, 2]])
     backup, current = node.directory / "backup", node.directory / "current"
     node.kill()
@@ -126,7 +126,7 @@ def test_a_second_node_with_the_same_id_does_not_disturb_the_first(cluster, cont
 
 
 @pytest.mark.slow
-def test_a_member_does_not_start_alone_or_with_other_topic_defaults(cluster):
+def test_cluster_member_refuses_to_start_standalone_or_with_other_topic_defaults(cluster):
     node = cluster[2]
     node.stop()
     node.change(cluster=None)
@@ -162,7 +162,7 @@ def test_a_single_node_grows_into_a_cluster_without_moving_its_data(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_snapshot_takes_away_what_was_deleted_while_a_node_slept(tmp_path):
+def test_metadata_snapshot_removes_topics_deleted_while_a_node_was_down(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     cluster.patch(1, "from rivven.machine import local_journal\nlocal_journal.COMPACTION_BYTES_MIN = 1")
     with cluster, cluster.client(1) as client:
@@ -188,7 +188,7 @@ def test_a_snapshot_takes_away_what_was_deleted_while_a_node_slept(tmp_path):
 
 
 @pytest.mark.nightly
-def test_without_a_majority_nothing_changes_and_a_node_serves_or_stops_as_told(tmp_path):
+def test_without_a_majority_metadata_is_frozen_and_a_node_serves_or_stops_as_configured(tmp_path):
     cluster = ShippedCluster(tmp_path, 5)
     cluster.change(5, isolated="stop")
     later = {node_id: cluster.nodes.pop(node_id) for node_id in (4, 5)}
@@ -234,7 +234,7 @@ def test_a_learner_replaces_a_voter_that_stays_away_and_leaderships_return(tmp_p
         cluster.until(lambda: cluster.leader(topic) == gone)
 
 
-def test_a_start_without_the_engine_says_what_to_install(tmp_path):
+def test_cluster_start_without_the_raft_engine_says_what_to_install(tmp_path):
     cluster = ShippedCluster(tmp_path, 1)
     cluster.patch(1, "import sys\nsys.modules['rivven_raft'] = None")
     with pytest.raises(

@@ -72,7 +72,7 @@ def client_of(*nodes):
 
 @pytest.mark.parametrize("encrypted", [True, False])
 @pytest.mark.nightly_variants
-def test_kill_after_a_burst_loads_a_short_tail_beside_an_open_transaction(tmp_path, encrypted):
+def test_coordinator_loads_only_a_short_tail_after_a_kill_beside_an_open_transaction(tmp_path, encrypted):
     extra = {"storage": {"encryption": {"enabled": encrypted}}}
     with ShippedBroker(tmp_path, settings=ONE_SHARD, protocols=(PROTOCOL,), extra=extra) as broker:
         with client_of(broker) as client:
@@ -105,7 +105,7 @@ def test_kill_after_a_burst_loads_a_short_tail_beside_an_open_transaction(tmp_pa
         assert re.search(r"loaded groups from __consumer_offsets-0 in \S+ s: \d+ live", broker.logged())
 
 
-def test_single_node_is_ready_but_not_synced_while_it_loads(tmp_path):
+def test_single_node_is_ready_but_not_synced_while_its_coordinators_load(tmp_path):
     hold = tmp_path / "hold"
     hold.touch()
     broker = ShippedBroker(tmp_path / "node", settings=ONE_SHARD)
@@ -127,7 +127,7 @@ def test_single_node_is_ready_but_not_synced_while_it_loads(tmp_path):
 
 
 @pytest.mark.cluster
-def test_cluster_is_not_whole_while_another_node_loads(tmp_path):
+def test_cluster_is_not_reported_healthy_while_another_node_loads_its_coordinators(tmp_path):
     hold = tmp_path / "hold"
     hold.touch()
     cluster = ShippedCluster(tmp_path, settings=ONE_SHARD, protocols=(PROTOCOL,))
@@ -151,7 +151,7 @@ def test_cluster_is_not_whole_while_another_node_loads(tmp_path):
 @pytest.mark.cluster
 @pytest.mark.nightly
 @pytest.mark.timeout(480)
-def test_upgrade_and_fail_over_with_the_old_history_of_a_release_fence_nobody(tmp_path):
+def test_upgrade_and_failover_with_a_releases_long_offsets_history_fence_no_node(tmp_path):
     shards, rounds = 50, 100
     groups = {shard_of(f"group-{number}", shards): f"group-{number}" for number in range(2_000)}.values()
     cluster = ShippedCluster(

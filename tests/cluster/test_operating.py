@@ -41,7 +41,7 @@ def test_status_and_metrics_show_three_voters(site):
     assert samples.items() > {"nodes": "3", "nodes_alive": "3", "partitions_without_leader": "0"}.items()
 
 
-def test_a_watch_moves_from_node_to_node(site):
+def test_metadata_watch_continues_from_node_to_node(site):
     place = site.web(1).get("/v1/metadata").json["metadata"]
 
     def new_topics(node):
@@ -55,7 +55,7 @@ def test_a_watch_moves_from_node_to_node(site):
             assert [admin.create_topic()] == waiting.result()
 
 
-def test_a_topic_with_one_copy_is_named_until_it_has_three(site):
+def test_topic_with_one_replica_is_reported_until_it_has_three(site):
     site.types("rivven topic create lonely --replication-factor 1")
     until(lambda: b"lonely" in site.web().get("/v1/cluster").text)  # Another node may have made it.
     assert len(site.json("rivven topic alter lonely --replication-factor 3 --dry-run")[0]["after"]) == 3
@@ -88,12 +88,12 @@ def move(**changed):
         ("rebalance", move(after=[2**70]), 422, "no broker"),
     ],
 )
-def test_refusals(site, path, body, status, words):
+def test_invalid_cluster_admin_requests_are_refused_with_status_and_reason(site, path, body, status, words):
     answer = site.web(2).post(f"/v1/cluster/{path}", body)
     assert (answer.status, words in answer.json["detail"]) == (status, True)
 
 
-def test_sessions_are_found_and_ended_on_every_node(site):
+def test_client_sessions_can_be_listed_and_ended_on_every_node(site):
     with client(site, 3) as admin:
         user = admin.create_user()
     with client(site, 3, user):
@@ -104,7 +104,7 @@ def test_sessions_are_found_and_ended_on_every_node(site):
         until(lambda: not site.json(f"rivven session list --principal {user.user}"))
 
 
-def test_the_doctor_follows_the_metadata_to_the_other_nodes(site):
+def test_doctor_command_checks_the_other_nodes_that_the_metadata_names(site):
     findings = site.json("rivven --bootstrap-server broker-2.example.com:9093 doctor")
     assert [found["result"] for found in findings if found["check"] in ("broker", "record")] == ["ok"] * 3
     timed = [
@@ -114,7 +114,7 @@ def test_the_doctor_follows_the_metadata_to_the_other_nodes(site):
 
 
 @pytest.mark.slow
-def test_a_new_profile_has_the_admin_api_of_three_nodes(site, tmp_path):
+def test_new_cli_profile_gets_the_admin_api_addresses_of_all_three_nodes(site, tmp_path):
     file = Connection(f"127.0.0.1:{site.ports[2]['9093']}", site.pki.ca, site.admin).librdkafka_file(
         tmp_path / "f"
     )
@@ -124,7 +124,7 @@ def test_a_new_profile_has_the_admin_api_of_three_nodes(site, tmp_path):
     assert sorted(made["settings"]["admin.url"].split(",")) == sorted(expected)
 
 
-def test_the_check_of_a_configuration_misses_the_engine(site, monkeypatch, capsys):
+def test_config_check_reports_a_missing_raft_engine(site, monkeypatch, capsys):
     from rivven_cli.main import run
 
     monkeypatch.setattr("rivven.app.engine.find_spec", lambda _name: None)
@@ -132,7 +132,7 @@ def test_the_check_of_a_configuration_misses_the_engine(site, monkeypatch, capsy
     assert "rivven-raft" in capsys.readouterr().err
 
 
-def test_one_node_lists_the_denials_of_all(site):
+def test_one_node_lists_the_authorization_denials_of_all_nodes(site):
     with client(site, 1) as admin:
         user = admin.create_user()
     for node in (1, 2, 3):

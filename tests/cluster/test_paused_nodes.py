@@ -36,7 +36,7 @@ def questions(group, topic):
 
 
 @pytest.mark.nightly
-def test_a_replaced_node_gives_no_old_offset(cluster):
+def test_replaced_coordinator_node_returns_no_stale_offset(cluster):
     group = fresh()
     old = coordinator(cluster, group)
     others = [node for node in cluster.running if node != old]
@@ -69,7 +69,7 @@ def test_a_replaced_node_gives_no_old_offset(cluster):
             assert read(client.receive(api, version, pending)) in refusals
 
 
-def test_a_deletion_asks_the_coordinators_of_all_nodes_and_fails_without_one(cluster):
+def test_deletion_protected_while_read_asks_all_coordinators_and_fails_if_one_is_missing(cluster):
     topic, group = cluster.create_topic(deletion_protection="while_read"), fresh()
     own = coordinator(cluster, group)
     via, third = (node for node in cluster.running if node != own)

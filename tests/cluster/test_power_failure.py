@@ -10,7 +10,7 @@ from tests.shipped.wal import write_to_all
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
-def test_the_longest_log_leads_and_no_node_cuts_off_the_record(tmp_path):
+def test_after_a_power_failure_of_all_nodes_the_longest_log_leads_and_keeps_its_last_record(tmp_path):
     with three_racks(tmp_path) as cluster:
         topic, values = cluster.create_topic(replicas=[[1, 2, 3]]), [b"first", b"the last payment"]
         producer = Producer(cluster.connection().librdkafka(enable_idempotence=True))

@@ -40,7 +40,7 @@ pytestmark = [
 
 
 @pytest.mark.slow
-def test_a_single_node_grows_to_three_processes_and_goes_back(tmp_path):
+def test_single_node_grows_to_three_processes_and_shrinks_back_to_one(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path))
     with broker:
         machine.create()
@@ -75,7 +75,7 @@ def test_a_single_node_grows_to_three_processes_and_goes_back(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_processes_are_one_service_and_crash_one_by_one(tmp_path, monkeypatch):
+def test_server_processes_act_as_one_service_and_crash_independently(tmp_path, monkeypatch):
     machine = Machine(broker := ShippedBroker(tmp_path))
     broker.program = program(tmp_path, "os.setsid()")  # With a terminal, SIGHUP would stop it.
     address = f"rivven-test-{os.getpid()}-{machine.port}"
@@ -108,7 +108,7 @@ def test_the_processes_are_one_service_and_crash_one_by_one(tmp_path, monkeypatc
 
 
 @pytest.mark.slow
-def test_a_process_with_a_final_exit_code_waits_for_the_operator(tmp_path):
+def test_server_process_with_a_fatal_exit_code_is_not_restarted_automatically(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path))
     broker.program = program(tmp_path, "os.setsid()")  # With a terminal, SIGHUP would stop it.
     with machine.with_count(2):
@@ -124,7 +124,7 @@ def test_a_process_with_a_final_exit_code_waits_for_the_operator(tmp_path):
         assert until(lambda: broker.logged().count("has ended with code 5")) == 1
 
 
-def test_a_refused_start_leaves_a_single_node(tmp_path):
+def test_refused_multi_process_start_leaves_a_working_single_node(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path))
     with socket.create_server(("127.0.0.1", machine.port + 4)):
         assert "admin of node 1001" in machine.refusal(ExitCode.ADDRESS, "--processes", "2")
@@ -135,7 +135,7 @@ def test_a_refused_start_leaves_a_single_node(tmp_path):
         assert "peers" not in broker.ready
 
 
-def test_a_development_server_has_transactions_over_its_processes(tmp_path):
+def test_dev_server_runs_transactions_across_its_processes(tmp_path):
     server = DevBroker(tmp_path, port=free_ports(12))
     server.server_environment.pop("RIVVEN_LISTENERS__1__BIND", None)
     (tmp_path / "ipv4.yaml").write_text("listeners: [{name: dev, protocol: sasl_ssl}]")
@@ -158,7 +158,7 @@ def test_a_development_server_has_transactions_over_its_processes(tmp_path):
 @pytest.mark.parametrize(
     "source", [pytest.param("file", marks=pytest.mark.slow), pytest.param("vault", marks=pytest.mark.nightly)]
 )
-def test_encrypted_partitions_survive_a_crash_on_the_way_back(tmp_path, source):
+def test_encrypted_partitions_survive_a_crash_while_shrinking_to_one_process(tmp_path, source):
     with TransitServer() as vault:
         vault.keys["second"] = Key()
         (tmp_path / "token").write_text(ROOT_TOKEN)
@@ -193,7 +193,7 @@ def test_encrypted_partitions_survive_a_crash_on_the_way_back(tmp_path, source):
 
 
 @pytest.mark.slow
-def test_a_missing_directory_is_never_passed_over(tmp_path):
+def test_missing_data_directory_of_a_server_process_is_never_skipped(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path))
     with machine.with_count(2):
         machine.create()
@@ -212,7 +212,7 @@ def test_a_missing_directory_is_never_passed_over(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_machine_of_a_cluster_has_one_copy_and_one_vote(tmp_path):
+def test_multi_process_machine_has_one_replica_and_one_vote_in_a_cluster(tmp_path):
     cluster = ShippedCluster(tmp_path)
     first, second = Machine(cluster[1], alone=False), Machine(cluster[2], alone=False)
     for node, machine in ((1, first), (2, second)):
@@ -237,7 +237,7 @@ def test_a_machine_of_a_cluster_has_one_copy_and_one_vote(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_process_that_crashes_after_a_rotation_returns_with_the_new_secret(tmp_path):
+def test_process_that_crashes_after_a_secret_rotation_restarts_with_the_new_secret(tmp_path):
     cluster = ShippedCluster(tmp_path, 1)
     machine = Machine(cluster[1], alone=False)
     cluster.change(1, listener={"bind": f"127.0.0.1:{machine.port + 2}"})
@@ -257,7 +257,7 @@ def test_a_process_that_crashes_after_a_rotation_returns_with_the_new_secret(tmp
 
 
 @pytest.mark.nightly
-def test_kills_at_any_moment_of_growing_and_shrinking_lose_nothing(tmp_path):
+def test_kills_at_any_moment_of_adding_and_removing_processes_lose_nothing(tmp_path):
     machine = Machine(broker := ShippedBroker(tmp_path, extra={"storage": {"encryption": {"enabled": True}}}))
 
     def interrupt(count):
@@ -286,7 +286,7 @@ def test_kills_at_any_moment_of_growing_and_shrinking_lose_nothing(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_required_audit_topic_on_a_further_process_holds_up_neither_stop_nor_start(tmp_path):
+def test_required_audit_topic_on_another_process_blocks_neither_stop_nor_start(tmp_path):
     audit = {"output": [{"type": "file"}, {"type": "topic", "required": True}]}
     extra = {"audit": audit, "storage": {"encryption": {"enabled": True}}}
     machine = Machine(broker := ShippedBroker(tmp_path, extra=extra))
@@ -314,7 +314,7 @@ def test_a_required_audit_topic_on_a_further_process_holds_up_neither_stop_nor_s
 
 
 @pytest.mark.nightly
-def test_a_cluster_of_an_earlier_level_must_be_upgraded_first(tmp_path):
+def test_multiple_processes_are_refused_until_the_cluster_level_is_upgraded(tmp_path):
     cluster = ShippedCluster(tmp_path, 1)
     machine = Machine(cluster[1], alone=False)
     cluster.change(1, listener={"bind": f"127.0.0.1:{machine.port + 2}"})

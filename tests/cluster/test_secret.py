@@ -43,7 +43,7 @@ def assert_refused(connection, node, reason):
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize(("secret", "reason"), [("hunter2", "too weak"), (None, "no such variable")])
-def test_a_weak_or_missing_secret_ends_the_start_with_one_line(tmp_path, secret, reason):
+def test_weak_or_missing_cluster_secret_ends_the_start_with_one_line(tmp_path, secret, reason):
     cluster = ShippedCluster(tmp_path, 1)
     del cluster.sections[1]["secret"]
     cluster.change(1)
@@ -62,7 +62,7 @@ def test_a_weak_or_missing_secret_ends_the_start_with_one_line(tmp_path, secret,
 
 
 @pytest.mark.slow
-async def test_only_the_secret_opens_the_port_and_nothing_is_readable_on_the_wire(tmp_path):
+async def test_only_the_cluster_secret_opens_the_peer_port_and_its_traffic_is_encrypted(tmp_path):
     cluster = ShippedCluster(tmp_path, 1)
     bind = cluster.sections[1]["listener"]["bind"]
 
@@ -91,7 +91,7 @@ async def test_only_the_secret_opens_the_port_and_nothing_is_readable_on_the_wir
 
 
 @pytest.mark.slow
-def test_a_rotation_under_load_loses_no_record_and_moves_no_leader(tmp_path):
+def test_cluster_secret_rotation_under_load_loses_no_record_and_moves_no_leader(tmp_path):
     with ShippedCluster(tmp_path, cluster={"session_timeout_secs": 20}) as cluster:
         old, new = cluster.sections[1]["secret"], secret_file(tmp_path / "next")
         topic = cluster.create_topic(3)
@@ -133,7 +133,7 @@ def test_a_rotation_under_load_loses_no_record_and_moves_no_leader(tmp_path):
 
 
 @pytest.mark.slow
-def test_one_authority_for_nodes_and_clients_opens_only_their_own_ports(tmp_path):
+def test_certificates_of_one_ca_open_only_the_node_port_or_the_client_port_they_are_for(tmp_path):
     authority, cluster = Authority(), ShippedCluster(tmp_path, 2, protocols=("sasl_ssl", "ssl"))
     alice, one = authority.issue(tmp_path, "alice", "client"), cluster[1]
     for node_id in cluster.nodes:

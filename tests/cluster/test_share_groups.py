@@ -21,7 +21,7 @@ def add_partition(cluster, client, name, replicas):
     client.produced(name, b"added", partition=1)
 
 
-def test_acknowledgements_locks_and_counts_fail_over(tmp_path):
+def test_share_group_acknowledgements_locks_and_delivery_counts_survive_a_failover(tmp_path):
     with in_racks(tmp_path) as cluster:
         own = coordinator(cluster, name := fresh())
         leader, third = {1, 2, 3} - {own}

@@ -43,7 +43,7 @@ def create(client, timeout_ms):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("first", ["leader", "followers"])
-def test_nodes_that_stood_still_blame_nobody(cluster, first):
+def test_nodes_that_were_paused_together_fence_nobody(cluster, first):
     """The stop outlasts the sessions and the allowed lag, and some nodes go on before the others."""
     topic = cluster.create_topic(replicas=SPREAD)
     leader, *others = roles(cluster)
@@ -68,14 +68,14 @@ def test_nodes_that_stood_still_blame_nobody(cluster, first):
     assert (cluster.quorum().leader_epoch, blame()) == before
 
 
-def test_a_change_outlasts_a_metadata_leader_that_stands_still(cluster):
+def test_metadata_change_succeeds_although_the_metadata_leader_is_paused(cluster):
     leader, other, _ = roles(cluster)
     with cluster.client(other) as client, stopped(cluster, leader):
         assert create(client, 100_000) == 0
 
 
 @pytest.mark.nightly
-def test_a_change_waits_for_a_majority_as_long_as_its_request_says(cluster):
+def test_metadata_change_waits_for_a_majority_until_its_request_timeout(cluster):
     leader, other, last = roles(cluster)
     with cluster.client(last) as patient, cluster.client(last) as hasty, ThreadPoolExecutor() as pool:
         with stopped(cluster, leader, other):

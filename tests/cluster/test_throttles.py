@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 VALUES = [bytes([number]) * 20_000 for number in range(8)]
 
 
-def test_a_slow_move_lets_others_pass_outlives_the_controller_and_ends_once_it_is_lifted(cluster):
+def test_throttled_move_lets_others_pass_survives_the_controller_and_ends_once_unthrottled(cluster):
     topic, other = cluster.create_topic(replicas=[[1]]), cluster.create_topic(replicas=[[1, 2]])
     for value in VALUES:
         write(cluster, topic, value)

@@ -32,7 +32,7 @@ def values(cluster, topic):
         return committed_values(client, topic)
 
 
-def test_the_next_coordinator_writes_the_markers_that_are_missing(cluster):
+def test_next_transaction_coordinator_writes_the_missing_markers(cluster):
     name = fresh()
     own = coordinator_of(cluster, name)
     away, third = {1, 2, 3} - {own}
@@ -123,7 +123,7 @@ def test_a_cluster_of_the_former_level_has_transactions_after_its_upgrade(tmp_pa
 
 
 @pytest.mark.nightly
-def test_the_command_finds_the_coordinator(cluster, tmp_path):
+def test_transaction_command_finds_the_coordinator_from_any_node(cluster, tmp_path):
     name = fresh()
     other = cluster[coordinator_of(cluster, name) % 3 + 1]
     command = Cli(cluster.connection(), other.admin_url(), tmp_path / "admin")

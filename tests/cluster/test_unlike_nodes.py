@@ -145,7 +145,7 @@ def finish(client, node, name):
         (SECOND_RELEASE, True, False),
     ],
 )
-def test_a_released_version_is_upgraded_node_by_node_under_load_and_goes_back(
+def test_released_cluster_is_upgraded_node_by_node_under_load_and_downgraded_again(
     request, tmp_path, commit, with_java, with_wal
 ):
     """Until the level is raised, the released version reads what this one wrote. See upgrade.md."""
@@ -193,7 +193,7 @@ def test_a_released_version_is_upgraded_node_by_node_under_load_and_goes_back(
                 finish(client, cluster[1], failing)
 
 
-def test_a_single_node_goes_back_to_the_released_version(tmp_path):
+def test_single_node_can_be_downgraded_to_the_released_version(tmp_path):
     node = ShippedBroker(
         tmp_path / "node", settings=GRACE, extra={"storage": {"encryption": {"enabled": True}}}
     )
@@ -205,7 +205,7 @@ def test_a_single_node_goes_back_to_the_released_version(tmp_path):
 
 
 @pytest.mark.nightly
-def test_both_engines_of_tls_and_earlier_commits_copy_from_each_other(tmp_path):
+def test_nodes_with_either_tls_engine_and_earlier_commits_replicate_from_each_other(tmp_path):
     cluster = encrypted_nodes_of(SECOND_RELEASE, tmp_path, {})
     cluster[2].program, cluster[3].program = program_of(LAST_WITHOUT_RUSTLS, tmp_path), RIVVEN
     cluster.add(4)
@@ -224,7 +224,7 @@ def test_both_engines_of_tls_and_earlier_commits_copy_from_each_other(tmp_path):
 
 
 @pytest.mark.nightly
-def test_a_rolling_upgrade_under_load(tmp_path, java):
+def test_rolling_upgrade_under_load_loses_nothing_and_then_keeps_the_old_version_out(tmp_path, java):
     with three_racks(tmp_path) as cluster, Workload(cluster, java) as load:
         for node in cluster.nodes:
             cluster.until(
@@ -270,7 +270,7 @@ def test_an_encrypted_cluster_of_an_earlier_commit_is_upgraded_under_load(tmp_pa
 
 
 @pytest.mark.nightly
-def test_a_version_without_a_common_protocol_is_refused(tmp_path):
+def test_node_version_without_a_common_peer_protocol_is_refused(tmp_path):
     with ShippedCluster(tmp_path, 1) as cluster:
         cluster.add(2)
         cluster.patch(2, LATER_VERSION.format(oldest=2))
@@ -279,7 +279,7 @@ def test_a_version_without_a_common_protocol_is_refused(tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("seconds", [1800, -1800])
-def test_a_clock_that_jumps_loses_nothing_and_is_refused_at_the_next_start(tmp_path, seconds):
+def test_node_whose_clock_jumps_loses_nothing_and_is_refused_at_the_next_start(tmp_path, seconds):
     cluster = three_racks(tmp_path)
     for node_id, node in cluster.nodes.items():
         (node.directory / "ahead").touch()

@@ -14,7 +14,7 @@ from tests.shipped.wal import WIDE, in_wal, lose_unsynced, make_live, write_to_a
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
-def test_a_truncation_is_not_undone_after_a_power_failure(tmp_path):
+def test_truncation_is_not_undone_by_a_wal_replay_after_a_power_failure(tmp_path):
     with three_racks(tmp_path) as cluster:
         wide = cluster.create_topic(replicas=[[1, 2, 3]] * WIDE)
         unclean = {"unclean_leader_election_enable": "true", "min_insync_replicas": 1}

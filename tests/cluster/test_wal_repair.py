@@ -12,7 +12,7 @@ from tests.shipped.wal import WIDE, in_wal, lose_unsynced, make_live, write_to_a
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.nightly]
 
 
-def test_after_the_repair_a_former_leader_copies_its_replicas_anew(tmp_path):
+def test_former_leader_resyncs_its_replicas_after_a_wal_repair(tmp_path):
     with three_racks(tmp_path) as cluster:
         wide = cluster.create_topic(replicas=[[1, 2, 3]] * WIDE)
         topic, values = cluster.create_topic(replicas=[[3, 1, 2]]), [b"synced", b"only in a frame"]

@@ -16,7 +16,7 @@ OFFSETS = (-400 * DAY, -8 * DAY, -2 * HOUR, -45, 0, 45, 2 * HOUR, 8 * DAY, 400 *
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_wandering_clock_loses_nothing(tmp_path, seed):
+def test_cluster_loses_no_record_while_one_clock_jumps_at_random(tmp_path, seed):
     chance = random.Random(seed)
     cluster = three_racks(tmp_path, settings=OFTEN)
     clocks = {node_id: WallClock(node) for node_id, node in cluster.nodes.items()}

@@ -15,7 +15,7 @@ from tests.shipped.waiting import until
 pytestmark = [pytest.mark.durability, pytest.mark.slow]
 
 
-def test_aborted_records_go_and_an_open_transaction_replaces_nothing(tmp_path):
+def test_compaction_removes_aborted_records_and_an_open_transaction_supersedes_nothing(tmp_path):
     with ShippedBroker(
         tmp_path, settings=SETTINGS, extra={"storage": {"encryption": {"enabled": True}}}
     ) as broker:

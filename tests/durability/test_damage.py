@@ -55,7 +55,7 @@ def flip(path: Path, at: int = -60) -> bytes:
     return bytes(content)
 
 
-def test_a_byte_in_the_second_segment_costs_one_record_and_only_if_somebody_says_so(
+def test_damaged_byte_costs_one_record_and_only_after_an_explicit_log_repair(
     broker: ShippedBroker,
 ) -> None:
     directory = fill(broker, "hurt")
@@ -86,7 +86,7 @@ def test_a_byte_in_the_second_segment_costs_one_record_and_only_if_somebody_says
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("at", [-60, 7, 15], ids=["record", "base offset", "leader epoch"])
-def test_a_flipped_bit_is_found_while_the_broker_runs(broker: ShippedBroker, at: int) -> None:
+def test_flipped_bit_in_a_segment_is_detected_while_the_broker_runs(broker: ShippedBroker, at: int) -> None:
     directory = fill(broker, "rotten")
     path = sorted(directory.glob("*.log"))[3]
     flip(path, at)
@@ -99,7 +99,7 @@ def test_a_flipped_bit_is_found_while_the_broker_runs(broker: ShippedBroker, at:
     assert len(values(broker, "rotten")) == COUNT - 1
 
 
-def test_a_backup_without_the_checkpoint_is_whole(broker: ShippedBroker) -> None:
+def test_backup_without_the_log_checkpoint_serves_all_records(broker: ShippedBroker) -> None:
     fill(broker, "restored")
     broker.kill()
     for name in ("log-checkpoint", "durable-ends"):

@@ -74,7 +74,9 @@ class Observer(threading.Thread):
 
 
 @pytest.mark.parametrize("run", SEEDS)
-def test_kill_under_load(site: Site, run: int, stop: threading.Event) -> None:
+def test_kill_under_load_loses_and_duplicates_no_acknowledged_record(
+    site: Site, run: int, stop: threading.Event
+) -> None:
     if run in SEEDS[RUNS_PER_TOPIC::RUNS_PER_TOPIC]:
         site.begin_again(site.reference.create_topic(f"ledger-{run}", PARTITIONS, SETTINGS))
     if run % 2:
@@ -126,13 +128,13 @@ def check_committed(site: Site) -> None:
     assert not lost, f"committed offsets went back: {lost}"
 
 
-def test_a_clean_stop_keeps_everything_too(site: Site) -> None:
+def test_clean_restart_after_kills_keeps_every_acknowledged_record(site: Site) -> None:
     site.broker.restart()
     site.ledger.check(stored(site))
     check_committed(site)
 
 
-def test_verify_finds_nothing_wrong_offline(site: Site) -> None:
+def test_log_verify_finds_no_damage_after_kills_under_load(site: Site) -> None:
     """The offline checker agrees after all those recoveries."""
 
     from tests.shipped.broker import RIVVEN

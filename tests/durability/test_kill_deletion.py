@@ -84,7 +84,7 @@ def killed_at(broker, step, change):
         ),
     ],
 )
-def test_a_deletion_and_a_restore_happen_wholly_or_not_at_all(broker, step):
+def test_topic_deletion_and_restore_are_atomic_under_kill(broker, step):
     with Client(broker.connection()) as client:
         name = client.create_topic()
         client.produced(name, b"0", b"1")
@@ -109,7 +109,7 @@ def test_a_deletion_and_a_restore_happen_wholly_or_not_at_all(broker, step):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("step", ["committed", "files going", "files gone"])
-def test_a_purge_is_finished_by_the_next_start(broker, step):
+def test_purge_interrupted_by_a_kill_is_finished_by_the_next_start(broker, step):
     with Client(broker.connection()) as client:
         name, topic_id = deleted(client, b"x")
     killed_at(broker, step, lambda _client: api_of(broker).post(f"/v1/deleted-topics/{name}/purge", {}))
@@ -129,7 +129,7 @@ Storage.space = space
 LARGE = os.urandom(20_000)
 
 
-def test_a_filling_disk_gives_up_what_matters_and_time_the_rest(tmp_path):
+def test_filling_disk_purges_large_deleted_topics_and_the_grace_period_the_rest(tmp_path):
     broker, scarce = ShippedBroker(tmp_path, settings=GRACE), tmp_path / "scarce"
     broker.make_first_credential()
     broker.program = tmp_path / "patched"
@@ -155,7 +155,7 @@ def test_a_filling_disk_gives_up_what_matters_and_time_the_rest(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_a_filling_disk_in_a_cluster_gives_up_only_its_own_replica(tmp_path):
+def test_node_with_a_filling_disk_purges_only_its_own_replica_of_a_deleted_topic(tmp_path):
     cluster = ShippedCluster(tmp_path, settings=GRACE, extra=ENCRYPTED)
     cluster.patch(2, SCARCE)
     with cluster:
@@ -207,7 +207,7 @@ raise SystemExit(main())
 
 
 @pytest.mark.nightly
-def test_a_kept_topic_outlives_the_loss_of_all_disks(seaweed, tmp_path):
+def test_soft_deleted_topic_survives_the_loss_of_all_disks(seaweed, tmp_path):
     remote = seaweed.settings(backup=True, backup_interval=0.5)
     with ShippedBroker(tmp_path, settings=GRACE, extra=backups.backed_up(remote)) as broker:
         with Client(broker.connection()) as client:

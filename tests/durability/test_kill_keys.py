@@ -15,7 +15,7 @@ SEEDS = seeds(20)
 
 
 @pytest.mark.durability
-def test_no_key_is_lost_wherever_the_process_is_killed(private_path: Path) -> None:
+def test_no_encryption_key_is_lost_wherever_the_process_is_killed(private_path: Path) -> None:
     seed, runs = SEEDS.start, len(SEEDS)
     print(f"seed {seed}")
     ended = subprocess.run(

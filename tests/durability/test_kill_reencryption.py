@@ -70,7 +70,9 @@ def rewritten(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rewritten]:
 
 
 @pytest.mark.parametrize("run", SEEDS)
-def test_kill_during_re_encryption(rewritten: Rewritten, run: int, stop: threading.Event) -> None:
+def test_kill_during_reencryption_loses_no_record(
+    rewritten: Rewritten, run: int, stop: threading.Event
+) -> None:
     site, chance = rewritten.site, random.Random(f"reencryption {run}")
     if run in SEEDS[::RUNS_PER_TOPIC]:
         rewritten.begin_again(run)
@@ -98,7 +100,7 @@ def test_kill_during_re_encryption(rewritten: Rewritten, run: int, stop: threadi
     site.ledger.check(stored(site))
 
 
-def test_the_rest_is_done_and_nothing_is_plain(rewritten: Rewritten) -> None:
+def test_reencryption_finishes_after_kills_and_leaves_no_plaintext(rewritten: Rewritten) -> None:
     site = rewritten.site
     assert rewritten.interrupted, "no kill met a re-encryption at work"
     site.broker.change(**encrypted(site.broker.directory.parent, reencrypt_bytes_per_second=FAST))
@@ -117,7 +119,7 @@ def test_the_rest_is_done_and_nothing_is_plain(rewritten: Rewritten) -> None:
     site.ledger.check(stored(site))
 
 
-def test_verify_finds_nothing_wrong_offline(rewritten: Rewritten) -> None:
+def test_log_verify_finds_no_damage_after_kills_during_reencryption(rewritten: Rewritten) -> None:
     broker = rewritten.site.broker
     assert broker.stop() == 0
     command = [RIVVEN, "log", "verify", Path(broker.data)]

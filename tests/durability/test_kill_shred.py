@@ -102,7 +102,7 @@ def shred(web: Web, topic: str) -> None:
 
 
 @pytest.mark.parametrize("run", SEEDS)
-def test_kill_while_shredding(site: Site, run: int) -> None:
+def test_shredding_under_kill_either_never_starts_or_finishes(site: Site, run: int) -> None:
     chance = random.Random(run)
     topic = f"topic-{run}"
     site.produce(topic)
@@ -128,7 +128,7 @@ def rotate(web: Web) -> None:
 
 
 @pytest.mark.parametrize("run", SEEDS)
-def test_kill_while_rotating(site: Site, run: int) -> None:
+def test_kill_during_key_rotation_loses_no_record(site: Site, run: int) -> None:
     chance = random.Random(f"rotate {run}")
     asking = threading.Thread(target=rotate, args=(site.web,))
     asking.start()

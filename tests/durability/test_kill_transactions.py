@@ -31,7 +31,7 @@ def run_on(broker, seeds):
 
 @pytest.mark.slow_variants
 @pytest.mark.parametrize("series", range(len(SEEDS[::RUNS_PER_BROKER])))
-def test_transactions_under_kills(tmp_path, series):
+def test_kills_of_a_single_node_keep_transactions_exactly_once(tmp_path, series):
     sealed = bool(series % 2)
     extra = {"storage": {"encryption": {"enabled": sealed}}}
     with ShippedBroker(tmp_path, settings=SETTINGS, protocols=(PROTOCOL,), extra=extra) as broker:
@@ -43,7 +43,7 @@ def test_transactions_under_kills(tmp_path, series):
 
 
 @pytest.mark.slow
-def test_a_broker_that_forgets_aborts_in_a_crash_is_found_out(tmp_path):
+def test_transaction_checker_catches_a_broker_that_forgets_aborts_in_a_crash(tmp_path):
     broker = ShippedBroker(tmp_path / "broker", protocols=(PROTOCOL,))
     broker.program = tmp_path / "forgetful"
     broker.program.write_text(
@@ -74,7 +74,7 @@ def test_a_broker_that_forgets_aborts_in_a_crash_is_found_out(tmp_path):
         ("a b d f", "e", "earlier read"),
     ],
 )
-def test_the_checker_notices(first, second, reason):
+def test_transaction_checker_detects_each_planted_violation(first, second, reason):
     attempts = [
         Attempt([("p", "a"), ("p", "b")], committed=True),
         Attempt([("p", "c")], has_offset=True, offset_after=-1),

@@ -18,7 +18,7 @@ def ledger() -> Ledger:
     return ledger
 
 
-def test_accepts_what_was_promised_and_more(ledger: Ledger) -> None:
+def test_ledger_accepts_all_acknowledged_records_plus_unacknowledged_ones(ledger: Ledger) -> None:
     ledger.check({0: [(0, b"p:0"), (1, b"p:1"), (2, b"p:2"), (3, b"p:3")]})
     ledger.check({0: [(0, b"p:0"), (1, b"p:1"), (2, b"p:2")]})
 
@@ -34,6 +34,8 @@ def test_accepts_what_was_promised_and_more(ledger: Ledger) -> None:
         ([(1, b"p:0"), (2, b"p:1"), (3, b"p:2")], "acknowledged are gone"),
     ],
 )
-def test_sees_every_kind_of_damage(ledger: Ledger, rows: list[tuple[int, bytes]], what: str) -> None:
+def test_ledger_detects_every_kind_of_planted_damage(
+    ledger: Ledger, rows: list[tuple[int, bytes]], what: str
+) -> None:
     with pytest.raises(AssertionError, match=what):
         ledger.check({0: rows})

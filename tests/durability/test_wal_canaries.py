@@ -67,7 +67,7 @@ class Canary:
         assert not in_wal(self.broker, self.stored)
 
 
-def test_an_encrypted_topic_has_only_ciphertext_there_and_none_after_shredding(broker):
+def test_wal_holds_only_ciphertext_of_an_encrypted_topic_and_none_after_shredding(broker):
     canary = Canary(broker)
     assert not in_wal(broker, canary.value)
     assert {stat.S_IMODE(path.stat().st_mode) for path in wal_files(broker)} == {0o600}
@@ -75,7 +75,7 @@ def test_an_encrypted_topic_has_only_ciphertext_there_and_none_after_shredding(b
     canary.assert_gone()
 
 
-def test_shredding_removes_plaintext(broker):
+def test_shredding_removes_plaintext_from_the_wal(broker):
     canary = Canary(broker, PLAIN)
     assert in_wal(broker, canary.value)
     KeysCommand(broker).encrypt(canary.topic)
@@ -83,7 +83,7 @@ def test_shredding_removes_plaintext(broker):
     canary.assert_gone()
 
 
-def test_a_tenant_is_erased_with_its_deleted_topics(broker):
+def test_tenant_erasure_removes_its_deleted_topics_from_the_wal(broker):
     connection = make_tenant(broker, "acme").connection()
     kept, present = Canary(broker, None, connection), Canary(broker, None, connection)
     kept.reference.delete_topic(kept.topic)
@@ -93,7 +93,7 @@ def test_a_tenant_is_erased_with_its_deleted_topics(broker):
     kept.assert_gone()
 
 
-def test_a_deletion_can_be_undone_and_a_purge_leaves_nothing(broker):
+def test_deleted_topic_in_the_wal_can_be_restored_and_a_purge_leaves_nothing(broker):
     canary, api = Canary(broker, PLAIN), api_of(broker)
     canary.reference.delete_topic(canary.topic)
     api.post(f"/v1/deleted-topics/{canary.topic}/restore", {})
@@ -105,7 +105,7 @@ def test_a_deletion_can_be_undone_and_a_purge_leaves_nothing(broker):
 
 
 @pytest.mark.parametrize("config", [PLAIN, {}], ids=["plain", "old key"])
-def test_re_encryption_leaves_no_former_record(broker, config):
+def test_reencryption_leaves_no_former_record_in_the_wal(broker, config):
     canary, keys = Canary(broker, config), KeysCommand(broker)
     keys.encrypt(canary.topic)
     assert keys.json("reencrypt", "--topic", canary.topic, "--follow")["finished"]
@@ -113,7 +113,7 @@ def test_re_encryption_leaves_no_former_record(broker, config):
     assert canary.reference.read(canary.topic)[-1].value == canary.value
 
 
-def test_deleted_records_go_with_their_segment(broker):
+def test_deleted_records_leave_the_wal_with_their_segment(broker):
     canary = Canary(broker, PLAIN | {"file.delete.delay.ms": "0"})
     [deleted] = canary.reference.admin.delete_records([TopicPartition(canary.topic, 0, 2)]).values()
     assert deleted.result(30).low_watermark == 2
@@ -122,7 +122,7 @@ def test_deleted_records_go_with_their_segment(broker):
 
 
 @pytest.mark.nightly  # Compaction waits up to ten seconds for a recovery point.
-def test_a_compacted_record_goes_with_its_segment(broker):
+def test_compacted_record_leaves_the_wal_with_its_segment(broker):
     canary = Canary(broker, PLAIN | {"cleanup.policy": "compact"})
     canary.write(b"newer")
     done = KeysCommand(broker).run("topic", "alter", canary.topic, "--set", "max.compaction.lag.ms=1")

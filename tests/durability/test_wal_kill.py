@@ -80,7 +80,7 @@ def test_records_offsets_and_transactions_survive_a_power_failure(tmp_path, stop
         check(site, load, stop)
 
 
-def test_a_full_disk_gets_the_files_back(tmp_path, stop):
+def test_full_disk_gets_back_the_space_of_the_wal_files(tmp_path, stop):
     with small_ext4(tmp_path / "disk", 800) as disk:
         broker = ShippedBroker(tmp_path / "broker", settings={"log.dir.reserve.bytes": 0})
         broker.data = disk / "data"
@@ -108,7 +108,7 @@ def test_a_full_disk_gets_the_files_back(tmp_path, stop):
             check(site, load, stop)
 
 
-def test_a_release_without_the_log_opens_the_directory_only_after_a_clean_stop(tmp_path):
+def test_release_without_wal_support_opens_the_directory_only_after_a_clean_stop(tmp_path):
     released = program_of(FOURTH_RELEASE, tmp_path)
     with ShippedBroker(tmp_path / "broker").unharmed() as broker:
         site = logging_site(broker)
@@ -141,14 +141,14 @@ def write_widely(settings) -> None:
         write_to_all(producer, "wide")
 
 
-def test_it_can_be_turned_off(tmp_path):
+def test_wal_can_be_turned_off(tmp_path):
     with ShippedBroker(tmp_path / "broker", settings={"log.wal.enable": False}).unharmed() as broker:
         Reference(broker.connection()).create_topic("wide", WIDE)
         write_widely(broker.connection().librdkafka())
         assert not wal_files(broker)
 
 
-def test_the_broker_of_the_pytest_fixture_has_none():
+def test_broker_of_the_pytest_fixture_has_no_wal():
     with Broker(topics={"wide": WIDE}) as broker:
         write_widely(broker.settings_for("confluent"))
         names = os.listdir(broker._directory / "data")

@@ -36,7 +36,7 @@ raise SystemExit(main())
 """
 
 
-def test_no_refused_start_costs_a_record_and_each_hint_leads_on(tmp_path):
+def test_refused_wal_start_loses_no_record_and_each_hint_leads_to_a_fix(tmp_path):
     with ShippedBroker(tmp_path / "broker") as broker:
         reference, data = Reference(broker.connection()), broker.data
         topic, wide = reference.create_topic("orders"), reference.create_topic("wide", WIDE)
@@ -75,7 +75,7 @@ def test_no_refused_start_costs_a_record_and_each_hint_leads_on(tmp_path):
         assert [record.value for record in reference.read(topic)] == VALUES
 
 
-def test_a_disk_that_takes_12_ms_for_each_sync_gets_the_log(tmp_path):
+def test_disk_that_takes_12_ms_per_sync_turns_the_wal_on(tmp_path):
     broker = ShippedBroker(tmp_path / "broker")
     broker.make_first_credential()
     broker.program = tmp_path / "on-a-slow-disk"

@@ -80,7 +80,7 @@ def fuzz(
 
 @pytest.mark.timeout(3_700)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_answer_is_what_the_document_says(tmp_path: Path, seed: int) -> None:
+def test_fuzzed_admin_api_answers_match_the_openapi_document(tmp_path: Path, seed: int) -> None:
     tmp_path.chmod(0o700)
     print(f"seed {seed}")
     authority = ClientAuthority(tmp_path / "clients")

@@ -25,12 +25,12 @@ FUZZ_RUNS = -1 if NIGHTLY_SECONDS else 20_000  # -1: until the time is up
 """A short run to prove the target works; `make soak` gives it longer."""
 
 
-def test_every_seed_is_clean() -> None:
+def test_protocol_fuzz_target_passes_on_every_seed() -> None:
     for seed in samples():
         exercise(seed)
 
 
-def test_only_nan_is_excused_in_a_round_trip() -> None:
+def test_protocol_round_trip_comparison_excuses_only_nan() -> None:
     def quota(value):
         request = m.AlterClientQuotasRequest
         return request(entries=[request.EntryData(ops=[request.OpData(value=float(value))])])
@@ -40,7 +40,7 @@ def test_only_nan_is_excused_in_a_round_trip() -> None:
     assert not same(m.SaslAuthenticateRequest(auth_bytes=b"a"), m.SaslAuthenticateRequest(auth_bytes=b"b"))
 
 
-def test_neighbours_of_the_seeds_are_clean() -> None:
+def test_protocol_fuzz_target_passes_on_mutations_of_the_seeds() -> None:
     rng = random.Random(20_240 + SEEDS.start)
     for seed in samples():
         for _ in range(10):
@@ -55,7 +55,7 @@ def test_neighbours_of_the_seeds_are_clean() -> None:
     reason="atheris (coverage-guided fuzzer) has no wheel here or is not installed",
 )
 @pytest.mark.nightly
-def test_the_fuzzer_finds_nothing(tmp_path: Path) -> None:
+def test_protocol_fuzzer_finds_no_failure(tmp_path: Path) -> None:
     corpus = tmp_path / "corpus"
     corpus.mkdir()
     for index, seed in enumerate(samples()):

@@ -17,7 +17,7 @@ SEEDS = seeds(1)
 SECONDS = int(os.environ.get("RIVVEN_FUZZ_SECONDS") or 5)
 
 
-def test_neighbours_of_the_samples_are_clean():
+def test_rule_engine_fuzz_target_passes_on_mutations_of_the_samples():
     rng = random.Random(SEEDS.start)
     for sample in SAMPLES:
         exercise(sample)
@@ -30,7 +30,7 @@ def test_neighbours_of_the_samples_are_clean():
     reason="atheris (coverage-guided fuzzer) has no wheel here or is not installed",
 )
 @pytest.mark.nightly
-def test_the_fuzzer_finds_nothing(tmp_path):
+def test_rule_engine_fuzzer_finds_no_failure(tmp_path):
     (corpus := tmp_path / "corpus").mkdir()
     for index, sample in enumerate(SAMPLES):
         (corpus / f"sample-{index}").write_bytes(sample)

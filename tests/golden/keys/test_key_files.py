@@ -61,7 +61,7 @@ def files() -> CrashFiles:
 
 
 @pytest.mark.parametrize("name", KEYRINGS)
-def test_keyrings_open(files: CrashFiles, name: str) -> None:
+def test_keyrings_of_earlier_versions_open(files: CrashFiles, name: str) -> None:
     phrase = (lambda: PASSPHRASE) if name != "keyring" else None
     provider = KeyringFile(files, f"/{name}", phrase, never)
     described = {item.key_id: (item.state, item.current, item.created_ms) for item in provider.describe("")}
@@ -75,7 +75,7 @@ def test_keyrings_open(files: CrashFiles, name: str) -> None:
         provider.current_id("other")
 
 
-def test_everything_below_a_keyring_opens(files: CrashFiles) -> None:
+def test_key_files_of_earlier_versions_decrypt_from_the_keyring_down_to_a_data_key(files: CrashFiles) -> None:
     provider = KeyringFile(files, "/keyring", None, never)
     metadata_key = MetadataKey.load(files, "/data/encryption.key", provider, "cluster-1")
     assert metadata_key is not None and metadata_key.journal_key().hex() == JOURNAL_KEY
@@ -91,7 +91,7 @@ def test_everything_below_a_keyring_opens(files: CrashFiles) -> None:
     assert decode_ring(content, stored.key_ids).data_key(header).hex() == DATA_KEY
 
 
-def test_a_file_of_topic_keys_says_whether_a_plain_segment_is_refused(files: CrashFiles) -> None:
+def test_golden_topic_key_file_records_whether_plain_segments_are_refused(files: CrashFiles) -> None:
     """An older file does not know: then none is."""
     store = open_key_store(files, "/keys", "cluster-1", may_create=False)
     before = store.read_topic(TOPIC)
@@ -134,7 +134,7 @@ def unwrapped(content: dict[str, str], context: dict[str, str]) -> bytes:
     return AESGCM(key).decrypt(blob[:12], blob[12:], associated)
 
 
-def test_a_keyring_with_a_passphrase_is_as_the_page_says() -> None:
+def test_keyring_with_a_passphrase_matches_the_documented_format() -> None:
     flags, content = payload("keyring-with-passphrase", b"RVKR")
     passes, memory, lanes = struct.unpack_from(">III", content, 16)
     assert (flags, passes, memory, lanes) == (1, 3, 65_536, 4)
@@ -143,7 +143,7 @@ def test_a_keyring_with_a_passphrase_is_as_the_page_says() -> None:
     assert len(keks(plain)) == len(keks(payload("keyring", b"RVKR")[1])) == 3
 
 
-def test_from_the_keyring_to_a_data_key_as_the_page_says() -> None:
+def test_documented_format_leads_from_the_keyring_to_a_data_key() -> None:
     flags, raw = payload(f"{TOPIC}.keys", b"RVKT")
     stored = json.loads(raw)
     context = {"cluster": "cluster-1", "purpose": "topic", "topic": str(TOPIC)}
@@ -157,12 +157,12 @@ def test_from_the_keyring_to_a_data_key_as_the_page_says() -> None:
     assert data_key.hex() == DATA_KEY
 
 
-def test_the_mark_is_where_the_page_says() -> None:
+def test_only_sealed_mark_is_stored_where_the_format_documentation_says() -> None:
     assert json.loads(payload("only-sealed.keys", b"RVKT")[1])["only_sealed"] is True
     assert "only_sealed" not in json.loads(payload(f"{TOPIC}.keys", b"RVKT")[1])
 
 
-def test_from_the_keyring_to_a_secret_as_the_page_says() -> None:
+def test_documented_format_leads_from_the_keyring_to_a_secret() -> None:
     bootstrap = json.loads((HERE / "bootstrap-file").read_bytes())
     assert (bootstrap["version"], bootstrap["provider"]) == (1, "file")
     metadata_key = unwrapped(bootstrap, {"cluster": bootstrap["cluster"], "purpose": "metadata"})

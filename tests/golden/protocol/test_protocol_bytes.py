@@ -376,24 +376,30 @@ DATA = [
 
 
 @pytest.mark.parametrize(("key", "version", "request_", "expected"), REQUESTS)
-def test_requests(key: int, version: int, request_: m.Request, expected: str) -> None:
+def test_requests_encode_to_and_parse_from_their_golden_bytes(
+    key: int, version: int, request_: m.Request, expected: str
+) -> None:
     assert codec.write_request(key, version, request_) == bytes_of(expected)
     assert codec.parse_request(key, version, bytes_of(expected)) == request_
 
 
 @pytest.mark.parametrize(("key", "version", "response", "expected"), RESPONSES)
-def test_responses(key: int, version: int, response: m.Response, expected: str) -> None:
+def test_responses_encode_to_and_parse_from_their_golden_bytes(
+    key: int, version: int, response: m.Response, expected: str
+) -> None:
     assert codec.write_response(key, version, response) == bytes_of(expected)
     assert codec.parse_response(key, version, bytes_of(expected)) == response
 
 
 @pytest.mark.parametrize(("name", "version", "data", "expected"), DATA)
-def test_stored_structs(name: str, version: int, data: m.Data, expected: str) -> None:
+def test_stored_structs_encode_to_and_parse_from_their_golden_bytes(
+    name: str, version: int, data: m.Data, expected: str
+) -> None:
     assert codec.write_data(name, version, data) == bytes_of(expected)
     assert codec.parse_data(name, version, bytes_of(expected)) == data
 
 
-def test_request_header_bytes() -> None:
+def test_request_headers_encode_to_and_parse_from_their_golden_bytes() -> None:
     classic = bytes_of("0003 0001 00000007 0003 666f6f")
     assert codec.parse_request_header(classic)[0] == codec.RequestHeader(3, 1, 7, "foo")
     flexible = bytes_of("0003 000c 00000007 0003 666f6f 00")

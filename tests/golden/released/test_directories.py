@@ -73,7 +73,9 @@ def stored(connection: Connection, *partitions: tuple[str, int]) -> list[list[An
     return list(found.values())
 
 
-def test_users_read_every_record_they_might_read(broker: ShippedBroker) -> None:
+def test_users_read_all_their_permitted_records_from_an_earlier_versions_directory(
+    broker: ShippedBroker,
+) -> None:
     """Alice may read `orders` by a rule and `latest` by a role."""
     alice = broker.connection(account=Account("alice", PASSWORD))
     *orders, latest = stored(alice, ("orders", 0), ("orders", 1), ("latest", 0))
@@ -85,7 +87,7 @@ def test_users_read_every_record_they_might_read(broker: ShippedBroker) -> None:
     assert latest == [(n, FIRST_MS + n, b"key-%d" % n, b"value %d" % n, None) for n in range(20)]
 
 
-def test_groups_go_on_where_they_were(broker: ShippedBroker) -> None:
+def test_groups_resume_at_their_offsets_in_an_earlier_versions_directory(broker: ShippedBroker) -> None:
     admin = AdminClient(broker.connection().librdkafka())
     [answer] = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("billing")]).values()
     offsets = answer.result(SECONDS_MAX).topic_partitions
@@ -95,7 +97,7 @@ def test_groups_go_on_where_they_were(broker: ShippedBroker) -> None:
     }
 
 
-def test_new_records_follow_the_old_ones_over_a_restart(broker: ShippedBroker) -> None:
+def test_new_records_follow_those_of_an_earlier_version_across_a_restart(broker: ShippedBroker) -> None:
     producer = Producer(broker.connection().librdkafka())
     producer.produce("latest", b"new", b"new", partition=0)
     assert producer.flush(SECONDS_MAX) == 0
@@ -107,7 +109,7 @@ def test_new_records_follow_the_old_ones_over_a_restart(broker: ShippedBroker) -
 
 
 @pytest.mark.parametrize("broker", ["encrypted"], indirect=True)
-def test_the_audit_trail_is_one_chain_from_then_to_now(broker: ShippedBroker) -> None:
+def test_audit_trail_of_an_earlier_version_continues_as_one_chain(broker: ShippedBroker) -> None:
     """The plain directory was made without a trail: the key that signs it would lie there readably."""
     command = [RIVVEN, "audit", "verify", broker.data / "audit"]
     done = execute(command)

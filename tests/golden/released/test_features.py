@@ -89,13 +89,13 @@ def assert_all_goes_on(features, monkeypatch):
     wait_for_backup(features.cluster[1])
 
 
-def test_all_nodes_start_on_this_version(features, monkeypatch):
+def test_features_of_a_released_cluster_work_when_all_nodes_start_on_this_version(features, monkeypatch):
     with features.running():
         assert_all_goes_on(features, monkeypatch)
 
 
 @pytest.mark.nightly
-def test_the_nodes_are_upgraded_one_by_one(features, monkeypatch, tmp_path):
+def test_features_of_a_released_cluster_work_through_a_rolling_upgrade(features, monkeypatch, tmp_path):
     cluster, released = features.cluster, program_of(features.commit, tmp_path)
     for node in cluster.nodes.values():
         node.program = released
@@ -111,7 +111,7 @@ def test_the_nodes_are_upgraded_one_by_one(features, monkeypatch, tmp_path):
 
 
 @pytest.mark.nightly
-def test_the_backup_in_the_bucket_is_restored(features, tmp_path):
+def test_bucket_backup_of_a_released_version_is_restored(features, tmp_path):
     cluster, keyrings = features.cluster, []
     for node_id, node in cluster.nodes.items():
         keyrings += "--keyring", shutil.copy2(key_store(node) / "keyring", tmp_path / f"keyring-{node_id}")

@@ -22,19 +22,19 @@ def gone(released: Mapping[str, str], now: Mapping[str, set[str]]) -> list[str]:
     ]
 
 
-def test_commands_and_options() -> None:
+def test_released_commands_and_options_still_exist() -> None:
     assert not gone(RECORDED["commands"], dict(commands()))
 
 
-def test_exit_codes() -> None:
+def test_released_exit_codes_are_unchanged() -> None:
     assert RECORDED["exit_codes"].items() <= exit_codes().items()
 
 
-def test_keys_and_settings_of_the_configuration() -> None:
+def test_released_configuration_keys_and_settings_still_exist() -> None:
     assert not set(RECORDED["configuration"].split()) - configuration()
 
 
-def test_names_that_programs_import() -> None:
+def test_released_python_names_can_still_be_imported() -> None:
     assert not [
         f"{module}.{name}"
         for module, names in RECORDED["names"].items()
@@ -44,11 +44,11 @@ def test_names_that_programs_import() -> None:
 
 
 @pytest.mark.slow
-def test_routes_of_the_admin_api(tmp_path: Path) -> None:
+def test_released_admin_api_routes_still_exist(tmp_path: Path) -> None:
     assert not gone(RECORDED["routes"], routes(tmp_path / "broker"))
 
 
-def test_what_is_gone_is_told() -> None:
+def test_interface_comparison_reports_every_removed_name() -> None:
     now = {"one": {"a"}, "two": {"b"}}
     assert gone({"one": "a", "two": "b"}, now) == []
     assert gone({"one": "a c", "three": "b"}, now) == ["one: c", "three: all of it"]

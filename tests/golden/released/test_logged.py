@@ -27,7 +27,7 @@ def test_a_start_serves_the_records_that_only_the_write_ahead_log_has(commit, ki
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_page_is_enough_to_read_the_frames(kind, tmp_path):
+def test_released_wal_frames_can_be_read_by_the_documented_format_alone(kind, tmp_path):
     data = restored(RELEASED, kind, tmp_path).data
     content, found = (data / "wal-0").read_bytes(), []
     assert is_logged(data) and content[:12] == b"RVWL\0\1\0\0\0\0\0\x10"

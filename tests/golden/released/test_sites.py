@@ -53,7 +53,7 @@ def site(request, tmp_path_factory):
             execute([RIVVEN, "audit", "verify", broker.data / "audit"], check=True)
 
 
-def test_open_transactions_are_ended_by_their_producers_and_aborted_ones_stay_hidden(site, monkeypatch):
+def test_open_transactions_of_a_release_can_be_ended_and_aborted_ones_stay_hidden(site, monkeypatch):
     # The broker refuses records that are over an hour ahead of its clock, which is that of the archive.
     monkeypatch.setattr("tests.conformance.client.now_ms", lambda: site.notes["ended_ns"] // 1_000_000)
     client, producers = site.client, []
@@ -72,7 +72,7 @@ def test_open_transactions_are_ended_by_their_producers_and_aborted_ones_stay_hi
     assert read_by_librdkafka(site.connections[0], ["ledger"]) == {"ledger": expected}
 
 
-def test_a_classic_member_keeps_its_generation_and_assignment(site):
+def test_classic_member_keeps_its_generation_and_assignment_after_an_upgrade(site):
     who = site.notes["groups"]["classic"]
     assert worst(settled(site.client, 3, m.HeartbeatRequest(**who))) == 0
     assert bytes(settled(site.client, 3, m.SyncGroupRequest(**who)).assignment) == b"all of it"
@@ -80,7 +80,7 @@ def test_a_classic_member_keeps_its_generation_and_assignment(site):
     assert (entry.committed_offset, entry.metadata) == (5, "half way")
 
 
-def test_a_consumer_keeps_its_epoch_and_partitions(site):
+def test_consumer_keeps_its_epoch_and_partitions_after_an_upgrade(site):
     member = Member(site.client, "consumer", "consumer", instance_id="static")
     member.id, member.epoch = site.notes["groups"]["consumer"]
     assert member.beat() == 0 and member.epoch == site.notes["groups"]["consumer"][1]
@@ -92,7 +92,7 @@ def test_a_consumer_keeps_its_epoch_and_partitions(site):
     assert site.client.committed("consumer", "consumer").committed_offset == 7
 
 
-def test_a_streams_thread_keeps_its_epoch_and_tasks(site):
+def test_streams_thread_keeps_its_epoch_and_tasks_after_an_upgrade(site):
     thread = Thread(site.client, "streams")
     thread.id, thread.epoch = site.notes["groups"]["streams"]
     assert thread.beat() == 0 and thread.epoch == site.notes["groups"]["streams"][1]
@@ -101,7 +101,7 @@ def test_a_streams_thread_keeps_its_epoch_and_tasks(site):
     assert site.client.committed("streams", "streams").committed_offset == 7
 
 
-def test_a_share_group_delivers_only_what_was_not_accepted(site):
+def test_share_group_delivers_only_unaccepted_records_after_an_upgrade(site):
     sharer = Sharer(site.client, "share")
     with site.leader_of(site.client, "share") as client:
         sharer.connect(client)
@@ -111,7 +111,7 @@ def test_a_share_group_delivers_only_what_was_not_accepted(site):
 
 
 @since_86ef8d14
-def test_a_kept_topic_is_restored_beside_its_successor(site):
+def test_topic_deleted_under_a_release_is_restored_beside_its_successor(site):
     api, client = api_of(site.brokers[0]), site.client
     kept = [each["topic"] for each in deleted_topics(api)]
     assert kept == ["kept"]
@@ -125,7 +125,7 @@ def test_a_kept_topic_is_restored_beside_its_successor(site):
 
 
 @since_86ef8d14
-def test_waiting_dead_letters_are_written_once_their_topic_exists(site):
+def test_waiting_dead_letters_of_a_release_are_written_once_their_topic_exists(site):
     client = site.client
     sharer = Sharer(client, "jobs")
     assert sharer.progress() == (0, 2)
@@ -140,13 +140,13 @@ def test_waiting_dead_letters_are_written_once_their_topic_exists(site):
 
 
 @since_baa3ebb4
-def test_delayed_and_retrying_jobs_are_delivered_when_they_are_due(site):
+def test_delayed_and_retrying_jobs_of_a_release_are_delivered_when_due(site):
     with site.leader_of(site.client, "later") as leader:
         unfinished.assert_waiting_jobs_go_on(site.client, leader, "later", api_of(site.brokers[0]))
 
 
 @since_baa3ebb4
-def test_a_certificate_is_kept_and_an_open_erasure_order_is_finished(site):
+def test_erasure_certificate_is_kept_and_an_open_order_is_finished_after_an_upgrade(site):
     unfinished.assert_erasures_go_on(api_of(site.brokers[0]), site.notes["erasures"])
     assert site.client.values("people") == [b"stays", b"stays too"]
     for segment in site.directory.glob("node-*/broker-data/**/*.log"):

@@ -71,7 +71,7 @@ CASES = _cases()
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 @pytest.mark.parametrize("turned", [False, True], ids=["as written", "rules reversed"])
-def test_answers_are_kafkas(case: Case, turned: bool) -> None:
+def test_acl_authorizer_gives_the_same_answers_as_kafkas(case: Case, turned: bool) -> None:
     rules = case.rules[::-1] if turned else case.rules
     engine = AclAuthorizer(lambda: (1, rules), allow_everyone_if_no_acl_found=case.allow_everyone)
     authorizer = AuthorizerChain({"acl": engine}, case.super_users)
@@ -82,6 +82,6 @@ def test_answers_are_kafkas(case: Case, turned: bool) -> None:
         assert _answer(authorizer, question) == expected, question
 
 
-def test_the_table_is_not_empty() -> None:
+def test_table_of_kafkas_acl_answers_is_not_empty() -> None:
     assert len(CASES) >= 40
     assert sum(len(case.questions) for case in CASES) >= 120

@@ -24,7 +24,7 @@ OBJECTS = {key: bytes.fromhex(content) for key, content in STORED.items()}
 COMMITTED = [b"plain", b"yes"]
 
 
-def test_this_version_reads_it():
+def test_bucket_objects_of_format_1_are_still_read():
     async def read():
         bucket = FakeBucket()
         bucket.objects = dict(OBJECTS)
@@ -39,7 +39,7 @@ def test_this_version_reads_it():
     assert [record.key for record in found] == COMMITTED
 
 
-def test_it_is_what_the_page_of_formats_says():
+def test_bucket_objects_of_format_1_match_the_documented_format():
     def payload(content, magic):
         assert content[:8] == magic + b"\0\1\0\0" and crc32c(content[:-4]) == int.from_bytes(content[-4:])
         return msgpack.decode(content[12:-4])

@@ -16,7 +16,7 @@ _under_way, _others, _count = AutoBalance._under_way, balance._Planner._others, 
 
 
 @pytest.mark.slow
-def test_it_keeps_every_rule_and_comes_to_rest():
+def test_auto_balance_keeps_every_invariant_and_settles_under_random_faults():
     seen = Counter()
     for seed in SEEDS:
         print("seed", seed)
@@ -79,7 +79,7 @@ WITHOUT_A_RULE = {
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("complaint", WITHOUT_A_RULE)
-def test_the_checks_notice_each_rule_that_is_switched_off(monkeypatch, complaint):
+def test_auto_balance_simulation_detects_each_disabled_safety_rule(monkeypatch, complaint):
     monkeypatch.setattr(*WITHOUT_A_RULE[complaint])
     with pytest.raises(AssertionError, match=complaint):
         [World(seed).run() for seed in range(300)]

@@ -608,7 +608,7 @@ def test_a_mirror_equals_its_source_or_stops_for_a_true_reason(scenario, seed):
     simulate(scenario, seed)
 
 
-def test_a_former_leaders_late_command_does_not_shrink_a_gap(monkeypatch):
+def test_late_command_of_a_former_leader_does_not_shrink_a_recorded_mirror_gap(monkeypatch):
     monkeypatch.setattr(MirrorWorld, "wanders", False)
     simulate("format", 498753005)
 
@@ -701,7 +701,7 @@ SWITCHED_OFF = {
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("rule", SWITCHED_OFF)
-def test_it_fails_without_a_rule(rule, monkeypatch):
+def test_mirror_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
     scenario, changes = SWITCHED_OFF[rule]
     for change in changes:
         monkeypatch.setattr(*change)
@@ -711,7 +711,7 @@ def test_it_fails_without_a_rule(rule, monkeypatch):
 
 
 @pytest.mark.nightly
-def test_it_fails_if_a_promotion_does_not_wait_for_followers(monkeypatch):
+def test_mirror_simulation_fails_if_a_promotion_does_not_wait_for_followers(monkeypatch):
     """In this rare seed, a follower keeps the copies of an earlier leader, and then leads."""
     monkeypatch.setattr(MirrorWorld, "wanders", False)
     simulate("promotion", seed := 721118024)

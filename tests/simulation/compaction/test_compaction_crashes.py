@@ -355,7 +355,7 @@ def crash_and_recover(partition: Partition, random_: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_histories_with_crashes(seed: int) -> None:
+def test_compacted_log_matches_its_model_after_random_crashes(seed: int) -> None:
     print(f"seed {seed}")
     random_ = random.Random(seed)
     partition = Partition(random_, MODES[seed % len(MODES)], seed)
@@ -376,11 +376,13 @@ def test_random_histories_with_crashes(seed: int) -> None:
             partition.now_ms += random_.choice([1, 400, 1500])
 
 
-def test_tombstones_go_early_if_a_leap_is_believed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_simulation_detects_early_tombstone_removal_if_clock_jumps_are_trusted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     believe_every_machine(monkeypatch)
     with pytest.raises(AssertionError, match="went too early"):
         for seed in range(300):
-            test_random_histories_with_crashes(seed)
+            test_compacted_log_matches_its_model_after_random_crashes(seed)
 
 
 def rewrite_somehow(partition: Partition, random_: random.Random) -> None:
@@ -396,7 +398,7 @@ def rewrite_somehow(partition: Partition, random_: random.Random) -> None:
 
 @pytest.mark.parametrize("mode", MODES, ids=lambda mode: mode.name)
 @pytest.mark.parametrize("seed", range(examples(3)))
-def test_power_cut_at_every_operation(seed: int, mode: Mode) -> None:
+def test_compaction_survives_a_power_cut_at_every_operation(seed: int, mode: Mode) -> None:
     """The same history again and again, the power going one operation later each time."""
     cut, finished = 0, False
     while not finished:
@@ -423,7 +425,9 @@ def test_power_cut_at_every_operation(seed: int, mode: Mode) -> None:
 
 @pytest.mark.parametrize("mode", MODES, ids=lambda mode: mode.name)
 @pytest.mark.parametrize("seed", range(examples(2)))
-def test_power_cut_at_every_operation_of_a_re_encryption(seed: int, mode: Mode) -> None:
+def test_reencryption_of_a_compacted_log_survives_a_power_cut_at_every_operation(
+    seed: int, mode: Mode
+) -> None:
     """A plain log becomes an encrypted one, or a key gives way to the next; done is what was swapped."""
     cut, finished = 0, False
     while not finished:
@@ -451,7 +455,7 @@ def test_power_cut_at_every_operation_of_a_re_encryption(seed: int, mode: Mode) 
     assert cut > 20
 
 
-def test_tombstones_go_after_the_retention_and_not_before() -> None:
+def test_tombstones_are_removed_after_their_retention_and_not_before() -> None:
     partition = Partition(random.Random(1))
     for value in (b"v", None):
         base = partition.model.end_offset
@@ -477,7 +481,7 @@ def test_tombstones_go_after_the_retention_and_not_before() -> None:
         assert keys.count(b"key") == expected
 
 
-def test_a_full_disk_loses_nothing_and_leaves_no_file_behind() -> None:
+def test_compaction_on_a_full_disk_loses_nothing_and_leaves_no_file_behind() -> None:
     partition = Partition(random.Random(5))
     for _ in range(6):
         partition.write_segment(5)

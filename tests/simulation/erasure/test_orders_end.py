@@ -194,14 +194,14 @@ async def nodes_are_replaced_and_removed(world):
     ],
 )
 @pytest.mark.slow
-def test_an_order_ends(story, backup, monkeypatch):
+def test_erasure_order_finishes_in_each_ordinary_situation(story, backup, monkeypatch):
     monkeypatch.setattr(eraser, "TOGETHER_MS", 1000)
     ErasingWorld(size=4, backup=backup).prepare(monkeypatch).run(story)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("queued", [True, False])
-def test_a_stream_of_orders_lets_the_first_one_end(queued, monkeypatch):
+def test_steady_stream_of_erasure_orders_lets_the_first_one_finish(queued, monkeypatch):
     """Old objects stay for 6 seconds, and a new order is due every 4."""
 
     async def story(world):

@@ -403,14 +403,14 @@ def live(story, monkeypatch, *, backup=False, wal=False):
 
 @pytest.mark.parametrize("name", RULES)
 @pytest.mark.slow_variants
-def test_the_rule_holds(name, monkeypatch):
+def test_each_erasure_scenario_passes_with_its_safety_rule_enabled(name, monkeypatch):
     story, _, _, options = RULES[name]
     live(story, monkeypatch, **options)
 
 
 @pytest.mark.parametrize("name", RULES)
 @pytest.mark.slow_variants
-def test_the_check_fails_without_the_rule(name, monkeypatch):
+def test_each_erasure_scenario_fails_with_its_safety_rule_disabled(name, monkeypatch):
     story, switch_off, fails, options = RULES[name]
     switch_off(monkeypatch)
     with pytest.raises(fails):
@@ -418,5 +418,5 @@ def test_the_check_fails_without_the_rule(name, monkeypatch):
 
 
 @pytest.mark.slow
-def test_an_order_removes_nothing_that_it_does_not_list(monkeypatch):
+def test_erasure_order_removes_nothing_that_it_does_not_list(monkeypatch):
     live(an_order_cannot_trim, monkeypatch)

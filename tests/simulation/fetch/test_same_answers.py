@@ -394,7 +394,7 @@ async def run_history(seed, timers):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_the_answers_are_those_of_the_reference(seed, timers):
+async def test_fetch_answers_match_the_reference_implementation(seed, timers):
     seen = await run_history(seed, timers)
     assert seen["records"] and seen["offsets"], seen
 
@@ -409,7 +409,7 @@ async def test_the_answers_are_those_of_the_reference(seed, timers):
         (Replica, "stop_serving"),
     ],
 )
-async def test_a_change_that_wakes_no_session_is_noticed(owner, change, timers, monkeypatch):
+async def test_fetch_simulation_detects_a_change_that_wakes_no_session(owner, change, timers, monkeypatch):
     real, wake, deaf = getattr(owner, change), WantedPartition.wake, []
 
     def unheard(*arguments):

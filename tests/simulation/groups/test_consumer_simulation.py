@@ -19,13 +19,13 @@ def _plans_have_several_parts(monkeypatch):
 
 
 @pytest.mark.parametrize("first", SEEDS[::30])
-def test_histories(first):
+def test_consumer_group_keeps_its_invariants_through_random_protocol_migrations(first):
     seen = run(range(first, first + max(8, examples(30))))
     assert min(seen["upgrades"], seen["downgrades"]) >= 3 and seen["partitions"] > 1_000, seen
 
 
 @pytest.mark.parametrize("seed", SEEDS[::10])
-def test_the_date_decides_nothing(seed):
+def test_consumer_group_behaviour_does_not_depend_on_the_wall_clock(seed):
     check_that_the_date_decides_nothing(seed)
 
 
@@ -41,7 +41,7 @@ RULES = {
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("rule", RULES)
-def test_a_rule_that_is_switched_off_is_missed(monkeypatch, rule):
+def test_consumer_group_simulation_detects_each_disabled_safety_rule(monkeypatch, rule):
     owner, name, instead, complaint = RULES[rule]
     monkeypatch.setattr(owner, name, instead)
     with pytest.raises(AssertionError, match=complaint):

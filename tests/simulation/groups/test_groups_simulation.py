@@ -13,7 +13,7 @@ STEPS = 600
 
 
 @pytest.mark.parametrize("first", SEEDS[::25])
-def test_group_histories(first: int) -> None:
+def test_classic_group_keeps_its_invariants_in_random_histories(first: int) -> None:
     answers = 0
     for seed in range(first, first + 25):
         print(f"seed {seed}")
@@ -27,7 +27,7 @@ def test_group_histories(first: int) -> None:
     assert answers > 1_000, "histories in which nothing happens prove nothing"
 
 
-def test_histories_reach_stable_generations() -> None:
+def test_simulated_group_histories_reach_stable_generations() -> None:
     """The luck is not so bad that the interesting states are never reached."""
     worlds = [World(seed) for seed in range(10)]
     for world in worlds:

@@ -98,7 +98,7 @@ def run(seeds):
         world.check()
 
 
-def test_offsets_stay_with_their_topic():
+def test_offsets_stay_with_their_topic_through_deletion_restore_and_purge():
     run(range(25))
 
 
@@ -110,13 +110,13 @@ def test_offsets_stay_with_their_topic():
         ("owner_of", lambda image, name, _topic_id: image.find_topic(name)),
     ],
 )
-def test_each_rule_is_needed(monkeypatch, rule, without):
+def test_deleted_topic_offsets_simulation_detects_each_disabled_safety_rule(monkeypatch, rule, without):
     monkeypatch.setattr(renaming, rule, without)
     with pytest.raises(AssertionError):
         run(range(25))
 
 
-def test_a_move_must_drop_the_offsets_of_a_purged_topic(monkeypatch):
+def test_offsets_simulation_fails_if_a_move_keeps_the_offsets_of_a_purged_topic(monkeypatch):
     monkeypatch.setattr(GroupMachine, "_matched", lambda *_: ())
     with pytest.raises(AssertionError):
         run(range(25))

@@ -160,7 +160,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_load_equals_replay_of_all_history(seed, monkeypatch):
+async def test_indexed_offsets_load_equals_a_replay_of_all_history(seed, monkeypatch):
     monkeypatch.setattr(live_records, "OFFSETS_PER_STEP", 3)  # So commits go on while an index is encoded.
     assert (await World(seed).run()).records_skipped > 0
 
@@ -193,7 +193,7 @@ WITHOUT = {
 
 
 @pytest.mark.parametrize("rule", WITHOUT)
-async def test_load_differs_without_rule(rule, monkeypatch):
+async def test_offsets_load_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
     monkeypatch.setattr(LiveRecords, *WITHOUT[rule])
     with pytest.raises(AssertionError, match="the load differs"):
         for seed in range(50):

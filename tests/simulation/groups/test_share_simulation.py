@@ -448,7 +448,7 @@ def small_pages(monkeypatch):
     monkeypatch.setattr(jobs, "WAITING_MAX", 15)
 
 
-def test_no_job_starts_early_or_vanishes(small_pages):
+def test_no_delayed_job_starts_early_or_vanishes_in_random_histories(small_pages):
     for seed in SEEDS:
         print("seed", seed)
         WaitingWorld(seed).run()
@@ -468,14 +468,16 @@ def without_pages(window, _pages, end, truncated=jobs.truncated):
         ("with_due", lambda window, *_: window, "lost|vanished"),
     ],
 )
-def test_the_simulation_notices_a_missing_rule_of_waiting_jobs(small_pages, monkeypatch, rule, broken, harm):
+def test_share_simulation_detects_each_disabled_rule_of_waiting_jobs(
+    small_pages, monkeypatch, rule, broken, harm
+):
     monkeypatch.setattr(jobs, rule, broken)
     with pytest.raises(AssertionError, match=harm):
         for seed in range(60):
             WaitingWorld(seed).run()
 
 
-def test_notes_finish_only_their_own_delivery():
+def test_worker_notes_finish_only_their_own_delivery():
     for seed in SEEDS:
         print("seed", seed)
         JobWorld(seed).run()
@@ -504,14 +506,14 @@ def even_if_free(note, run, holder, is_about=notes.is_about):
         (delivery, "TAKEN_LOCKS", 1, "wrong|held twice|needless"),
     ],
 )
-def test_the_simulation_notices_a_missing_rule_of_notes(monkeypatch, module, rule, broken, harm):
+def test_share_simulation_detects_each_disabled_rule_of_worker_notes(monkeypatch, module, rule, broken, harm):
     monkeypatch.setattr(module, rule, broken)
     with pytest.raises(AssertionError, match=harm):
         for seed in range(60):
             JobWorld(seed).run()
 
 
-def test_every_record_is_finished_exactly_once():
+def test_share_group_finishes_every_record_exactly_once_in_random_histories():
     for seed in SEEDS:
         print("seed", seed)
         World(seed).run()
@@ -546,7 +548,7 @@ def all_at_once(window, epoch, _spans, archive=delivery.archive):
         ("_surviving", lambda window, offer: (window.runs, max(window.end, offer.log_start)), "lost|wrong"),
     ],
 )
-def test_the_simulation_notices_a_missing_rule(monkeypatch, rule, broken, harm):
+def test_share_simulation_detects_each_disabled_delivery_rule(monkeypatch, rule, broken, harm):
     monkeypatch.setattr(delivery, rule, broken)
     with pytest.raises(AssertionError, match=harm):
         for seed in range(60):

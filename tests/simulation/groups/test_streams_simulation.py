@@ -90,13 +90,13 @@ def _plans_have_several_parts(monkeypatch):
 
 
 @pytest.mark.parametrize("first", SEEDS[::15])
-def test_histories(first):
+def test_streams_group_keeps_its_invariants_in_random_histories(first):
     seen = run(range(first, first + examples(15)), Application)
     assert min(seen["standbys"], seen["partitions"]) > 1_000, seen
 
 
 @pytest.mark.parametrize("seed", SEEDS[::10])
-def test_the_date_decides_nothing(seed):
+def test_streams_group_behaviour_does_not_depend_on_the_wall_clock(seed):
     check_that_the_date_decides_nothing(seed, Application)
 
 
@@ -109,14 +109,14 @@ RULES = {
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("rule", RULES)
-def test_a_rule_that_is_switched_off_is_missed(monkeypatch, rule):
+def test_streams_group_simulation_detects_each_disabled_safety_rule(monkeypatch, rule):
     owner, name, instead, complaint = RULES[rule]
     monkeypatch.setattr(owner, name, instead)
     with pytest.raises(AssertionError, match=complaint):
         run(range(2_000), Application)
 
 
-def test_the_assignor_is_even_and_moves_only_a_newcomers_share():
+def test_streams_assignor_is_even_and_moves_only_a_newcomers_share():
     luck = random.Random(1)
 
     def assigned(sizes, standbys, members):
@@ -139,7 +139,7 @@ def test_the_assignor_is_even_and_moves_only_a_newcomers_share():
             before = after
 
 
-def test_a_standby_takes_over():
+def test_streams_assignor_makes_a_standby_task_active_on_its_own_member():
     members = [
         CandidateProcess(str(index), nested({(TaskRole("a", False), index)}), {}) for index in (2, 0, 1)
     ]

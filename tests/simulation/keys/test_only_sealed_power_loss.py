@@ -180,7 +180,7 @@ SEEN: Counter[str] = Counter()
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_lives(seed: int) -> None:
+def test_only_sealed_mark_stays_correct_through_random_power_cuts(seed: int) -> None:
     print(f"seed {seed}")
     site = Site(seed)
     for number in range(LIVES):
@@ -190,7 +190,9 @@ def test_random_lives(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_random_lives_with_a_write_ahead_log(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_sealed_mark_stays_correct_through_random_power_cuts_with_a_wal(
+    first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     replays = 0
     for seed in range(first, first + SEEDS_PER_TEST):
         print(f"seed {seed}")
@@ -201,7 +203,7 @@ def test_random_lives_with_a_write_ahead_log(first: int, monkeypatch: pytest.Mon
     assert replays
 
 
-def test_the_lives_were_worth_it() -> None:
+def test_only_sealed_simulation_reached_every_state_and_many_power_cuts() -> None:
     """Every state was met, and most lives ended in the middle of something."""
     if SEEN:
         print(dict(SEEN))

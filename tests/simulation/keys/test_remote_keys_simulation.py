@@ -30,7 +30,7 @@ def run(numbers):
 
 
 @pytest.mark.slow
-def test_every_synced_replica_has_the_keys_and_nobody_else_keeps_them():
+def test_every_in_sync_replica_has_the_remote_keys_and_no_other_node_keeps_them():
     wanted = {"two leaders made a key", "a piece was replaced", "a disk was lost"}
     assert run(SEEDS).keys() >= wanted
 
@@ -65,7 +65,7 @@ WITHOUT_A_RULE = {
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("rule", WITHOUT_A_RULE)
-def test_the_checks_notice_each_rule_that_is_switched_off(monkeypatch, rule):
+def test_remote_keys_simulation_detects_each_disabled_safety_rule(monkeypatch, rule):
     patch, complaint = WITHOUT_A_RULE[rule]
     monkeypatch.setattr(*patch)
     with pytest.raises(AssertionError, match=complaint):

@@ -122,7 +122,7 @@ def check(site: Site) -> None:
         site.world.provider.unwrap(wrapped, KeyContext("c").topic(GONE))
 
 
-async def test_power_loss_at_every_operation() -> None:
+async def test_shredding_survives_a_power_loss_at_every_operation() -> None:
     first, last = await operations()
     assert last - first > 40
     for place in range(first + 1, last + 1):
@@ -159,7 +159,7 @@ async def cut_at(place: int, seed: int) -> None:
     check(site)
 
 
-async def test_without_a_cut() -> None:
+async def test_shredding_without_a_power_cut_destroys_only_the_shredded_topics_keys() -> None:
     site, (gone, kept) = await prepared()
     await shredded(site)
     async with site.process() as life:

@@ -80,7 +80,7 @@ class TenantSite(Site):
 
 
 @pytest.mark.slow
-async def test_power_loss_at_every_operation():
+async def test_tenant_key_destruction_survives_a_power_loss_at_every_operation():
     site = await TenantSite().prepare()
     first = site.world.files.operations
     await site.erase()

@@ -138,13 +138,13 @@ def _served(world: World, log: PartitionLog) -> dict[int, bytes]:
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_damage_is_named_or_harmless(first: int) -> None:
+def test_random_log_damage_is_either_reported_or_harmless(first: int) -> None:
     outcomes = [simulate(seed) for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS.stop))]
     if len(SEEDS) > 1:  # One seed alone cannot meet every case.
         assert any(refused for refused, _ in outcomes) and any(served for _, served in outcomes)
 
 
-def test_a_flipped_leader_epoch_is_named() -> None:
+def test_flipped_leader_epoch_in_a_log_is_reported() -> None:
     assert simulate(3115) == (True, False)
 
 
@@ -153,7 +153,9 @@ def _without_note(plan_of: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize("rule", ["durable ends", "gaps"])
-def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_damage_simulation_detects_each_disabled_safety_rule(
+    rule: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A simulation that passes whatever the code does would prove nothing."""
     if rule == "durable ends":
         monkeypatch.setattr(LogStore, "open_plan", _without_note(LogStore.open_plan))

@@ -168,19 +168,23 @@ def simulate(seeds: range) -> Counter[str]:
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_a_follower_keeps_a_beginning_of_what_it_was_sent(first: int) -> None:
+def test_follower_keeps_a_prefix_of_what_it_was_sent_through_power_losses(first: int) -> None:
     seen = simulate(range(first, first + SEEDS_PER_TEST))
     assert set(seen) == {"plain cuts", "sealed cuts", "power cuts while truncating"}
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_a_replay_brings_back_nothing_that_was_cut(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wal_replay_on_a_follower_brings_back_nothing_that_was_truncated(
+    first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     replayed = with_wal(monkeypatch)
     assert simulate(range(first, first + SEEDS_PER_TEST)).keys() >= {"plain cuts", "sealed cuts"}
     assert replayed
 
 
-def test_the_check_fails_if_a_cut_does_not_wait_for_the_wal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_follower_simulation_fails_if_truncation_does_not_wait_for_the_wal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with_wal(monkeypatch)
     switch_off(monkeypatch, "a change waits until the frames are gone")
     with pytest.raises(DirectoryRefused, match="the write-ahead log has records for it"):
@@ -196,12 +200,14 @@ RARE = {
 
 
 @pytest.mark.parametrize("seed", RARE, ids=RARE.get)
-def test_rare_histories(seed: int) -> None:
+def test_follower_log_survives_the_power_losses_of_known_rare_seeds(seed: int) -> None:
     simulate(range(seed, seed + 1))
 
 
 @pytest.mark.parametrize("rule", ["the lower end is synced", "gaps are noted", "batches give their epochs"])
-def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_follower_power_loss_simulation_detects_each_disabled_safety_rule(
+    rule: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if rule == "gaps are noted":
         monkeypatch.setattr(PartitionNotes, "may_skip", lambda *_: False)
     elif rule == "batches give their epochs":

@@ -58,19 +58,19 @@ def simulate(seed: int) -> World:
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_nothing_acknowledged_is_lost(first: int) -> None:
+def test_log_loses_nothing_acknowledged_in_random_power_losses(first: int) -> None:
     crashes = 0
     for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS.stop)):
         crashes += simulate(seed).crashes
     assert crashes > 0
 
 
-def test_a_recovery_point_inside_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_recovers_when_the_recovery_point_lies_inside_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(World, "wanders", False)
     assert simulate(4263).crashes > 0
 
 
-def test_the_check_fails_if_a_leap_is_believed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_power_loss_simulation_fails_if_clock_jumps_are_trusted(monkeypatch: pytest.MonkeyPatch) -> None:
     believe_every_machine(monkeypatch)
     with pytest.raises(AssertionError, match="too early"):
         for seed in range(100):
@@ -86,7 +86,7 @@ def simulate_requests(numbers: range) -> None:
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_nothing_of_requests_for_many_partitions_is_lost(first: int) -> None:
+def test_acknowledged_requests_for_many_partitions_survive_power_losses(first: int) -> None:
     simulate_requests(range(first, first + 5))
 
 
@@ -114,7 +114,9 @@ RULES = {
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("rule", RULES)
-def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_power_loss_simulation_detects_each_disabled_safety_rule(
+    rule: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(f"rivven.log.{RULES[rule][0]}", RULES[rule][1])
     with pytest.raises((AssertionError, StorageFailed)):  # Recovery takes a log with a loss offline.
         simulate_requests(range(100))

@@ -48,20 +48,24 @@ def key_ids(life: Life) -> set[bytes | None]:
 
 
 @pytest.mark.parametrize("before", [PLAIN, SEALED], ids=["plain", "encrypted"])
-def test_power_cut_at_every_operation(before: TopicConfig) -> None:
+def test_reencryption_survives_a_power_cut_at_every_operation(before: TopicConfig) -> None:
     cut_at_every_operation(before)
 
 
 @pytest.mark.slow
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("before", [PLAIN, SEALED], ids=["plain", "encrypted"])
-def test_the_same_with_a_write_ahead_log(before: TopicConfig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reencryption_with_a_wal_survives_a_power_cut_at_every_operation(
+    before: TopicConfig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     replayed = with_wal_everywhere(monkeypatch)
     cut_at_every_operation(before)
     assert replayed
 
 
-def test_plaintext_would_stay_without_the_wait_for_the_wal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reencryption_simulation_finds_plaintext_without_the_wait_for_the_wal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with_wal_everywhere(monkeypatch)
     switch_off(monkeypatch, "a change waits until the frames are gone")
     files = CrashFiles()
@@ -105,12 +109,14 @@ def cut_at_every_operation(before: TopicConfig) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_lives(seed: int) -> None:
+def test_reencryption_loses_nothing_in_random_power_cuts(seed: int) -> None:
     live(seed)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_lives_with_a_write_ahead_log(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reencryption_with_a_wal_loses_nothing_in_random_power_cuts(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with_wal_everywhere(monkeypatch, seed)
     live(seed)
 

@@ -219,20 +219,24 @@ def simulate(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_consumers_get_exactly_what_was_committed(simulate: Any, first: int) -> None:
+def test_consumers_get_exactly_the_committed_transactions_after_power_losses(
+    simulate: Any, first: int
+) -> None:
     seen = simulate(range(first, first + SEEDS_PER_TEST))
     assert seen.keys() >= {"cuts", "passes", "lost files"}
     assert first or seen.keys() >= {"taken back", "dropped markers"}
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_the_same_with_a_write_ahead_log(simulate: Any, first: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_consumers_get_exactly_the_committed_transactions_after_power_losses_with_a_wal(
+    simulate: Any, first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     replayed = with_wal(monkeypatch)
     assert "passes" in simulate(range(first, first + SEEDS_PER_TEST))
     assert replayed
 
 
-def test_the_check_fails_if_compaction_does_not_wait_for_the_wal(
+def test_transaction_log_simulation_fails_if_compaction_does_not_wait_for_the_wal(
     simulate: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with_wal(monkeypatch)
@@ -267,7 +271,9 @@ RULES = {
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("rule", RULES)
-def test_without_the_rule_the_check_fails(simulate: Any, rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transaction_log_simulation_detects_each_disabled_safety_rule(
+    simulate: Any, rule: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(f"rivven.log.{RULES[rule][0]}", RULES[rule][1])
     with pytest.raises(AssertionError, match=r"committed|stable offset|is lost"):
         simulate(range(50, 200))

@@ -153,7 +153,9 @@ def simulate(numbers: range) -> Counter:
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 @pytest.mark.slow
-def test_a_start_with_a_mishap_costs_no_acknowledged_record(first: int, monkeypatch) -> None:
+def test_extra_fault_at_the_start_after_a_power_failure_loses_no_acknowledged_record(
+    first: int, monkeypatch
+) -> None:
     with_wal(monkeypatch)
     refused = simulate(range(first, first + SEEDS_PER_TEST))
     assert refused.total() and (first or len(+refused) == 5), refused
@@ -180,7 +182,7 @@ RULES = {
 
 @pytest.mark.parametrize("rule", RULES)
 @pytest.mark.slow
-def test_without_the_rule_a_mishap_does_harm(rule: str, monkeypatch) -> None:
+def test_wal_start_fault_simulation_detects_each_disabled_safety_rule(rule: str, monkeypatch) -> None:
     with_wal(monkeypatch)
     *replacement, harm = RULES[rule]
     monkeypatch.setattr(*replacement)

@@ -28,7 +28,9 @@ def simulate(numbers: range) -> None:
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 @pytest.mark.slow_variants
-def test_nothing_is_lost_and_nothing_comes_back(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wal_loses_nothing_and_revives_nothing_deleted_in_random_power_losses(
+    first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     replayed = with_wal(monkeypatch)
     simulate(range(first, first + SEEDS_PER_TEST))
     assert replayed
@@ -36,7 +38,9 @@ def test_nothing_is_lost_and_nothing_comes_back(first: int, monkeypatch: pytest.
 
 @pytest.mark.parametrize("rule", [rule for rule in RULES if rule != FOR_FOLLOWERS])
 @pytest.mark.slow_variants
-def test_without_the_rule_the_check_fails(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wal_power_loss_simulation_detects_each_disabled_safety_rule(
+    rule: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with_wal(monkeypatch)
     switch_off(monkeypatch, rule)
     with pytest.raises((AssertionError, RivvenError, struct.error)):

@@ -57,7 +57,7 @@ def _outcome(future: asyncio.Future[None]) -> str:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_power_loss(seed: int) -> None:
+async def test_journal_keeps_all_acknowledged_appends_through_random_power_losses(seed: int) -> None:
     print(f"seed {seed}")
     random_ = random.Random(seed)
     key = None

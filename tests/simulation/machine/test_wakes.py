@@ -35,6 +35,6 @@ async def history(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_each_alarm_rings_at_its_time(seed):
+def test_runner_wakes_its_state_machine_on_time_whatever_the_wall_clock_does(seed):
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(history(seed))

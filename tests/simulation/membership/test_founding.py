@@ -48,7 +48,7 @@ def said(world, words):
 
 
 @simulated
-async def test_the_founder_waits_until_all_have_answered(world):
+async def test_cluster_founder_waits_until_all_named_nodes_have_answered(world):
     first, second, third = pods(world)
     first.start()
     second.start()
@@ -59,13 +59,13 @@ async def test_the_founder_waits_until_all_have_answered(world):
 
 
 @simulated
-async def test_a_founder_that_names_only_itself_needs_nobody(world):
+async def test_cluster_founder_that_lists_only_itself_waits_for_no_other_node(world):
     pods(world, 1)[0].start()
     await world.whole()
 
 
 @simulated
-async def test_one_empty_node_under_two_names_is_one_answer(world):
+async def test_founder_counts_one_empty_node_under_two_names_as_one_answer(world):
     first, second, third = pods(world)
     first.start()
     second.start()
@@ -104,7 +104,7 @@ def test_a_founder_on_a_new_disk_founds_no_second_cluster(fault):
 
 
 @simulated
-async def test_two_empty_nodes_found_nothing_beside_the_third(world):
+async def test_two_empty_nodes_found_no_new_cluster_beside_the_third(world):
     first, second, _ = await founded(world)
     empty(first)
     empty(second)
@@ -113,7 +113,7 @@ async def test_two_empty_nodes_found_nothing_beside_the_third(world):
 
 
 @simulated
-async def test_the_only_copy_is_given_up_only_by_force(world):
+async def test_node_with_the_only_replica_is_replaced_only_by_force(world):
     first, second, _ = await founded(world, replicas=(1,))
     empty(second)
     await world.until(lambda: said(world, "node 1 has the only in-sync replica of records-0"))
@@ -123,7 +123,7 @@ async def test_the_only_copy_is_given_up_only_by_force(world):
 
 
 @pytest.mark.parametrize("reason", ["another address", "approval", "not asked"])
-def test_an_empty_node_is_refused(reason):
+def test_member_with_an_empty_disk_is_refused_unless_it_may_be_replaced_automatically(reason):
     async def scenario(world):
         *others, third = await founded(world)
         if reason == "approval":

@@ -202,7 +202,7 @@ def simulate(seed):
 
 
 @pytest.mark.timeout(120 + 10 * len(SEEDS))
-def test_histories():
+def test_cluster_membership_keeps_its_invariants_in_random_histories():
     counts = sum(map(simulate, SEEDS), Counter())
     print(dict(counts))
     assert counts["acknowledged"] and counts["records"]
@@ -235,7 +235,7 @@ BROKEN = {
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("said", BROKEN)
-def test_the_checks_notice(said, monkeypatch):
+def test_membership_simulation_detects_each_disabled_safety_rule(said, monkeypatch):
     name, broken, first = BROKEN[said]
     monkeypatch.setattr(f"rivven.cluster.{name}", broken)
     with pytest.raises(Violation, match=said) as noticed:

@@ -75,7 +75,7 @@ NARROW, WIDE = ({3}, None), ({5}, "3")
 
 
 @simulated
-async def test_they_grow_and_shrink_with_the_voters_and_failures_change_nothing(world):
+async def test_internal_topics_grow_and_shrink_with_the_voters_and_ignore_failures(world):
     hosts = await begin(world, 5, 3)
     assert await settled(world) == [NARROW, NARROW]
     await restart_with(world, 5)
@@ -97,7 +97,7 @@ async def test_they_grow_and_shrink_with_the_voters_and_failures_change_nothing(
 
 
 @simulated
-async def test_they_do_not_keep_a_node_from_leaving(world):
+async def test_internal_topics_do_not_keep_a_node_from_leaving(world):
     hosts = await begin(world, 5, 5)
     assert await settled(world) == [WIDE, WIDE]
     await hosts[0].submit(DrainNode(4))
@@ -113,7 +113,7 @@ async def test_they_do_not_keep_a_node_from_leaving(world):
 
 
 @simulated
-async def test_what_the_operator_has_set_stays_until_it_is_given_back(world):
+async def test_operators_replica_count_for_an_internal_topic_stays_until_it_is_reset(world):
     first, *_ = await begin(world, 5, 5)
     await settled(world)
     await first.submit(Reassign((((OFFSETS, 0), (0, 1, 2)), ((AUDIT, 0), (4, 3, 2, 1, 0)))))
@@ -130,7 +130,7 @@ async def test_what_the_operator_has_set_stays_until_it_is_given_back(world):
     assert (await settled(world))[0] == NARROW
 
 
-def test_an_upgraded_cluster_follows_from_its_new_level_but_for_what_was_set_before(monkeypatch):
+def test_internal_topics_follow_the_voters_after_an_upgrade_unless_set_by_hand_before(monkeypatch):
     from rivven.app import cluster_setup
 
     async def scenario(world):

@@ -58,7 +58,7 @@ async def test_nodes_without_a_lease_do_not_all_ask_each_other(world):
 
 @pytest.mark.slow
 @simulated
-async def test_a_removed_node_that_reaches_only_one_learner_ends(world):
+async def test_removed_node_that_reaches_only_one_learner_exits(world):
     await world.grow(8)
     removed, witness, *_ = learners(world)
     removed.may_fail = True
@@ -69,7 +69,7 @@ async def test_a_removed_node_that_reaches_only_one_learner_ends(world):
 
 @pytest.mark.slow
 @simulated
-async def test_an_old_copy_at_another_address_ends_soon_after_it_reaches_the_voters(world):
+async def test_outdated_clone_of_a_node_exits_soon_after_it_reaches_the_voters(world):
     await world.grow(NODES)
     original = learners(world)[0]
     twin = Host(world, original.id, [])
@@ -84,7 +84,7 @@ async def test_an_old_copy_at_another_address_ends_soon_after_it_reaches_the_vot
 
 @pytest.mark.slow
 @simulated
-async def test_all_addresses_change_and_the_one_that_is_named_starts_last(world):
+async def test_cluster_reforms_when_all_addresses_change_and_the_join_target_starts_last(world):
     hosts = await world.grow(NODES)
     named = learners(world)[-1]
     for host in hosts:
@@ -164,5 +164,5 @@ async def life_of_the_largest_cluster(world):
 @pytest.mark.nightly
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_100_nodes_with_10_000_topics(seed):
+def test_cluster_of_100_nodes_works_with_10000_topics(seed):
     World(seed).run(life_of_the_largest_cluster)

@@ -42,7 +42,7 @@ async def backup_of(world, host):
 
 
 @simulated
-async def test_two_voters_removed_at_once_leave_a_majority(world):
+async def test_two_voters_removed_at_once_still_leave_a_majority(world):
     first, *others = await world.grow(3)
     for host in others:
         host.may_fail = True
@@ -76,7 +76,7 @@ async def test_a_needed_voter_is_not_replaced_while_it_starts(world):
 
 
 @simulated
-async def test_the_leader_can_be_removed_through_itself(world):
+async def test_metadata_leader_can_be_removed_by_a_request_sent_to_itself(world):
     first, *_ = await world.grow(3)
     first.may_fail = True
     assert await first.submit(RemoveNode(first.id)) is None
@@ -124,7 +124,7 @@ async def test_a_suspended_machine_has_no_lease_although_its_monotonic_clock_sto
 
 
 @simulated
-async def test_a_node_that_wakes_is_informed_only_once_it_has_the_changes_that_it_missed(world):
+async def test_resumed_node_counts_as_up_to_date_only_once_it_has_the_changes_it_missed(world):
     first, second, _ = await world.grow(3)
     links = second.process.cluster.links
     step = links.handlers[Call.STEP]
@@ -142,7 +142,7 @@ async def test_a_node_that_wakes_is_informed_only_once_it_has_the_changes_that_i
 
 
 @simulated
-async def test_a_late_answer_gives_no_lease_to_a_node_that_leaves(world):
+async def test_late_answer_gives_no_lease_to_a_leaving_node(world):
     _, second, _ = await world.grow(3)
     second.membership._heartbeats.send(second.membership.epoch, 0)
     await second.process.spawn(second.membership.leave)
@@ -150,7 +150,7 @@ async def test_a_late_answer_gives_no_lease_to_a_node_that_leaves(world):
 
 
 @simulated
-async def test_a_close_answers_all_commands(world):
+async def test_closing_a_cluster_node_answers_all_pending_commands(world):
     _, second = await world.grow(2)
     world.cut(second)
     sent = second.log.submit(SettleRows())
@@ -162,7 +162,7 @@ async def test_a_close_answers_all_commands(world):
 
 
 @simulated
-async def test_a_faulty_command_does_not_pass_its_exception_to_others(world):
+async def test_faulty_metadata_command_does_not_pass_its_exception_to_other_commands(world):
     [first] = await world.grow(1)
     sound, _ = await asyncio.gather(
         first.log.submit(SettleRows()), first.log.submit(""), return_exceptions=True
@@ -172,7 +172,7 @@ async def test_a_faulty_command_does_not_pass_its_exception_to_others(world):
 
 
 @pytest.mark.parametrize(("node_id", "path"), [(0, "quorum"), (1, "quorum"), (1, "member"), (1, "partition")])
-def test_a_dead_disk_hands_over_and_ends_the_process(node_id, path):
+def test_node_with_a_dead_disk_hands_over_and_exits(node_id, path):
     async def scenario(world):
         host = (await world.grow(3))[node_id]
         host.may_fail = True
@@ -226,7 +226,7 @@ async def test_the_controller_knows_that_a_disk_hangs_for_as_long_as_it_hears_th
 
 
 @simulated
-async def test_a_learner_that_is_removed_while_it_starts_ends(world):
+async def test_learner_removed_while_it_starts_exits(world):
     first, second = await world.grow(2)
     await second.stop()
     second.opening_seconds, second.may_fail = 2, True
@@ -237,7 +237,7 @@ async def test_a_learner_that_is_removed_while_it_starts_ends(world):
 
 
 @simulated
-async def test_all_addresses_change_and_only_a_learner_is_named(world):
+async def test_cluster_reforms_when_all_addresses_change_and_only_a_learner_is_the_join_target(world):
     await world.grow(3)
     hosts = await world.grow(4)
     for host in hosts:
@@ -270,7 +270,7 @@ async def replacing(world):
     "stride", [pytest.param(9, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.nightly)]
 )
 @pytest.mark.parametrize("prepare", [founding, joining, replacing])
-def test_the_power_goes_at_any_step_of_a_first_start(prepare, stride):
+def test_first_start_of_a_node_survives_a_power_cut_at_any_step(prepare, stride):
     async def scenario(world):
         host = await prepare(world)
         host.disk.fuse = step
@@ -292,7 +292,7 @@ def test_the_power_goes_at_any_step_of_a_first_start(prepare, stride):
 
 
 @simulated
-async def test_a_backup_from_when_the_founder_was_alone_ends(world):
+async def test_founder_restored_from_a_backup_of_when_it_was_alone_exits(world):
     [first] = await world.grow(1)
     backup = first.disk.copy()
     await world.grow(2)
@@ -306,7 +306,7 @@ async def test_a_backup_from_when_the_founder_was_alone_ends(world):
 
 
 @simulated
-async def test_such_a_backup_also_ends_after_the_founder_was_replaced(world):
+async def test_founder_restored_from_an_early_backup_exits_even_after_it_was_replaced(world):
     [first] = await world.grow(1)
     backup = first.disk.copy()
     await world.grow(3)
@@ -318,7 +318,7 @@ async def test_such_a_backup_also_ends_after_the_founder_was_replaced(world):
 
 
 @simulated
-async def test_of_two_equal_copies_that_start_together_one_ends(world):
+async def test_one_of_two_clones_of_a_node_that_start_together_exits(world):
     *_, third = await world.grow(3)
     await third.stop()
     twin = Host(world, third.id, [])
@@ -332,7 +332,7 @@ async def test_of_two_equal_copies_that_start_together_one_ends(world):
 
 
 @simulated
-async def test_a_node_that_has_begun_to_join_never_founds(world):
+async def test_node_that_has_begun_to_join_never_founds_a_cluster(world):
     second = await joining(world)
     second.disk.faults.append(Fault("open", errno.EIO, "member"))
     second.may_fail = True
@@ -344,7 +344,7 @@ async def test_a_node_that_has_begun_to_join_never_founds(world):
 
 
 @simulated
-async def test_a_backup_ends_when_the_only_voter_that_knows_better_returns(world):
+async def test_node_restored_from_a_backup_exits_when_the_only_voter_with_newer_state_returns(world):
     first, second, third = await world.grow(3)
     third.disk = await backup_of(world, third)
     await world.wait(0.1)
@@ -357,7 +357,7 @@ async def test_a_backup_ends_when_the_only_voter_that_knows_better_returns(world
 
 
 @simulated
-async def test_the_secret_alone_does_not_make_a_founder_outdated(world):
+async def test_greeting_with_only_the_cluster_secret_cannot_mark_a_founder_as_outdated(world):
     [first] = await world.grow(1)
     stranger = Peer(9, "key", "", msgpack.encode(Hello(99 << 32 | 9)), "")
     greeting = msgpack.encode({"levels": LEVELS, "seen": {1 << 32: ("process", 999, "a guess")}})
@@ -368,7 +368,7 @@ async def test_the_secret_alone_does_not_make_a_founder_outdated(world):
 
 
 @simulated
-async def test_a_node_gets_nothing_before_its_approval(world):
+async def test_joining_node_gets_no_metadata_before_its_approval(world):
     world.settings["enrolment"] = "approve"
     [first] = await world.grow(1)
     second = world.add(1)
@@ -379,7 +379,7 @@ async def test_a_node_gets_nothing_before_its_approval(world):
 
 
 @simulated
-async def test_approval_is_needed_while_any_node_asks_for_it(world):
+async def test_joining_needs_approval_while_any_node_is_configured_to_require_it(world):
     first, strict = await world.grow(2)
     await strict.stop()
     world.settings["enrolment"] = "approve"
@@ -395,7 +395,7 @@ async def test_approval_is_needed_while_any_node_asks_for_it(world):
 
 
 @simulated
-async def test_an_id_that_rows_cannot_hold_is_refused(world):
+async def test_node_id_too_large_for_partition_rows_is_refused(world):
     [first] = await world.grow(1)
     for node_id in (-1, 1 << 31):
         assert "node id" in str(await first.submit(EnrolNode(node_id, "key", "a:1", LEVELS, False)))
@@ -405,7 +405,7 @@ async def test_an_id_that_rows_cannot_hold_is_refused(world):
 
 
 @simulated
-async def test_an_old_majority_ends_when_it_meets_the_recovered_node(world):
+async def test_old_majority_exits_when_it_meets_the_recovered_node(world):
     *old, survivor = await world.grow(3)
     survivor.kill()
     world.one_history = False
@@ -420,7 +420,7 @@ async def test_an_old_majority_ends_when_it_meets_the_recovered_node(world):
 
 
 @simulated
-async def test_a_recovery_that_is_refused_leaves_the_node_as_it_was(world):
+async def test_refused_cluster_recovery_leaves_the_node_unchanged(world):
     await world.grow(1)
     second = world.add(1)
     while not second.log:  # noqa: ASYNC110
@@ -439,7 +439,7 @@ async def test_a_recovery_that_is_refused_leaves_the_node_as_it_was(world):
 @pytest.mark.parametrize(
     "stride", [pytest.param(9, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.nightly)]
 )
-def test_the_power_goes_at_any_step_of_a_recovery(stride):
+def test_cluster_recovery_survives_a_power_cut_at_any_step(stride):
     async def scenario(world):
         first, second = await world.grow(2)
         await world.create(second)

@@ -30,7 +30,7 @@ def request(host, command, seconds):
 
 
 @simulated
-async def test_a_command_waits_for_a_majority_until_the_timeout_of_its_request(world):
+async def test_metadata_command_waits_for_a_majority_until_its_request_timeout(world):
     first, second, third = await world.grow(3)
     first.process.paused = second.process.paused = True
     hasty, patient = (
@@ -77,7 +77,7 @@ def test_one_principal_cannot_fill_the_queue_for_the_metadata_leader(monkeypatch
 
 
 @simulated
-async def test_a_command_whose_answer_is_lost_succeeds_once(world):
+async def test_metadata_command_whose_answer_is_lost_succeeds_once(world):
     first, second, _ = await world.grow(3)
     handlers, decided = first.process.cluster.links.handlers, []
     decide = handlers[Call.SUBMIT]

@@ -195,7 +195,9 @@ def _equal(one: MetadataImage, other: MetadataImage) -> bool:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_power_loss(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_metadata_recovers_to_a_prefix_of_its_appends_after_random_power_losses(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     print(f"seed {seed}")
     monkeypatch.setattr(local_journal, "COMPACTION_BYTES_MIN", 2_000)
     monkeypatch.setattr(journal_frames, "SNAPSHOT_SLICE", 3)

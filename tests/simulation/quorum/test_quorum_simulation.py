@@ -213,7 +213,7 @@ async def simulate(seed: int) -> History:
 
 
 @pytest.mark.timeout(120 + 2 * len(SEEDS))
-async def test_no_history_breaks_a_promise() -> None:
+async def test_quorum_keeps_its_invariants_in_random_fault_histories() -> None:
     counts: Counter[str] = Counter()
     for seed in SEEDS:
         counts += (await simulate(seed)).counts
@@ -222,7 +222,7 @@ async def test_no_history_breaks_a_promise() -> None:
         assert set(counts) >= {*FAULTS, "snapshots", "acknowledged", "NotLeading"}
 
 
-async def test_a_seed_gives_the_same_history_again() -> None:
+async def test_quorum_simulation_repeats_the_same_history_for_a_seed() -> None:
     first, second = await simulate(1), await simulate(1)
     assert (first.log, first.leaders) == (second.log, second.leaders)
     assert first.random.getstate() == second.random.getstate()
@@ -371,7 +371,9 @@ BROKEN = {
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("switch_off", BROKEN, ids=lambda function: function.__name__)
-async def test_the_checks_notice(switch_off: Callable[[Patch], None], monkeypatch: Patch) -> None:
+async def test_quorum_simulation_detects_each_disabled_safety_rule(
+    switch_off: Callable[[Patch], None], monkeypatch: Patch
+) -> None:
     switch_off(monkeypatch)
     with pytest.raises(Violation) as noticed:
         for seed in range(BROKEN[switch_off], BROKEN[switch_off] + 500):

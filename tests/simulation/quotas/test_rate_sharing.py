@@ -82,7 +82,7 @@ class Sharing:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_one_busy_node_of_three_gets_nine_tenths_and_the_rate_follows_a_move(seed):
+def test_one_busy_node_of_three_gets_nine_tenths_of_a_quota_which_follows_the_load(seed):
     sharing = Sharing(seed)
     sharing.wants |= {0: 5000, 1: 25, 2: 25}
     sharing.run(20)
@@ -94,7 +94,7 @@ def test_one_busy_node_of_three_gets_nine_tenths_and_the_rate_follows_a_move(see
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_busy_nodes_get_equal_parts(seed):
+def test_busy_nodes_get_equal_parts_of_a_tenants_quota(seed):
     sharing = Sharing(seed, 5)
     sharing.wants |= {0: 5000, 1: 2000, 2: 700, 3: 100}
     sharing.run(30)
@@ -102,7 +102,7 @@ def test_busy_nodes_get_equal_parts(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_whatever_happens_the_tenant_never_gets_much_more_than_its_quota(seed):
+def test_tenant_never_gets_much_more_than_its_quota_under_random_faults(seed):
     sharing = Sharing(seed, 3 + seed % 3)
     chance, sharing.loss = sharing.chance, 0.2
     while sharing.now < 90:
@@ -138,7 +138,7 @@ def test_a_client_gets_its_quota_whatever_the_wall_clock_does(seed):
     assert [round(served[period] / 20 / QUOTA, 1) for period in range(1, 5)] == [1.0] * 4
 
 
-def test_without_a_controller_the_last_shares_stay():
+def test_nodes_keep_their_last_quota_shares_without_a_controller():
     sharing = Sharing(0)
     sharing.wants |= {0: 5000, 1: 25, 2: 25}
     sharing.run(10)
@@ -147,7 +147,7 @@ def test_without_a_controller_the_last_shares_stay():
     assert sharing.part(10, 70, 0) > 0.9 and sharing.part(10, 70) < 1.1
 
 
-def test_a_new_controller_does_not_give_away_the_share_of_a_node_that_it_has_not_heard():
+def test_new_controller_keeps_the_quota_share_of_a_node_it_has_not_heard_from():
     sharing = Sharing(0)
     sharing.wants |= {0: 5000, 1: 5000, 2: 5000}
     sharing.run(10)
@@ -157,7 +157,7 @@ def test_a_new_controller_does_not_give_away_the_share_of_a_node_that_it_has_not
     assert 0.95 < sharing.part(10, 30) < 1.05
 
 
-def test_a_node_that_is_down_loses_its_share_and_its_sums():
+def test_node_that_is_down_loses_its_quota_share_and_its_usage_totals():
     sharing = Sharing(0)
     sharing.wants |= {0: 5000, 1: 5000}
     sharing.meters[1].add("connections", 5)
@@ -169,7 +169,7 @@ def test_a_node_that_is_down_loses_its_share_and_its_sums():
     assert sharing.part(13, 30, 0) > 0.95 and sharing.meters[0].refusal("connections") is None
 
 
-def test_a_report_names_only_the_realms_that_are_active():
+def test_quota_report_names_only_the_active_realms():
     sharing = Sharing(0)
     for number in range(10, 1010):
         sharing.nodes[0].open(f"idle-{number}", number, {"consumer_byte_rate": QUOTA}, None).add("storage", 9)

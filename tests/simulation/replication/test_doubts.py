@@ -131,13 +131,13 @@ RULES = {
 
 @pytest.mark.parametrize("rule", RULES)
 @pytest.mark.slow
-def test_without_the_rule_a_committed_record_is_lost(rule, monkeypatch):
+def test_outage_simulation_loses_a_committed_record_with_a_safety_rule_disabled(rule, monkeypatch):
     monkeypatch.setattr(*RULES[rule])
     with pytest.raises(AssertionError, match="a committed record is lost"):
         simulate(range(100))
 
 
-def test_a_crashed_leader_yields_to_a_member_that_stopped_cleanly():
+def test_crashed_leader_yields_to_an_isr_member_that_stopped_cleanly():
     async def scenario(world):
         await world.begin((1, 2))
         await world.lose_power([1], damaged=[1])
@@ -179,7 +179,7 @@ def test_the_only_node_that_returns_leads_after_a_wait_and_warns(caplog):
 
 
 @pytest.mark.parametrize("minimum", [1, 2])
-def test_a_live_member_that_cannot_be_asked_is_waited_for_however_long(minimum):
+def test_election_after_an_outage_waits_indefinitely_for_a_live_but_unreachable_isr_member(minimum):
     async def scenario(world):
         await world.begin((1, 2), min_insync_replicas=minimum)
         await world.lose_power([1, 2], damaged=[2])
@@ -194,7 +194,7 @@ def test_a_live_member_that_cannot_be_asked_is_waited_for_however_long(minimum):
     Doubting().run(scenario)
 
 
-def test_a_member_whose_replica_is_offline_is_not_waited_for():
+def test_election_after_an_outage_does_not_wait_for_a_member_whose_replica_is_offline():
     async def scenario(world):
         await world.begin((1, 2))
         segment = world.segments(1)[0]
@@ -239,7 +239,7 @@ def test_a_longer_replica_that_has_missed_a_deletion_does_not_lead():
     Doubting().run(scenario)
 
 
-def test_a_member_with_a_full_disk_is_trusted_again_once_it_has_caught_up():
+def test_isr_member_with_a_full_disk_is_trusted_again_once_it_has_caught_up():
     async def scenario(world):
         await world.begin((1, 2))
         world.kill(2)

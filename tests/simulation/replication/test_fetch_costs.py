@@ -143,7 +143,7 @@ def simulated(scenario):
 
 
 @pytest.mark.slow
-def test_a_follower_fetch_runs_no_line_for_an_unchanged_partition():
+def test_follower_fetch_runs_no_python_line_for_an_unchanged_partition():
     async def cost(world, partitions):
         await world.topic(*[(1, 2, 3)] * partitions)
         await world.produce((b"", b"opens the log"))
@@ -158,7 +158,7 @@ def test_a_follower_fetch_runs_no_line_for_an_unchanged_partition():
     assert many < few + 500
 
 
-def test_small_batches_of_many_partitions_share_one_answer(monkeypatch):
+def test_small_batches_of_many_partitions_share_one_follower_fetch_response(monkeypatch):
     async def scenario(world):
         await world.topic(*[(1, 2)] * 9, flush_messages=1_000)
         for _ in range(2):  # The first batch opens each log.
@@ -179,7 +179,7 @@ def test_small_batches_of_many_partitions_share_one_answer(monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_share_fetch_runs_no_line_for_an_unchanged_partition():
+def test_share_fetch_runs_no_python_line_for_an_unchanged_partition():
     async def cost(world, partitions):
         await world.share([(2,)] * partitions)
         member = await world.member("m", node=2)
@@ -194,7 +194,7 @@ def test_a_share_fetch_runs_no_line_for_an_unchanged_partition():
     assert many < few + 500
 
 
-def test_the_members_of_a_group_share_the_periodic_look_that_finds_an_expired_lock(monkeypatch):
+def test_share_group_members_share_the_periodic_check_for_expired_locks(monkeypatch):
     async def scenario(world):
         await world.share([(1,)] * 20, record_lock_duration_ms=3_500)
         holder, *others = [await world.member(name) for name in "abcd"]
@@ -216,7 +216,7 @@ def test_the_members_of_a_group_share_the_periodic_look_that_finds_an_expired_lo
     ("verdict", "fields", "value"),
     [(RELEASE, {}, b"first"), (None, {"epoch": sessions.CLOSE}, b"first"), (ACCEPT, {}, b"second")],
 )
-def test_a_release_or_room_in_the_window_wakes_another_member(verdict, fields, value):
+def test_released_record_or_room_in_the_window_wakes_another_share_group_member(verdict, fields, value):
     async def scenario(world):
         await world.share([(2,)] * 2, partition_max_record_locks=1)
         holder, other = [await world.member(name, node=2) for name in "ab"]
@@ -230,7 +230,7 @@ def test_a_release_or_room_in_the_window_wakes_another_member(verdict, fields, v
 
 
 @simulated
-async def test_waiting_members_take_turns(world):
+async def test_waiting_share_group_members_get_records_in_turn(world):
     await world.share([(1,)] * 2)
     members, got = [await world.member(name) for name in "abc"], []
 
@@ -247,7 +247,7 @@ async def test_waiting_members_take_turns(world):
 
 
 @simulated
-async def test_unchanged_partitions_report_a_revocation_and_a_new_leader_in_every_answer(world):
+async def test_share_fetch_reports_revoked_rights_and_a_new_leader_for_unchanged_partitions(world):
     await world.share([(1, 2)] * 3)
     member = await world.member("m")
 
@@ -266,7 +266,7 @@ async def test_unchanged_partitions_report_a_revocation_and_a_new_leader_in_ever
 
 
 @simulated
-async def test_no_partition_keeps_a_session_that_is_closed_or_abandoned_or_has_forgotten_it(world):
+async def test_partitions_keep_no_closed_abandoned_or_unsubscribed_fetch_session(world):
     def watched():
         return [bool(world.copy(1, index, "q")._fetch_waiters) for index in range(3)]
 
@@ -309,11 +309,11 @@ async def history(world):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_everything_available_is_delivered_without_further_traffic(seed):
+def test_fetch_sessions_deliver_all_available_records_without_further_traffic(seed):
     Sharing(seed).run(history)
 
 
-def test_a_lost_wake_is_noticed(monkeypatch):
+def test_fetch_simulation_detects_a_lost_wakeup(monkeypatch):
     monkeypatch.setattr(sessions.ShareSession, "wake", lambda *_: None)
     with pytest.raises(AssertionError):
         Sharing().run(history)

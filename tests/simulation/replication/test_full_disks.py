@@ -83,7 +83,7 @@ class Disks(World):
 
 
 @pytest.mark.parametrize("full", [{1}, {2}, {1, 2}])
-def test_full_disks_purge_only_their_own_replicas(full):
+def test_nodes_with_full_disks_purge_only_their_own_replicas_of_a_deleted_topic(full):
     async def scenario(world):
         await world.deleted(encryption_enabled="true")
         world.full |= full
@@ -118,7 +118,7 @@ def test_a_start_finishes_a_purge_that_a_crash_has_interrupted():
     Disks().run(scenario)
 
 
-def test_a_replica_that_is_about_to_go_does_not_join_the_isr_of_the_restored_topic():
+def test_replica_about_to_be_purged_does_not_join_the_isr_of_the_restored_topic():
     async def scenario(world):
         await world.deleted()
         late = PurgeReplicas(world.id, world.stored.kept.deleted_ms, 3)
@@ -138,7 +138,7 @@ def test_a_replica_that_is_about_to_go_does_not_join_the_isr_of_the_restored_top
     Disks().run(scenario)
 
 
-def test_a_purge_that_frees_nothing_that_matters_is_left_out():
+def test_full_disk_does_not_purge_a_deleted_topic_too_small_to_matter():
     async def scenario(world):
         await world.deleted(size=10)
         world.full |= {1, 2, 3}
@@ -148,7 +148,7 @@ def test_a_purge_that_frees_nothing_that_matters_is_left_out():
     Disks().run(scenario)
 
 
-def test_the_last_copy_ends_the_undo_and_says_so(caplog):
+def test_purge_of_the_last_replica_of_a_deleted_topic_ends_its_undo_and_is_audited(caplog):
     async def scenario(world):
         await world.deleted()
         world.full |= {1, 2, 3}
@@ -160,7 +160,7 @@ def test_the_last_copy_ends_the_undo_and_says_so(caplog):
     Disks().run(scenario)
 
 
-def test_a_replica_stays_while_the_other_is_down(caplog):
+def test_replica_of_a_deleted_topic_is_not_purged_while_the_other_is_down(caplog):
     async def scenario(world):
         await world.deleted((1, 2), min_insync_replicas=1)
         await world.stop(2)
@@ -175,7 +175,7 @@ def test_a_replica_stays_while_the_other_is_down(caplog):
     Disks().run(scenario)
 
 
-def test_beside_older_nodes_no_replica_is_purged(caplog):
+def test_replicas_of_a_deleted_topic_are_not_purged_beside_older_nodes(caplog):
     async def scenario(world):
         await world.deleted()
         world.full.add(1)
@@ -204,7 +204,7 @@ def test_a_purged_replica_wins_no_unclean_election_until_the_others_are_removed(
     Disks().run(scenario)
 
 
-def test_a_move_waits_for_no_purged_replica_and_keeps_the_records():
+def test_reassignment_waits_for_no_purged_replica_and_keeps_the_records():
     async def scenario(world):
         await world.deleted()
         world.full |= {2, 3}
@@ -220,7 +220,7 @@ def test_a_move_waits_for_no_purged_replica_and_keeps_the_records():
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_undo_outlives_crashes_races_and_two_full_disks(seed):
+def test_undo_of_a_topic_deletion_survives_crashes_races_and_two_full_disks(seed):
     async def scenario(world):
         random, roomy = world.random, seed % 3 + 1
         await world.deleted((1, 2, 3), (3, 2, 1), encryption_enabled=str(seed % 2 == 1).lower())

@@ -82,7 +82,7 @@ async def all_copies_hold(world, *pairs):
 
 
 @simulated
-async def test_large_batches_reach_the_followers_without_a_read_while_there_is_room(world):
+async def test_large_batches_reach_the_followers_without_a_disk_read_while_memory_allows(world):
     large, reads = await large_batches_wait_for_a_thread(world), calls_of(world, LogReader, "read")
     await world.produce(large)
     assert reads == []
@@ -122,7 +122,7 @@ async def test_a_leader_without_its_lease_acknowledges_nothing_alone(world):
 
 
 @simulated
-async def test_a_leader_that_is_cut_off_lets_go_of_what_it_cannot_commit_and_takes_it_back(world):
+async def test_isolated_leader_gives_up_leadership_it_cannot_commit_under_and_regains_it_later(world):
     for name, replicas in (("t", (1, 2, 3)), ("pair", (1, 2)), ("single", (1,))):
         await world.topic(replicas, name=name)
     copy, pair, single = (world.copy(1, name=name) for name in ("t", "pair", "single"))
@@ -158,7 +158,7 @@ async def test_a_follower_that_knows_a_newer_leader_keeps_no_client_at_the_old_o
 
 
 @simulated
-async def test_a_leader_that_stood_still_blames_no_follower(world):
+async def test_stalled_leader_drops_no_follower_from_the_isr(world):
     await world.topic()
     world.cut, world.up[1].leased, copy = {(2, 1), (3, 1)}, False, world.copy(1)
     world.append(copy, A)
@@ -186,7 +186,7 @@ def test_a_leader_that_only_the_voters_reach_hands_over(monkeypatch):
 
 
 @simulated
-async def test_a_new_leader_counts_no_follower_for_a_batch_that_it_fails_to_write(world):
+async def test_new_leader_counts_no_follower_acknowledgement_for_a_batch_it_fails_to_write(world):
     await world.topic()
     await world.produce(A)
     await world.whole()
@@ -209,7 +209,7 @@ async def test_a_new_leader_counts_no_follower_for_a_batch_that_it_fails_to_writ
 
 
 @simulated
-async def test_idle_partitions_cost_nothing_not_even_in_a_fail_over(world):
+async def test_idle_partitions_cause_no_replication_work_even_in_a_failover(world):
     await world.topic(*[(1, 2, 3)] * 600)
     await asyncio.sleep(11)
     world.seen.clear()
@@ -230,7 +230,7 @@ async def test_idle_partitions_cost_nothing_not_even_in_a_fail_over(world):
 
 
 @simulated
-async def test_a_partition_that_is_far_behind_holds_up_no_other(world):
+async def test_partition_that_is_far_behind_delays_the_replication_of_no_other(world):
     world.monkeypatch.setattr(leader, "ANSWER_BYTES", 1)
     await world.topic((1, 2), (1, 2))
     world.cut = {(2, 1)}
@@ -243,7 +243,7 @@ async def test_a_partition_that_is_far_behind_holds_up_no_other(world):
 
 
 @simulated
-async def test_a_new_partition_does_not_wait_for_a_parked_fetch(world):
+async def test_replication_of_a_new_partition_does_not_wait_for_a_parked_fetch(world):
     await world.topic()
     began = world.loop.now
     await world.topic(name="u")
@@ -252,7 +252,7 @@ async def test_a_new_partition_does_not_wait_for_a_parked_fetch(world):
 
 
 @simulated
-async def test_a_lagging_follower_leaves_but_the_minimum_stays(world):
+async def test_lagging_follower_leaves_the_isr_unless_that_breaks_the_minimum(world):
     await world.topic()
     world.cut = {(3, 1)}
     await world.produce(A)
@@ -271,7 +271,7 @@ async def test_a_lagging_follower_leaves_but_the_minimum_stays(world):
 
 
 @simulated
-async def test_a_follower_joins_under_steady_load(world):
+async def test_follower_joins_the_isr_under_steady_load(world):
     topic_id = await world.topic((1,), flush_messages=1000)
     world.decide(Reassign((((topic_id, 0), (1, 2)),)))
     for _ in range(1000):
@@ -281,7 +281,7 @@ async def test_a_follower_joins_under_steady_load(world):
 
 
 @simulated
-async def test_a_follower_with_a_full_disk_steps_aside_and_comes_back(world):
+async def test_follower_with_a_full_disk_leaves_the_isr_and_rejoins(world):
     await world.topic()
     world.up[1].handlers[Call.FETCH].__self__._lag_seconds = 1000
     world.disks[3].faults += [
@@ -310,7 +310,7 @@ async def test_a_leader_with_a_full_disk_hands_over_if_enough_others_have_room(w
 
 
 @simulated
-async def test_roles_do_not_wait_for_keys_and_nothing_stale_is_hosted(world):
+async def test_replica_roles_do_not_wait_for_keys_and_no_stale_replica_is_hosted(world):
     topic_id = await world.topic()
     replicas, stale = world.up[2].replicas, world.up[2].metadata.image.topics["t"]
     world.keys[2].answering.clear()
@@ -334,7 +334,7 @@ async def test_roles_do_not_wait_for_keys_and_nothing_stale_is_hosted(world):
 
 
 @simulated
-async def test_copies_go_when_they_move_and_keys_only_with_the_topic(world):
+async def test_moved_replicas_are_deleted_but_their_keys_only_with_the_topic(world):
     topic_id = await world.topic(encryption_enabled="true")
     await world.produce(A)
     await world.stop(3)
@@ -347,7 +347,7 @@ async def test_copies_go_when_they_move_and_keys_only_with_the_topic(world):
 
 
 @pytest.mark.parametrize("first", [1, pytest.param(2, marks=pytest.mark.slow)])
-def test_a_copy_moves_away_and_back_while_the_power_goes_at_each_step(first):
+def test_replica_moves_away_and_back_with_a_power_cut_at_each_step(first):
     async def scenario(world):
         topic_id = await world.topic((1, 2))
         await world.produce(A, B)
@@ -372,7 +372,7 @@ def test_a_copy_moves_away_and_back_while_the_power_goes_at_each_step(first):
 
 
 @simulated
-async def test_a_damaged_copy_is_kept_until_the_new_one_is_synced_or_the_topic_goes(world):
+async def test_damaged_replica_is_kept_until_the_new_one_is_in_sync_or_the_topic_is_deleted(world):
     topic_id = await world.topic()
     await world.produce(A)
     for ending in ("synced", "deleted"):
@@ -392,7 +392,7 @@ async def test_a_damaged_copy_is_kept_until_the_new_one_is_synced_or_the_topic_g
 
 
 @simulated
-async def test_damage_that_a_follower_notices_costs_the_leader_its_place(world):
+async def test_leader_loses_leadership_when_a_follower_finds_damage_in_its_log(world):
     await world.topic()
     await world.stop(3)
     await world.produce(A)
@@ -405,7 +405,7 @@ async def test_damage_that_a_follower_notices_costs_the_leader_its_place(world):
 
 
 @simulated
-async def test_a_dead_disk_hands_over_and_the_last_copy_is_never_dropped(world):
+async def test_node_with_a_dead_disk_hands_over_and_the_last_replica_is_never_dropped(world):
     await world.topic((1, 2))
     await world.produce(A)
     world.up[1].directory.committer.fail(OSError(errno.EIO, "dead"))
@@ -417,7 +417,7 @@ async def test_a_dead_disk_hands_over_and_the_last_copy_is_never_dropped(world):
 
 
 @simulated
-async def test_copies_that_know_more_than_the_cluster_are_kept_and_not_served(world):
+async def test_replicas_newer_than_the_cluster_metadata_are_kept_and_not_served(world):
     await world.topic()
     await world.produce(A)
     await world.whole()
@@ -434,7 +434,7 @@ async def test_copies_that_know_more_than_the_cluster_are_kept_and_not_served(wo
 
 
 @simulated
-async def test_a_follower_that_missed_several_unclean_elections_counts_its_loss(world):
+async def test_follower_that_missed_several_unclean_elections_counts_its_lost_records(world):
     topic_id = await world.topic(min_insync_replicas=1)
     await world.produce(A)
     await world.stop(2)
@@ -475,7 +475,7 @@ async def test_an_unclean_election_truncates_into_a_gap_of_a_topic_that_is_not_c
 
 
 @simulated
-async def test_a_follower_that_missed_a_tombstone_begins_anew_and_reaches_the_end_of_the_gap(world):
+async def test_follower_that_missed_a_tombstone_resyncs_and_reaches_the_end_of_the_gap(world):
     await world.topic(cleanup_policy="compact")
     await world.produce(A, B)
     await world.stop(3)
@@ -492,7 +492,7 @@ async def test_a_follower_that_missed_a_tombstone_begins_anew_and_reaches_the_en
 
 
 @simulated
-async def test_a_tombstone_below_an_inherited_mark_goes_only_when_the_mark_can_rise(world):
+async def test_tombstone_below_an_inherited_removal_mark_is_kept_until_the_mark_can_rise(world):
     await world.topic((1,), cleanup_policy="compact")
     await world.produce((b"a", None))
     log = world.copy(1).log
@@ -505,7 +505,7 @@ async def test_a_tombstone_below_an_inherited_mark_goes_only_when_the_mark_can_r
 
 
 @simulated
-async def test_compaction_waits_for_a_follower_only_while_it_comes_further(world):
+async def test_compaction_waits_for_a_follower_only_while_it_makes_progress(world):
     topic_id = await world.topic((1,), cleanup_policy="compact")
     await world.produce(A, A)
     world.disks[2].faults.append(Fault("write", errno.ENOSPC, ".log", times=99))
@@ -517,7 +517,7 @@ async def test_compaction_waits_for_a_follower_only_while_it_comes_further(world
 
 
 @simulated
-async def test_a_follower_reaches_an_end_that_was_given_up(world):
+async def test_follower_reaches_a_log_end_that_a_repair_gave_up(world):
     await world.topic((1, 2))
     await world.produce(A)
     path, end = world.copy(1).log.path, 2**32
@@ -536,7 +536,7 @@ async def test_a_follower_reaches_an_end_that_was_given_up(world):
 
 
 @simulated
-async def test_cut_files_are_few_and_go_with_their_segment(world):
+async def test_files_of_truncated_bytes_are_limited_and_deleted_with_their_segment(world):
     topic_id = await world.topic()
     for _ in range(EARLIER_FILES_MAX + 3):
         await world.produce(A)
@@ -554,7 +554,7 @@ async def test_cut_files_are_few_and_go_with_their_segment(world):
 
 
 @simulated
-async def test_malformed_and_repeated_messages_are_refused(world):
+async def test_malformed_and_repeated_replication_messages_are_refused(world):
     await world.topic()
     repeated = messages.encode(messages.Fetch(world.up[2].epoch, 0, 0, [], [], False))
     for request in (b"", b"\x93\x00\x01\x02", repeated):
@@ -608,7 +608,7 @@ async def test_wrong_timestamps_of_an_old_version_are_corrected_for_followers(wo
 
 
 @simulated
-async def test_an_unexpected_error_ends_no_task(world):
+async def test_unexpected_error_ends_no_replication_task(world):
     await world.topic()
     with world.monkeypatch.context() as patch:
         patch.setattr(world.up[3], "submit", None)

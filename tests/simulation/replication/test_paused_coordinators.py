@@ -54,7 +54,7 @@ async def replaced_during_a_pause(world):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_replaced_coordinator_gives_no_old_answer(seed):
+def test_replaced_coordinator_gives_no_stale_answer(seed):
     Coordinators(seed).run(replaced_during_a_pause)
 
 
@@ -72,7 +72,7 @@ RULES = {
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_each_rule_is_needed(rule, monkeypatch):
+def test_paused_coordinator_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
     function, piece, instead = RULES[rule]
     source, made = textwrap.dedent(inspect.getsource(function)), {}
     assert source.count(piece) == 1
@@ -97,7 +97,7 @@ def test_without_a_quorum_a_coordinator_answers_at_once_while_its_followers_fetc
     Coordinators().run(scenario)
 
 
-def test_a_read_waits_for_the_next_controller_if_the_old_one_was_a_follower():
+def test_coordinator_read_waits_for_the_next_controller_if_the_old_one_was_a_follower():
     async def scenario(world):
         node = await world.begin()
         world.kill(2)

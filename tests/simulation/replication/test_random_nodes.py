@@ -204,13 +204,13 @@ class History:
 
 
 @pytest.mark.parametrize("seed", sorted({*SEEDS, CUT_INSIDE_A_BATCH}))
-def test_copies_agree_and_lose_nothing(seed, caplog, monkeypatch):
+def test_replicas_agree_and_lose_nothing_under_random_faults(seed, caplog, monkeypatch):
     live(seed, caplog, monkeypatch)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow_variants
-def test_the_same_with_a_write_ahead_log(seed, caplog, monkeypatch):
+def test_replicas_with_a_wal_agree_and_lose_nothing_under_random_faults(seed, caplog, monkeypatch):
     replayed = with_wal_everywhere(monkeypatch, seed)
     live(seed, caplog, monkeypatch)
     assert seed or replayed
@@ -230,7 +230,7 @@ def live(seed, caplog, monkeypatch):
     assert not [line for line in caplog.messages if " is offline: " in line and not EXCUSED.search(line)]
 
 
-def test_records_are_lost_if_every_machine_is_believed(monkeypatch):
+def test_replication_simulation_loses_records_if_wrong_clocks_are_trusted(monkeypatch):
     believe_every_machine(monkeypatch)
     with pytest.raises(AssertionError, match="a promised record is lost"):
         for seed in range(0, 120, 6):

@@ -31,7 +31,7 @@ def simulate(seeds):
 
 
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_no_check_fails(first):
+def test_replication_keeps_its_invariants_in_random_histories(first):
     seen = simulate(range(first, first + SEEDS_PER_TEST))
     commands = "AlterSynced DrainNode ElectLeaders FailReplicas FenceNode Reassign RegisterNode ReplaceNode"
     events = "cancelled moves", "clients let go", "commits", "cuts", "lost records", "restarts"
@@ -163,17 +163,17 @@ HISTORIES = {
 
 
 @pytest.mark.parametrize("history", HISTORIES.values())
-def test_rare_histories(history):
+def test_replication_keeps_its_invariants_in_known_rare_histories(history):
     history()
 
 
 @pytest.mark.parametrize("seed", [5415, 6183, 11847, 16119])
-def test_a_follower_that_lost_its_tail_and_still_counts_keeps_no_deleted_value(seed):
+def test_in_sync_follower_that_lost_its_tail_keeps_no_deleted_value(seed):
     assert simulate([seed])["restarts"]
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_without_the_rule_a_check_fails(rule, monkeypatch):
+def test_replication_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
     switch_off(rule, monkeypatch)
     with pytest.raises(AssertionError, match=r"^\d+: "):
         HISTORIES.get(rule, lambda: simulate(range(2000)))()

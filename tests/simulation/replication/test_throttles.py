@@ -46,7 +46,7 @@ async def arrived(world, seconds):
     await world.until(lambda: not any(row.moving for row in world.image.topics["t"].rows), seconds)
 
 
-def test_an_allowance_grows_for_a_second_and_a_debt_is_paid_at_the_newest_rate():
+def test_throttle_allowance_accrues_for_a_second_and_debt_is_paid_at_the_newest_rate():
     allowances, slow, fast = ByteAccounts(), [ByteRate("a", 100)], [ByteRate("a", 1000)]
     assert [allowances.grant(slow, 70, now) for now in (0, 0.5, 9, 9, 9)] == [0, 50, 70, 30, 0]
     allowances.charge(slow, 1100)
@@ -60,7 +60,7 @@ def test_an_allowance_grows_for_a_second_and_a_debt_is_paid_at_the_newest_rate()
 
 
 @pytest.mark.parametrize("kind", ["move", "leader", "follower"])
-def test_moves_take_turns_within_the_rate_and_others_pass(kind):
+def test_throttled_moves_take_turns_within_the_rate_and_other_traffic_passes(kind):
     async def scenario(world):
         topic_id = await filled(world, (1,), (1,))
         await world.topic((1, 2), name="other")
@@ -79,7 +79,7 @@ def test_moves_take_turns_within_the_rate_and_others_pass(kind):
 
 
 @simulated
-async def test_leaders_share_the_rate_of_their_follower(world):
+async def test_leaders_share_the_throttle_rate_of_their_follower(world):
     topic_id = await filled(world, (1,), (2,))
     limit(world, "follower", "0:3,1:3", "3", 2 * BATCH)
     move(world, topic_id, (3,), (3,))
@@ -99,7 +99,7 @@ async def test_only_the_listed_replicas_are_throttled(world):
 
 
 @simulated
-async def test_an_in_sync_follower_is_never_held_back(world):
+async def test_in_sync_follower_is_never_throttled(world):
     await filled(world, (1, 2, 3), batches=1)
     limit(world, "leader", "*", "", 0)
     limit(world, "follower", "*", "", 0)
@@ -110,7 +110,7 @@ async def test_an_in_sync_follower_is_never_held_back(world):
 
 
 @simulated
-async def test_a_batch_larger_than_the_rate_is_sent_and_paid_for(world):
+async def test_batch_larger_than_the_throttle_rate_is_sent_and_charged(world):
     move(world, await filled(world, (1,), batches=3), (2,), throttle=BATCH // 4)
     await asyncio.sleep(3.5)
     assert copied(world, 2) == 1
@@ -118,7 +118,7 @@ async def test_a_batch_larger_than_the_rate_is_sent_and_paid_for(world):
 
 
 @simulated
-async def test_a_rate_survives_a_restart_of_both_nodes_and_changes_at_once(world):
+async def test_throttle_rate_survives_a_restart_of_both_nodes_and_changes_at_once(world):
     move(world, await filled(world, (1, 3), batches=6), (1, 2), throttle=1)
     await asyncio.sleep(1)
     for node in (2, 1):
@@ -131,7 +131,7 @@ async def test_a_rate_survives_a_restart_of_both_nodes_and_changes_at_once(world
 
 
 @simulated
-async def test_a_move_ends_under_writes_below_its_rate(world):
+async def test_throttled_move_finishes_under_writes_below_its_rate(world):
     move(world, await filled(world, (1, 3), batches=4), (1, 2), throttle=4 * BATCH)
     for _ in range(60):
         await world.produce((b"k", bytes(BATCH // 10)))

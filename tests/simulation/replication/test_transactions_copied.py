@@ -26,7 +26,7 @@ async def assert_all_show(world, *keys):
 
 
 @simulated
-async def test_a_marker_that_only_the_old_leader_had_decides_nothing(world):
+async def test_transaction_marker_that_only_the_old_leader_had_decides_nothing(world):
     await world.topic()
     await write(world, data(7, b"a"))
     world.cut = {(2, 1), (3, 1)}
@@ -44,7 +44,7 @@ async def test_a_marker_that_only_the_old_leader_had_decides_nothing(world):
 
 
 @simulated
-async def test_every_copy_syncs_a_transaction_whatever_flush_messages_says(world):
+async def test_every_replica_syncs_a_transaction_whatever_flush_messages_is(world):
     await world.topic(flush_messages=1000, encryption_enabled="true")
     await write(world, data(7, b"no"), ending(7, ABORT), data(7, b"yes"), ending(7, COMMIT))
     assert [world.copy(node).log.durable_end for node in world.ids] == [4, 4, 4]
@@ -55,7 +55,7 @@ async def test_every_copy_syncs_a_transaction_whatever_flush_messages_says(world
 
 
 @simulated
-async def test_a_guard_from_an_earlier_leader_epoch_does_not_hold(world):
+async def test_transaction_guard_from_an_earlier_leader_epoch_is_invalid(world):
     await world.topic()
     await world.whole()
     copy = world.copy(1)
@@ -79,7 +79,7 @@ async def miss_a_marker(world):
     await assert_all_show(world, b"yes")
 
 
-def test_a_follower_that_missed_a_dropped_marker_begins_anew(monkeypatch):
+def test_follower_that_missed_a_removed_transaction_marker_resyncs_its_log(monkeypatch):
     World().run(miss_a_marker)
     monkeypatch.setattr("rivven.cluster.replication.leader_state.misses_tombstones", lambda *_: False)
     with pytest.raises(AssertionError, match="the copies differ"):
@@ -87,7 +87,7 @@ def test_a_follower_that_missed_a_dropped_marker_begins_anew(monkeypatch):
 
 
 @pytest.mark.parametrize("sealed", ["true", "false"])
-def test_a_copy_of_a_log_whose_marker_was_given_up_shows_no_aborted_record(monkeypatch, sealed):
+def test_replica_of_a_log_whose_marker_a_repair_gave_up_shows_no_aborted_record(monkeypatch, sealed):
     async def copy_after_repair(world):
         await world.topic((1, 2), min_insync_replicas=1, encryption_enabled=sealed)
         await world.stop(2)

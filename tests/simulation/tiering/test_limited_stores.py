@@ -18,7 +18,7 @@ def probe_of(world):
     return BucketProbe(world.bucket, "bucket", BucketFaults(), world, world.random.randbytes)
 
 
-def test_the_probe_waits_only_on_a_store_that_has_refused():
+def test_bucket_probe_paces_its_writes_only_after_the_store_has_throttled_it():
     async def scenario(world):
         async def seconds():
             began = world.monotonic()
@@ -37,7 +37,7 @@ def test_the_probe_waits_only_on_a_store_that_has_refused():
     TieredWorld(size=1).run(scenario)
 
 
-def test_a_refusal_never_passes_for_an_honoured_condition():
+def test_bucket_throttling_is_never_mistaken_for_an_honoured_write_condition():
     async def scenario(world):
         world.bucket.gap_s, world.bucket.ignores_conditions = 1, True
         assert not await probe_of(world).once()
@@ -51,7 +51,7 @@ def test_a_refusal_never_passes_for_an_honoured_condition():
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("seed", range(4))
-def test_three_busy_leaders_share_the_fence_without_a_fault(seed, monkeypatch):
+def test_three_busy_leaders_share_the_bucket_fence_object_without_a_fault(seed, monkeypatch):
     reported = []
     monkeypatch.setattr(Faults, "report", lambda _, *fault: reported.append(fault))
 

@@ -30,12 +30,12 @@ def _no_real_threads(monkeypatch):
 @pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_mistake_costs_a_record_that_was_vouched_for(seed):
+def test_no_operator_mistake_with_cluster_copies_loses_a_record_confirmed_in_the_bucket(seed):
     Operator(seed).run()
 
 
 @pytest.mark.nightly
-def test_followers_hear_of_an_upload_whose_answer_was_lost():
+def test_followers_learn_of_a_bucket_upload_whose_answer_was_lost():
     Operator(551828002).run()
 
 
@@ -90,7 +90,7 @@ WITHOUT_A_RULE = {
 @pytest.mark.slow
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("rule", WITHOUT_A_RULE)
-def test_the_simulation_notices_a_rule_that_is_switched_off(monkeypatch, rule):
+def test_bucket_operator_simulation_detects_each_disabled_safety_rule(monkeypatch, rule):
     *switch, complaint = WITHOUT_A_RULE[rule]
     monkeypatch.setattr(*switch)
     with pytest.raises(AssertionError, match=complaint):

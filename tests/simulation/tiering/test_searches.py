@@ -19,7 +19,7 @@ async def uploaded_log(world):
     return leader, handle_of(world, leader)
 
 
-def test_a_record_is_found_although_its_segment_goes_during_the_search(monkeypatch):
+def test_lookup_by_time_finds_a_record_whose_segment_is_deleted_during_the_search(monkeypatch):
     async def scenario(world):
         leader, handle = await uploaded_log(world)
         search = LogReader.offset_for_timestamp
@@ -34,7 +34,7 @@ def test_a_record_is_found_although_its_segment_goes_during_the_search(monkeypat
     SingleWorld(0, backup=False).run(scenario)
 
 
-def test_nothing_is_found_below_the_start_while_the_disk_has_not_followed_the_head():
+def test_lookup_by_time_finds_nothing_below_the_remote_start_while_the_disk_lags():
     async def scenario(world):
         leader, handle = await uploaded_log(world)
         world.up[1].tiering.led[leader].retry_at = float("inf")

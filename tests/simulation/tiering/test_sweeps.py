@@ -13,7 +13,7 @@ from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld
 
 
-def test_a_folder_is_swept_at_once_and_again_later_and_a_new_era_stays(monkeypatch):
+def test_abandoned_bucket_folder_is_swept_twice_and_its_successor_is_kept(monkeypatch):
     monkeypatch.setattr("rivven.cluster.metadata.remote_folders.SECOND_SWEEP_MS", 20_000)
 
     async def scenario(world):
@@ -45,7 +45,7 @@ def test_a_folder_is_swept_at_once_and_again_later_and_a_new_era_stays(monkeypat
     TieredWorld(size=3).run(scenario)
 
 
-def test_an_emptied_folder_that_is_still_listed_is_not_unknown():
+def test_emptied_bucket_folder_that_is_still_listed_is_not_reported_as_unknown():
     async def scenario(world):
         await world.until(lambda: world.alarms)
         assert [alarm.split(": ")[:2] for alarm in world.alarms] == [[strange, "unknown_topic"]]
@@ -56,7 +56,7 @@ def test_an_emptied_folder_that_is_still_listed_is_not_unknown():
     world.run(scenario)
 
 
-def test_a_cluster_that_was_restored_elsewhere_sweeps_nothing():
+def test_cluster_that_was_restored_elsewhere_deletes_nothing_from_the_bucket():
     async def scenario(world):
         topic_id = await world.topic(**TIERED)
         folder = await uploaded(world)

@@ -267,13 +267,13 @@ RULES = [
 
 
 @pytest.mark.parametrize("scenario", dict.fromkeys(rule[0] for rule in RULES))
-def test_with_all_rules(scenario):
+def test_tiered_replica_scenarios_pass_with_all_safety_rules_enabled(scenario):
     TieredWorld().run(scenario)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule[2])
-def test_without_a_rule(rule, monkeypatch):
+def test_tiered_replica_scenario_fails_with_its_safety_rule_disabled(rule, monkeypatch):
     monkeypatch.setattr(*rule[1:])
     with pytest.raises(AssertionError):
         TieredWorld().run(rule[0])
@@ -281,7 +281,7 @@ def test_without_a_rule(rule, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", [1, *(pytest.param(at, marks=pytest.mark.nightly) for at in range(2, 9))])
-def test_the_power_fails_at_each_step_of_skipping(first):
+def test_new_replica_skipping_to_the_remote_end_survives_a_power_cut_at_each_step(first):
     async def scenario(world):
         await world.topic(**TIERED)
         sent = await send(world, IDEMPOTENT)
@@ -301,7 +301,7 @@ def test_the_power_fails_at_each_step_of_skipping(first):
         TieredWorld(operations).run(scenario)
 
 
-def test_without_a_cleanup_policy_the_disks_are_bounded_and_the_log_is_not():
+def test_tiered_topic_without_a_cleanup_policy_bounds_its_disks_but_not_its_log():
     async def scenario(world):
         await world.topic(**TIERED, cleanup_policy="", retention_bytes=0)
         await fill(world)
@@ -319,7 +319,7 @@ def test_without_a_cleanup_policy_the_disks_are_bounded_and_the_log_is_not():
     TieredWorld().run(never_uploaded)
 
 
-def test_a_node_of_level_5_reads_past_the_new_fields():
+def test_node_of_level_5_ignores_the_tiering_fields_of_replication_messages():
     def earlier(kind, added):
         fields = [(name, object, None) for name in kind.__struct_fields__[:-added]]
         return msgspec.defstruct("Earlier", fields, array_like=True)
@@ -335,7 +335,7 @@ def test_a_node_of_level_5_reads_past_the_new_fields():
         assert not any(msgspec.structs.astuple(back)[-added:])
 
 
-def test_a_purged_replica_of_a_kept_topic_leaves_the_bucket_alone():
+def test_purged_replica_of_a_soft_deleted_topic_leaves_the_bucket_alone():
     async def scenario(world):
         topic_id = await world.topic(**TIERED)
         await fill(world)

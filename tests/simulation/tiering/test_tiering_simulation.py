@@ -47,20 +47,20 @@ def live(seed, kind=TieredWorld):
 @pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_both_logs_agree_and_nothing_is_lost(seed):
+def test_tiered_log_matches_its_untiered_twin_in_a_cluster_under_faults(seed):
     live(seed)
 
 
 @pytest.mark.nightly_variants
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_same_on_a_single_node(seed):
+def test_tiered_log_matches_its_untiered_twin_on_a_single_node_under_faults(seed):
     live(seed, SingleWorld)
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_same_with_a_write_ahead_log(seed, monkeypatch):
+def test_tiered_log_with_a_wal_matches_its_untiered_twin_under_faults(seed, monkeypatch):
     replayed = with_wal_everywhere(monkeypatch, seed)
     live(seed, (TieredWorld, SingleWorld)[seed // 4 % 2])
     assert seed or replayed
@@ -162,7 +162,7 @@ WITHOUT_A_RULE = {
 @pytest.mark.slow
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("rule", WITHOUT_A_RULE)
-def test_the_simulation_notices_a_rule_that_is_switched_off(monkeypatch, rule):
+def test_tiering_simulation_detects_each_disabled_safety_rule(monkeypatch, rule):
     *switch, complaint = WITHOUT_A_RULE[rule]
     monkeypatch.setattr(*switch)
     with pytest.raises(AssertionError, match=complaint):
@@ -172,7 +172,7 @@ def test_the_simulation_notices_a_rule_that_is_switched_off(monkeypatch, rule):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("kind", [TieredWorld, SingleWorld])
-def test_the_simulation_notices_that_a_wrong_clock_is_believed(monkeypatch, kind):
+def test_tiering_simulation_fails_if_a_wrong_clock_is_trusted(monkeypatch, kind):
     believe_every_machine(monkeypatch)
     with pytest.raises(AssertionError, match=r"too early|stored twice"):
         for seed in range(1, 150, 5):  # These have a retention.ms.
@@ -180,7 +180,7 @@ def test_the_simulation_notices_that_a_wrong_clock_is_believed(monkeypatch, kind
 
 
 @pytest.mark.nightly
-def test_the_simulation_notices_an_upload_that_a_power_cut_takes_back(monkeypatch):
+def test_tiering_simulation_detects_an_upload_of_records_that_a_power_cut_loses(monkeypatch):
     monkeypatch.setattr(NodeClocks, "wander", lambda _: None)  # The case is rare, and in these histories.
     monkeypatch.setattr(
         remote_log, "uploadable_end", _up_to(lambda log: log.stable_end(log.high_watermark()))

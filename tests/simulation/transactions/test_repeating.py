@@ -46,14 +46,14 @@ def digests(count):
 
 
 @pytest.mark.parametrize("seed", [3, 5])
-def test_a_seed_gives_the_same_trace_again(seed):
+def test_transaction_simulation_repeats_the_same_trace_for_a_seed(seed):
     first = trace(seed)
     assert len(first) > 1_000
     assert trace(seed) == first
 
 
 @pytest.mark.slow
-def test_processes_with_other_hash_seeds_give_the_same_traces():
+def test_transaction_simulation_gives_the_same_traces_under_other_hash_seeds():
     count = examples(12)
     code = f"from tests.simulation.transactions.test_repeating import digests; print(*digests({count}))"
     expected = digests(count)

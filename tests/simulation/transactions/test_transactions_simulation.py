@@ -18,7 +18,7 @@ FINAL_EPOCH = machine.FINAL_EPOCH
 
 
 @pytest.mark.parametrize("first", SEEDS[::15])
-def test_histories(first, monkeypatch, caplog):
+def test_transactions_are_atomic_and_never_hang_in_random_histories(first, monkeypatch, caplog):
     commits = 0
     for seed in range(first, first + 15):
         print(f"seed {seed}")
@@ -60,7 +60,7 @@ WITHOUT = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", WITHOUT)
-def test_each_rule_is_needed(rule, monkeypatch):
+def test_transaction_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
     *replacement, first = WITHOUT[rule]
     monkeypatch.setattr(*replacement)
     with pytest.raises(Broken):
@@ -76,7 +76,7 @@ def test_each_rule_is_needed(rule, monkeypatch):
         (Scripted.verdict_of_a_replaced_coordinator, (TransactionCoordinator, "epoch_of", lambda *_: 999)),
     ],
 )
-def test_a_rare_history_holds_only_with_its_rule(script, replacement, monkeypatch):
+def test_rare_transaction_history_passes_only_with_its_safety_rule(script, replacement, monkeypatch):
     Scripted(script).run()
     monkeypatch.setattr(*replacement)
     with pytest.raises(Broken):

@@ -224,7 +224,7 @@ def test_no_power_cut_splits_or_loses_a_transaction(seed, caplog):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.nightly_variants
-def test_the_same_with_a_write_ahead_log(seed, monkeypatch):
+def test_no_power_cut_splits_or_loses_a_transaction_with_a_wal(seed, monkeypatch):
     replayed = with_wal_everywhere(monkeypatch, seed)
     assert run(seed)["power cuts"]
     assert seed or replayed
@@ -237,7 +237,7 @@ WITHOUT = {
 
 
 @pytest.mark.parametrize("rule", WITHOUT)
-def test_each_sync_is_needed(rule, monkeypatch):
+def test_transaction_power_cut_simulation_fails_without_each_sync(rule, monkeypatch):
     monkeypatch.setattr(*WITHOUT[rule])
     # A producer may notice the loss before the judge does.
     with pytest.raises(

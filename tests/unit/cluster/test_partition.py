@@ -18,7 +18,7 @@ class Heard:
         self.answers.append(error)
 
 
-async def test_nothing_is_acknowledged_before_it_is_durable(plane: DataPlane) -> None:
+async def test_partition_acknowledges_nothing_before_it_is_durable(plane: DataPlane) -> None:
     partition, heard = await plane.partition(), Heard()
     partition.when_committed(append(partition, b"a", b"b"), heard)
     assert (partition.high_watermark, heard.answers) == (0, [])
@@ -29,7 +29,7 @@ async def test_nothing_is_acknowledged_before_it_is_durable(plane: DataPlane) ->
     assert late.answers == [None], "what is committed already is told at once"
 
 
-async def test_relaxed_flush_acknowledges_what_is_written(plane: DataPlane) -> None:
+async def test_partition_with_relaxed_flush_acknowledges_written_records(plane: DataPlane) -> None:
     partition = await plane.partition(flush_messages="1000")
     heard = Heard()
     partition.when_committed(append(partition, b"a"), heard)
@@ -37,7 +37,7 @@ async def test_relaxed_flush_acknowledges_what_is_written(plane: DataPlane) -> N
     assert heard.answers == [None]
 
 
-async def test_a_failed_sync_fails_everybody_who_waits_and_takes_the_log_offline(plane: DataPlane) -> None:
+async def test_failed_sync_fails_all_waiting_producers_and_takes_the_log_offline(plane: DataPlane) -> None:
     partition, heard, waiter = await plane.partition(), Heard(), FetchWaiter()
     partition.add_fetch_waiter(waiter)
     woken = waiter.arm()
@@ -69,7 +69,7 @@ async def test_a_parked_fetch_is_woken_by_the_commit_and_not_by_the_append(plane
     assert not not_woken.done()
 
 
-async def test_a_fetch_is_woken_by_a_new_log_start_and_not_by_progress_without_one(plane: DataPlane) -> None:
+async def test_parked_fetch_is_woken_by_a_new_log_start_but_not_by_other_progress(plane: DataPlane) -> None:
     partition, waiter = await plane.partition(), FetchWaiter()
     append(partition, b"a")
     await plane.settle()
@@ -80,7 +80,7 @@ async def test_a_fetch_is_woken_by_a_new_log_start_and_not_by_progress_without_o
     assert not waiter.take_moved()
 
 
-async def test_deletion_answers_everybody(plane: DataPlane) -> None:
+async def test_partition_deletion_answers_all_waiting_requests(plane: DataPlane) -> None:
     partition, heard, waiter = await plane.partition(), Heard(), FetchWaiter()
     partition.add_fetch_waiter(waiter)
     woken = waiter.arm()
@@ -95,7 +95,9 @@ async def test_deletion_answers_everybody(plane: DataPlane) -> None:
     assert len(heard.answers) == 1
 
 
-async def test_turns_keep_arrival_order_while_batches_are_opened(plane: DataPlane) -> None:
+async def test_appends_of_one_principal_keep_their_arrival_order_while_batches_are_validated(
+    plane: DataPlane,
+) -> None:
     partition = await plane.partition()
     order: list[str] = []
     partition.reserve_slot("a").run(lambda: order.append("before"))
@@ -111,7 +113,7 @@ async def test_turns_keep_arrival_order_while_batches_are_opened(plane: DataPlan
     assert order[-1] == "after"
 
 
-async def test_a_batch_that_is_being_opened_holds_up_no_other_principal(plane: DataPlane) -> None:
+async def test_batch_under_slow_validation_delays_no_other_principal(plane: DataPlane) -> None:
     partition = await plane.partition()
     order: list[str] = []
     slow = partition.reserve_slot("a")
@@ -123,7 +125,9 @@ async def test_a_batch_that_is_being_opened_holds_up_no_other_principal(plane: D
     assert order[2:] == ["slow", "behind it"] and not partition.slots
 
 
-async def test_the_coordinators_view(plane: DataPlane) -> None:
+async def test_internal_append_is_readable_after_its_commit_and_fails_with_a_failed_sync(
+    plane: DataPlane,
+) -> None:
     partition = await plane.partition()
     last = partition.append_internal(bytearray(batch_of(b"a", b"b")), 5)
     assert last == 1

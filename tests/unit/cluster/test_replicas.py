@@ -15,7 +15,7 @@ from rivven.testing.files import Fault
 from tests.unit.cluster.data_plane import DataPlane, Image, View, append
 
 
-async def test_what_is_hosted_can_be_found(plane: DataPlane) -> None:
+async def test_hosted_partitions_can_be_looked_up(plane: DataPlane) -> None:
     await plane.topic("t", 3)
     await plane.topic("inner", internal=True)
     replicas = plane.replicas
@@ -33,7 +33,7 @@ async def test_what_is_hosted_can_be_found(plane: DataPlane) -> None:
     assert len(replicas) == len(list(replicas)) == 4
 
 
-async def test_it_follows_the_image(plane: DataPlane) -> None:
+async def test_hosted_partitions_follow_the_metadata_image(plane: DataPlane) -> None:
     first, second = View("first"), View("second", 2)
     await plane.run(plane.replicas.sync_with(Image({"first": first, "second": second})))
     kept = plane.replicas.partition("second", 1)
@@ -64,7 +64,7 @@ async def test_a_recreated_topic_starts_empty(plane: DataPlane) -> None:
     assert (after.high_watermark, before.deleted) == (0, True)
 
 
-async def test_a_kept_topic_is_hidden_at_once_and_has_no_retention(plane: DataPlane) -> None:
+async def test_soft_deleted_topic_is_hidden_at_once_and_has_no_retention(plane: DataPlane) -> None:
     old, replicas = await plane.topic("t", retention_ms="5"), plane.replicas
     partition, kept = replicas.leader("t", 0), replace(old, name=kept_name("t", old.topic_id), version=2)
     replicas.observe(Image({kept.name: kept, "t": (successor := View("t", version=3))}, version=1000))
@@ -78,7 +78,7 @@ async def test_a_kept_topic_is_hidden_at_once_and_has_no_retention(plane: DataPl
     assert replicas.leader("u", 0).log.config.retention_ms == 5
 
 
-async def test_new_defaults_reach_topics_that_do_not_override_them(plane: DataPlane) -> None:
+async def test_new_broker_defaults_reach_topics_that_do_not_override_them(plane: DataPlane) -> None:
     plain = await plane.topic("plain")
     own = await plane.topic("own", retention_ms="7")
     image = Image({"plain": plain, "own": own})
@@ -87,7 +87,7 @@ async def test_new_defaults_reach_topics_that_do_not_override_them(plane: DataPl
     assert found == {"plain": 99, "own": 7}
 
 
-async def test_a_view_that_comes_late_takes_nothing_back(plane: DataPlane) -> None:
+async def test_late_topic_metadata_does_not_undo_newer_settings_or_partitions(plane: DataPlane) -> None:
     """Or a topic that was switched off and on again could go on in plain."""
     first = await plane.topic("t")
     newest = replace(first, partitions=2, version=3, configs={"retention.ms": "3"})
@@ -98,14 +98,16 @@ async def test_a_view_that_comes_late_takes_nothing_back(plane: DataPlane) -> No
     assert [partition.log.config.retention_ms for partition in plane.replicas.partitions_of("t")] == [3, 3]
 
 
-async def test_a_late_view_of_a_deleted_topic_does_not_replace_its_successor(plane: DataPlane) -> None:
+async def test_late_metadata_of_a_deleted_topic_does_not_replace_its_successor(plane: DataPlane) -> None:
     new = View("t", version=3)
     await plane.run(plane.replicas.ensure(new))
     await plane.run(plane.replicas.ensure(View("t", version=1)))
     assert [partition.topic_id for partition in plane.replicas] == [new.topic_id]
 
 
-async def test_a_commit_looks_at_its_own_topics_and_at_what_was_left_in_doubt(plane: DataPlane) -> None:
+async def test_metadata_commit_reconciles_only_its_own_topics_and_earlier_failed_ones(
+    plane: DataPlane,
+) -> None:
     named, broken, other = View("named"), View("broken"), View("other")
     image = Image({"named": named, "broken": broken, "other": other})
     plane.files.faults.append(Fault("make_directory", path=str(broken.topic_id)))
@@ -115,7 +117,7 @@ async def test_a_commit_looks_at_its_own_topics_and_at_what_was_left_in_doubt(pl
     assert {partition.topic_name for partition in plane.replicas} == {"named", "broken"}
 
 
-async def test_a_topic_the_disk_cannot_hold_fails_alone(
+async def test_topic_that_cannot_be_created_on_disk_does_not_affect_other_topics(
     plane: DataPlane, caplog: pytest.LogCaptureFixture
 ) -> None:
     broken, fine = View("broken"), View("fine")
@@ -165,7 +167,7 @@ def keyed() -> tuple[DataPlane, RecordedKeys]:
     return plane, keys
 
 
-async def test_keys_are_prepared_before_partitions_are_opened_and_all_at_once_at_a_start(
+async def test_topic_keys_are_prepared_before_partitions_open_and_all_at_once_at_start(
     keyed: tuple[DataPlane, RecordedKeys],
 ) -> None:
     plane, keys = keyed
@@ -179,7 +181,7 @@ async def test_keys_are_prepared_before_partitions_are_opened_and_all_at_once_at
     assert len(keys.asked) == 1, "nothing changed"
 
 
-async def test_a_topic_switched_on_is_prepared_before_its_logs_hear_of_it(
+async def test_keys_of_a_newly_encrypted_topic_are_prepared_before_its_logs_are_reconfigured(
     keyed: tuple[DataPlane, RecordedKeys],
 ) -> None:
     plane, keys = keyed
@@ -190,7 +192,7 @@ async def test_a_topic_switched_on_is_prepared_before_its_logs_hear_of_it(
     assert keys.asked == [("prepare", {topic.topic_id: ""}), ("was hosted", topic.topic_id)]
 
 
-async def test_keys_are_destroyed_once_the_partitions_are_gone(
+async def test_topic_keys_are_destroyed_once_the_partitions_are_deleted(
     keyed: tuple[DataPlane, RecordedKeys],
 ) -> None:
     plane, keys = keyed

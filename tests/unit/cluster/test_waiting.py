@@ -23,7 +23,7 @@ def test_waiters_are_released_up_to_the_high_watermark() -> None:
     assert len(waiters) == 0
 
 
-def test_a_duplicate_waits_for_its_original_before_later_offsets() -> None:
+def test_commit_waiter_of_a_duplicate_batch_is_released_before_those_of_later_offsets() -> None:
     waiters, log = CommitWaiters(), []
     waiters.add(20, _recorder(log, "later"))
     waiters.add(7, _recorder(log, "duplicate"))
@@ -34,7 +34,7 @@ def test_a_duplicate_waits_for_its_original_before_later_offsets() -> None:
     assert [name for name, _ in log] == ["duplicate", "later", "last"]
 
 
-def test_failure_reaches_everybody_once() -> None:
+def test_partition_failure_reaches_every_high_watermark_waiter_once() -> None:
     waiters, log = CommitWaiters(), []
     waiters.add(1, _recorder(log, "a"))
     waiters.add(2, _recorder(log, "b"))
@@ -44,7 +44,7 @@ def test_failure_reaches_everybody_once() -> None:
     assert log == [("a", error), ("b", error)]
 
 
-def test_only_what_was_taken_back_fails() -> None:
+def test_only_waiters_for_rolled_back_appends_fail() -> None:
     waiters, log = CommitWaiters(), []
     for offset in (1, 5, 9):
         waiters.add(offset, _recorder(log, str(offset)))
@@ -54,7 +54,7 @@ def test_only_what_was_taken_back_fails() -> None:
     assert log[2] == ("1", None)
 
 
-async def test_a_wake_between_arming_and_waiting_is_not_lost() -> None:
+async def test_fetch_wakeup_between_arming_and_waiting_is_not_lost() -> None:
     waiter = FetchWaiter()
     moved = waiter.arm()
     waiter.wake()
@@ -62,7 +62,7 @@ async def test_a_wake_between_arming_and_waiting_is_not_lost() -> None:
     await moved
 
 
-async def test_a_request_is_answered_once_with_the_outcome_of_each_batch() -> None:
+async def test_produce_request_is_answered_once_with_the_outcome_of_each_batch() -> None:
     first, second, wait, answers = CommitWaiters(), CommitWaiters(), RequestWait(3), []
     appended, error = Appended(3, 4, -1, False), StorageFailed("disk full")
     first.add(4, (wait, 0, appended))

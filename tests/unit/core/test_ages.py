@@ -20,7 +20,7 @@ class Watch:
         return self.ages.of([date], min(self.world.ms, self.clock.now_ms()))[date]
 
 
-def test_a_date_ages_with_the_time_that_was_certainly_reached():
+def test_stored_date_ages_by_the_time_that_was_certainly_reached():
     watch = Watch()
     date = watch.clock.now_ms()
     watch.clock.leap(8 * DAY_MS)
@@ -29,7 +29,7 @@ def test_a_date_ages_with_the_time_that_was_certainly_reached():
 
 
 @pytest.mark.parametrize("leap_ms", [8 * DAY_MS, -8 * DAY_MS])
-def test_a_date_from_a_wrong_clock_ages_from_its_first_sight(leap_ms):
+def test_stored_date_from_a_wrong_clock_ages_from_when_it_was_first_seen(leap_ms):
     watch = Watch()
     watch.clock.leap(leap_ms)
     date = watch.clock.now_ms()
@@ -40,7 +40,7 @@ def test_a_date_from_a_wrong_clock_ages_from_its_first_sight(leap_ms):
     assert watch.after(8 * DAY_MS, date) == 9 * DAY_MS
 
 
-def test_a_right_date_keeps_its_age_through_a_clock_that_was_behind():
+def test_correct_stored_date_keeps_its_age_while_the_clock_is_behind():
     watch = Watch()
     date = watch.clock.now_ms()
     assert watch.after(DAY_MS, date) == DAY_MS
@@ -50,7 +50,7 @@ def test_a_right_date_keeps_its_age_through_a_clock_that_was_behind():
     assert watch.after(500, date) == DAY_MS + 500
 
 
-def test_a_date_from_a_time_in_doubt_ages_from_its_first_sight():
+def test_date_stored_while_the_clock_was_in_doubt_ages_from_when_it_was_first_seen():
     world = ManualClock(1000 * DAY_MS)
     clock = WanderingClock(world)
     clock.leap(-8 * DAY_MS)

@@ -36,7 +36,7 @@ class Node:
     ("own", "others"),
     [(DAY, [0, 0]), (-DAY, [0, 0]), (0, [DAY, 0]), (0, [900, 900]), (-DAY, [0, 0, 0]), (0, [0, None])],
 )
-def test_the_majority_has_the_time(own, others):
+def test_agreed_clock_follows_the_majority_of_nodes(own, others):
     node = Node(*others)
     node.own.leap(own)
     assert node.errors == (0, 0), "also before the leap was seen"
@@ -44,7 +44,7 @@ def test_the_majority_has_the_time(own, others):
     assert (node.errors, node.clock.doubt) == ((0, 0), "")
 
 
-def test_a_clock_that_is_nearly_right_dates_things_but_expires_nothing_early():
+def test_nearly_correct_clock_is_used_for_dates_but_expires_nothing_early():
     node = Node(0, 0)
     node.own.leap(50_000)
     node.run(1)
@@ -52,7 +52,7 @@ def test_a_clock_that_is_nearly_right_dates_things_but_expires_nothing_early():
     assert [node.clock.offset_ms(each) for each in (None, 0, 7)] == [50_000, 0, None]
 
 
-def test_a_majority_that_moves_is_followed():
+def test_agreed_clock_follows_a_majority_whose_clocks_move():
     node = Node(0, 0)
     node.others = [DAY, DAY]
     node.run(1)
@@ -60,7 +60,7 @@ def test_a_majority_that_moves_is_followed():
 
 
 @pytest.mark.parametrize("others", [[None, None], [0, None], [0, -DAY], [DAY, 0, 0]])
-def test_without_a_majority_expiry_stands_still_until_one_returns(others):
+def test_without_a_clock_majority_expiry_pauses_until_one_returns(others):
     node = Node(*[0] * len(others))
     node.others = others
     node.run(11)
@@ -76,14 +76,14 @@ def test_without_a_majority_expiry_stands_still_until_one_returns(others):
     assert (node.errors, node.clock.doubt) == ((0, 0), "")
 
 
-def test_nothing_expires_on_a_starting_node():
+def test_agreed_clock_lets_nothing_expire_on_a_starting_node():
     clock = AgreedClock(ManualClock(10**12), clustered=True)
     clock.look()
     assert clock.expiry_ms() == 0
     assert Node(None, None).clock.expiry_ms() == 0
 
 
-def test_a_node_that_hears_no_majority_takes_the_word_of_a_voter_that_does():
+def test_node_without_a_clock_majority_trusts_a_voter_that_has_one():
     node = Node(None, None, None, None)
     node.own.leap(DAY)
     node.clock.note_majority(node.true.ms)
@@ -92,7 +92,7 @@ def test_a_node_that_hears_no_majority_takes_the_word_of_a_voter_that_does():
     assert node.clock.doubt == "dispute"
 
 
-def test_an_operator_settles_a_dispute_for_as_long_as_it_lasts():
+def test_operators_choice_settles_a_clock_dispute_for_as_long_as_it_lasts():
     node = Node(None, None)
     node.own.leap(DAY)
     node.clock.release(node.true.ms)
@@ -107,7 +107,7 @@ def test_an_operator_settles_a_dispute_for_as_long_as_it_lasts():
     assert node.clock.doubt == "dispute"
 
 
-def test_reports_that_waited_through_a_pause_are_no_majority():
+def test_clock_reports_delayed_by_a_process_pause_form_no_majority():
     node = Node(0, 0)
     sent = node.true.ms
     node.true.ms += HOUR
@@ -117,7 +117,7 @@ def test_reports_that_waited_through_a_pause_are_no_majority():
     assert node.errors[0] == 0
 
 
-def test_a_refused_member_is_named_and_has_no_vote():
+def test_member_refused_for_its_clock_is_reported_and_has_no_vote_on_the_time():
     node = Node(None, 0)
     node.own.leap(DAY)
     node.clock.note_refused(0, node.true.ms + DAY)
@@ -129,7 +129,7 @@ def test_a_refused_member_is_named_and_has_no_vote():
 
 
 @pytest.mark.parametrize("others", [(), (None,), (8 * DAY,)])
-def test_one_or_two_machines_believe_a_leap_after_the_hold(others):
+def test_one_or_two_machines_accept_a_clock_jump_after_the_hold_time(others):
     node = Node(*others)
     node.own.leap(8 * DAY)
     assert node.errors == (8 * DAY, 0), "also before the leap was seen"
@@ -141,7 +141,7 @@ def test_one_or_two_machines_believe_a_leap_after_the_hold(others):
     assert (node.errors, node.clock.state()) == ((8 * DAY, 8 * DAY), ClockState())
 
 
-def test_each_leap_has_its_own_hold_so_that_a_laptop_is_never_stuck():
+def test_each_clock_jump_has_its_own_hold_time_so_that_a_laptop_is_never_stuck():
     node = Node()
     for nights in range(1, 6):
         node.own.leap(DAY)
@@ -149,7 +149,7 @@ def test_each_leap_has_its_own_hold_so_that_a_laptop_is_never_stuck():
         assert node.errors == (nights * DAY, (nights - 1) * DAY)
 
 
-def test_a_clock_that_races_is_held_and_one_that_drifts_is_not():
+def test_racing_clock_is_distrusted_and_a_drifting_one_is_not():
     for drift, doubt in ((0.0005, ""), (5, "leap")):
         node = Node()
         node.own.drift = drift
@@ -158,14 +158,14 @@ def test_a_clock_that_races_is_held_and_one_that_drifts_is_not():
         assert node.errors[0] - node.errors[1] == pytest.approx(drift * HOUR if doubt else 0, abs=6000)
 
 
-def test_sleep_is_no_leap():
+def test_system_sleep_is_not_treated_as_a_clock_jump():
     node = Node()
     node.true.ms += 8 * DAY
     node.run(1)
     assert (node.errors, node.clock.leaps) == ((0, 0), 0)
 
 
-def test_a_leap_during_a_long_pause_gets_its_whole_hold():
+def test_clock_jump_during_a_long_pause_gets_its_full_hold_time():
     node = Node()
     node.true.ms += DAY
     node.own.leap(DAY)
@@ -173,14 +173,14 @@ def test_a_leap_during_a_long_pause_gets_its_whole_hold():
     assert node.errors == (DAY, 0)
 
 
-def test_the_running_broker_counts_sleep_as_elapsed_time(monkeypatch):
+def test_running_broker_counts_system_sleep_as_elapsed_time(monkeypatch):
     asked = []
     monkeypatch.setattr(agreed_clock, "seconds_with_sleep", lambda: asked.append(1) or 0.0)
     AgreedClock()
     assert asked
 
 
-def test_a_mended_leap_holds_nothing_and_a_release_ends_a_hold():
+def test_corrected_clock_jump_needs_no_hold_and_a_manual_release_ends_one():
     node = Node()
     node.own.leap(DAY)
     node.run(5)
@@ -195,7 +195,7 @@ def test_a_mended_leap_holds_nothing_and_a_release_ends_a_hold():
     assert node.errors == (2 * DAY, DAY), "the next leap is held again"
 
 
-def test_a_hold_goes_on_after_a_restart():
+def test_hold_after_a_clock_jump_continues_after_a_restart():
     node = Node()
     node.own.leap(DAY)
     node.clock = AgreedClock(node.own)
@@ -206,14 +206,14 @@ def test_a_hold_goes_on_after_a_restart():
     assert node.errors == (DAY, DAY)
 
 
-def test_no_hold_can_be_configured():
+def test_hold_time_of_zero_accepts_a_clock_jump_at_once():
     node = Node(hold_seconds=0)
     node.own.leap(DAY)
     node.run(1)
     assert node.errors == (DAY, DAY)
 
 
-def test_of_two_clocks_that_differ_the_earlier_counts():
+def test_agreed_time_is_the_earlier_of_two_differing_clocks():
     node = Node(0)
     node.own.leap(DAY)
     node.run(7200)
@@ -226,7 +226,7 @@ def test_of_two_clocks_that_differ_the_earlier_counts():
     assert (node.errors, node.clock.doubt) == ((DAY, DAY), "")
 
 
-def test_an_operator_settles_a_dispute_of_two_for_either_side():
+def test_operator_settles_a_clock_dispute_of_two_nodes_for_either_side():
     for trusted, errors in ((0, (0, 0)), (DAY, (DAY, DAY))):
         node = Node(0)
         node.own.leap(DAY)

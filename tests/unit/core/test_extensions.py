@@ -36,18 +36,18 @@ def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sys.modules.pop("their_engine", None)
 
 
-def test_the_built_in_authorizer() -> None:
+def test_built_in_authorizer_is_loaded_by_name() -> None:
     engines = load_authorizers(["acl"], AuthorizerSettings(True), lambda: (1, ()))
     assert isinstance(engines["acl"], AclAuthorizer)
 
 
-def test_the_built_in_mechanisms() -> None:
+def test_built_in_sasl_mechanisms_are_loaded_by_name() -> None:
     loaded = load_authenticators(["SCRAM-SHA-256", "SCRAM-SHA-512"])
     assert list(loaded) == ["SCRAM-SHA-256", "SCRAM-SHA-512"]
     assert all(callable(factory) for factory in loaded.values())
 
 
-def test_unknown_names_are_refused_with_the_nearest_known_one() -> None:
+def test_unknown_extension_name_is_refused_with_the_nearest_known_one() -> None:
     with pytest.raises(
         UnknownExtension, match=r"'SCRAM-SHA-265' is not known; did you mean 'SCRAM-SHA-256'\?"
     ):
@@ -57,7 +57,7 @@ def test_unknown_names_are_refused_with_the_nearest_known_one() -> None:
 
 
 @pytest.mark.usefixtures("installed")
-def test_an_installed_one_is_found_and_built_like_ours() -> None:
+def test_installed_extension_is_found_and_built_like_a_built_in_one() -> None:
     settings = AuthorizerSettings()
     chain = load_authorizers(["acl", "theirs"], settings, lambda: (1, ()))
     assert isinstance(chain["acl"], AclAuthorizer), "a built-in name cannot be taken over"
@@ -66,23 +66,23 @@ def test_an_installed_one_is_found_and_built_like_ours() -> None:
 
 
 @pytest.mark.usefixtures("installed")
-def test_an_installed_one_that_does_not_exist() -> None:
+def test_installed_extension_whose_target_does_not_exist_is_refused() -> None:
     with pytest.raises(UnknownExtension, match="their_engine:missing does not exist"):
         AUTHORIZERS.load("gone")
 
 
-def test_a_missing_package_names_what_to_install() -> None:
+def test_extension_with_a_missing_package_names_what_to_install() -> None:
     ours = Extensions("rivven.authorizers", {"policy": "no_such_package_here:make"}, {"policy": "cedar"})
     with pytest.raises(UnknownExtension, match=r"No module named .*; \S+ -m pip install cedarpy$"):
         ours.load("policy")
 
 
-def test_a_broken_target_without_an_extra() -> None:
+def test_extension_that_cannot_be_imported_is_refused() -> None:
     with pytest.raises(UnknownExtension, match="cannot be imported"):
         Extensions("rivven.authorizers", {"x": "no_such_package_here:make"}).load("x")
 
 
-def test_two_packages_with_one_name_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_extension_name_provided_by_two_packages_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     def points(group: str, name: str) -> list[EntryPoint]:
         return [EntryPoint(name, f"{package}:make", group) for package in ("one", "two")]
 

@@ -10,7 +10,7 @@ from rivven.core.turns import Scheduler
 from rivven.workers.threads import LoopThreads, on_worker
 
 
-def test_a_long_line_delays_another_principal_by_one_job():
+def test_long_queue_of_one_principal_delays_another_by_only_one_job():
     queue = FairQueue(1)
     for number in range(100):
         queue.put("greedy", number)
@@ -26,7 +26,7 @@ def test_a_long_line_delays_another_principal_by_one_job():
     assert order == ["x", 1, "y", 2, 3]
 
 
-def test_a_principal_at_its_share_waits_for_its_own_jobs():
+def test_principal_at_its_share_of_the_fair_queue_waits_for_its_own_jobs():
     queue = FairQueue(2)
     for number in range(3):
         queue.put(None, number)

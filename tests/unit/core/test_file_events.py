@@ -57,7 +57,7 @@ async def events() -> AsyncIterator[FileEvents]:
 
 
 @pytest.mark.parametrize("steps", range(6))
-async def test_who_is_cancelled_as_something_happens_ends(events: FileEvents, steps: int) -> None:
+async def test_file_event_listener_cancelled_during_an_event_ends(events: FileEvents, steps: int) -> None:
     """Of the loop, between the two. Otherwise the watcher would go on for ever, and the broker with it."""
     with events.listener() as listener:
         hearing = asyncio.create_task(listener.heard(LONG_S))
@@ -70,7 +70,7 @@ async def test_who_is_cancelled_as_something_happens_ends(events: FileEvents, st
         assert hearing.cancelled() is was_hearing
 
 
-async def test_what_happens_wakes_who_listens_to_it_and_nobody_else(
+async def test_file_event_wakes_only_the_listeners_of_its_directory(
     events: FileEvents, tmp_path: Path
 ) -> None:
     (tmp_path / "a").mkdir()
@@ -84,7 +84,7 @@ async def test_what_happens_wakes_who_listens_to_it_and_nobody_else(
         assert await silent(other, 0.2)
 
 
-async def test_all_can_be_told_to_look(events: FileEvents, tmp_path: Path) -> None:
+async def test_wake_all_wakes_every_file_event_listener(events: FileEvents, tmp_path: Path) -> None:
     with events.listener() as one, events.listener() as other:
         for listener, name in ((one, "a"), (other, "b")):
             (tmp_path / name).mkdir()
@@ -95,14 +95,18 @@ async def test_all_can_be_told_to_look(events: FileEvents, tmp_path: Path) -> No
         await hears(other)
 
 
-async def test_who_begins_to_listen_is_woken_for_what_came_before(events: FileEvents, tmp_path: Path) -> None:
+async def test_new_file_event_listener_is_woken_once_for_earlier_changes(
+    events: FileEvents, tmp_path: Path
+) -> None:
     with events.listener() as listener:
         listener.listen(frozenset({directory(tmp_path)}))
         await hears(listener)
         assert listener.told
 
 
-async def test_one_thread_and_one_instance_serve_all(events: FileEvents, tmp_path: Path) -> None:
+async def test_all_file_event_listeners_share_one_thread_and_one_inotify_instance(
+    events: FileEvents, tmp_path: Path
+) -> None:
     threads, earlier = NewThreads("file-events"), instances()
     with events.listener() as one, events.listener() as other:
         for listener, name in ((one, "a"), (other, "b")):
@@ -113,14 +117,14 @@ async def test_one_thread_and_one_instance_serve_all(events: FileEvents, tmp_pat
         assert len(threads.alive()) == 1
 
 
-async def test_who_does_not_listen_is_not_told_and_costs_nothing(events: FileEvents) -> None:
+async def test_file_event_listener_without_directories_starts_no_thread(events: FileEvents) -> None:
     threads = NewThreads("file-events")
     with events.listener() as listener:
         assert not listener.told
         assert not threads.alive()
 
 
-async def test_a_new_directory_is_told_of_and_those_from_before_stay(
+async def test_file_event_listener_adds_a_directory_and_keeps_the_earlier_ones(
     events: FileEvents, tmp_path: Path
 ) -> None:
     (tmp_path / "later").mkdir()
@@ -136,7 +140,7 @@ async def test_a_new_directory_is_told_of_and_those_from_before_stay(
 
 
 @pytest.mark.parametrize("how", ["moved", "removed", "made anew"])
-async def test_who_listens_to_a_directory_that_is_another_is_not_told_any_more(
+async def test_file_event_listener_stops_relying_on_events_when_its_directory_is_replaced(
     events: FileEvents, tmp_path: Path, how: str
 ) -> None:
     place, other = tmp_path / "place", tmp_path / "other"
@@ -163,7 +167,7 @@ async def test_who_listens_to_a_directory_that_is_another_is_not_told_any_more(
         await hears(listener)
 
 
-async def test_a_name_that_is_no_text_stops_the_events_for_a_while(
+async def test_non_utf8_file_name_suspends_file_events_for_a_while(
     events: FileEvents, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A real failure of the native part, which knows only names in UTF-8."""
@@ -181,7 +185,9 @@ async def test_a_name_that_is_no_text_stops_the_events_for_a_while(
     assert len(caplog.records) == 2
 
 
-async def test_a_listener_whose_loop_is_gone_harms_nobody(events: FileEvents, tmp_path: Path) -> None:
+async def test_file_event_listener_whose_loop_is_closed_does_not_affect_others(
+    events: FileEvents, tmp_path: Path
+) -> None:
     async def leave() -> EventListener:
         left = events.listener()
         left.listen(frozenset({directory(tmp_path)}))

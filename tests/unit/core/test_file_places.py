@@ -30,7 +30,7 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("there", [True, False])
-def test_a_file_shows_in_its_directory_there_or_not(tmp_path: Path, there: bool) -> None:
+def test_file_is_watched_through_its_directory_whether_or_not_it_exists(tmp_path: Path, there: bool) -> None:
     if there:
         (tmp_path / "users.yaml").write_text("a")
     places = places_of([tmp_path / "users.yaml"])
@@ -38,7 +38,7 @@ def test_a_file_shows_in_its_directory_there_or_not(tmp_path: Path, there: bool)
     assert places == Places(frozenset({WatchedDirectory(str(tmp_path), status.st_dev, status.st_ino)}), True)
 
 
-def test_every_link_on_the_way_shows_where_it_lies(tmp_path: Path) -> None:
+def test_directory_of_every_symlink_on_a_path_is_watched(tmp_path: Path) -> None:
     for name in ("secret/..2026", "etc", "store/v1"):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "secret/..2026/tls.crt").write_text("a")
@@ -53,21 +53,23 @@ def test_every_link_on_the_way_shows_where_it_lies(tmp_path: Path) -> None:
     }
 
 
-def test_a_directory_shows_what_is_in_it(tmp_path: Path) -> None:
+def test_watched_directory_is_watched_along_with_its_parent(tmp_path: Path) -> None:
     (tmp_path / "policies").mkdir()
     places = places_of([tmp_path / "policies"])
     assert places.telling
     assert directories(places) == {str(tmp_path), str(tmp_path / "policies")}
 
 
-def test_a_path_from_where_the_process_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_relative_path_is_watched_from_the_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "a").mkdir()
     monkeypatch.chdir(tmp_path)
     assert directories(places_of([Path("a/users.yaml")])) == {str(tmp_path / "a")}
 
 
 @pytest.mark.parametrize("kind", ["nfs4", "cifs", "9p", "virtiofs", "fuse.sshfs", "overlayfs-of-nobody"])
-def test_who_changes_files_elsewhere_does_not_tell(
+def test_file_events_are_not_trusted_on_network_file_systems(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     mounted(monkeypatch, tmp_path, **{"a mount": kind})
@@ -79,7 +81,7 @@ def test_who_changes_files_elsewhere_does_not_tell(
     assert not places_of([tmp_path / "beside/a"]).telling
 
 
-def test_the_last_mount_at_a_point_is_the_one_that_counts(
+def test_last_mount_at_a_mount_point_decides_whether_file_events_are_trusted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mounted(monkeypatch, tmp_path, data="nfs")
@@ -89,7 +91,7 @@ def test_the_last_mount_at_a_point_is_the_one_that_counts(
     assert places_of([tmp_path / "data/a"]).telling
 
 
-def test_a_file_that_changes_without_its_directory_is_not_told_of(
+def test_file_events_are_not_trusted_for_bind_mounted_or_hard_linked_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Mounted over a name, as containers get single files; or written by another name."""
@@ -104,7 +106,9 @@ def test_a_file_that_changes_without_its_directory_is_not_told_of(
 
 
 @pytest.mark.parametrize("what", ["no directory", "a loop", "no list of mounts", "a long list", "no text"])
-def test_what_is_not_known_does_not_tell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str) -> None:
+def test_file_events_are_not_trusted_when_a_path_cannot_be_resolved(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str
+) -> None:
     path = tmp_path / "a"
     if what == "no directory":
         path = tmp_path / "gone" / "a"
@@ -120,7 +124,7 @@ def test_what_is_not_known_does_not_tell(tmp_path: Path, monkeypatch: pytest.Mon
     assert places_of([path]) == Places(frozenset(), False)
 
 
-def test_as_many_links_as_the_system_follows(tmp_path: Path) -> None:
+def test_file_watch_follows_as_many_symlinks_as_the_system_does(tmp_path: Path) -> None:
     (tmp_path / "0").write_text("a")
     for i in range(LINKS_MAX + 1):
         (tmp_path / f"{i + 1}").symlink_to(str(i))
@@ -129,7 +133,9 @@ def test_as_many_links_as_the_system_follows(tmp_path: Path) -> None:
     assert not places_of([tmp_path / f"{LINKS_MAX + 1}"]).telling
 
 
-def test_a_directory_that_may_not_be_listed_does_not_tell(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_events_are_not_trusted_in_a_directory_that_cannot_be_listed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Files in it can be opened by name, but inotify asks for the right to read it."""
     root = os.geteuid() == 0
     with tempfile.TemporaryDirectory() as made:

@@ -72,7 +72,7 @@ def as_service(work):
     return said
 
 
-def test_renewals_keep_the_owner_and_the_groups_right_to_read(folder, capsys):
+def test_tls_renewal_by_root_keeps_the_files_owner_and_group_read_permission(folder, capsys):
     issue = ["tls", "issue", "--cn", "localhost", "--out", "tls", "--name", "server", "--force"]
     crl = ["tls", "crl", "--out", "tls/ca.crl"]
     (tls := folder / "tls").mkdir()
@@ -98,7 +98,7 @@ def test_renewals_keep_the_owner_and_the_groups_right_to_read(folder, capsys):
     )
 
 
-def test_a_key_stays_if_its_owner_cannot_be_kept(folder):
+def test_key_file_is_not_replaced_if_its_owner_cannot_be_kept(folder):
     (key := folder / "key").write_text("old")
     given(key, OTHER, OTHER, 0o600)
     given(folder, SERVICE, SERVICE, 0o755)
@@ -111,7 +111,7 @@ def test_a_key_stays_if_its_owner_cannot_be_kept(folder):
     assert os.listdir(folder) == ["key"] and key.read_text() == "old"
 
 
-def test_a_refusal_names_what_is_in_the_way(folder):
+def test_permission_error_names_the_blocking_path_and_the_command_to_fix_it(folder):
     (tls := folder / "my tls").mkdir()
     (key := tls / "key").write_text("secret")
     given(key, 0, 0, 0o600)
@@ -131,7 +131,7 @@ def test_a_refusal_names_what_is_in_the_way(folder):
     assert as_service(key.read_text).endswith(f"run `chmod u+rwX '{key}'`")
 
 
-def test_a_log_line_names_the_owner_but_follows_no_path_in_a_text(folder):
+def test_permission_log_line_names_the_owner_but_follows_no_path_found_in_a_text(folder):
     (key := folder / "key").touch(0o600)
 
     def logged():
@@ -154,7 +154,7 @@ def test_a_log_line_names_the_owner_but_follows_no_path_in_a_text(folder):
     assert cures == [1, 1, 1, 1, 0]
 
 
-def test_a_module_that_is_signed_in_place_keeps_its_owner(folder):
+def test_wasm_module_signed_in_place_keeps_its_file_owner(folder):
     (module := folder / "clean.wasm").write_bytes(empty := b"\0asm\1\0\0\0")
     given(module, SERVICE, OTHER, 0o640)
     assert run(["wasm", "keygen", "vendor"]) == 0
@@ -162,7 +162,7 @@ def test_a_module_that_is_signed_in_place_keeps_its_owner(folder):
     assert facts(module) == (SERVICE, OTHER, 0o640) and module.read_bytes() != empty
 
 
-def test_profiles_and_their_secrets_keep_their_owner(folder):
+def test_profiles_and_their_secrets_keep_their_owner_when_root_writes_them(folder):
     profiles = folder / "profiles.yaml"
     store_profile(profiles, "shop", {"bootstrap.servers": "one:9092"})
     store_secret(profiles, "shop", "sasl.password", "old")
@@ -176,7 +176,7 @@ def test_profiles_and_their_secrets_keep_their_owner(folder):
     assert "two:9092" in profiles.read_text() and secret.read_text().strip() == "new"
 
 
-def test_only_what_root_has_just_written_is_handed_back(folder):
+def test_only_files_that_root_has_just_written_are_handed_to_the_service_user(folder):
     (home := folder / "home").mkdir()
     given(home, SERVICE, SERVICE, 0o700)
     (home / "data").mkdir()
@@ -201,7 +201,7 @@ def test_only_what_root_has_just_written_is_handed_back(folder):
 
 
 @pytest.mark.slow
-def test_commands_for_a_stopped_broker_leave_it_its_files(folder):
+def test_root_commands_for_a_stopped_broker_leave_its_files_owned_by_the_broker(folder):
     (home := folder / "home").mkdir()
     given(home, SERVICE, SERVICE, 0o700)
     config = (ROOT / "config/production.yaml").read_text().replace("/var/lib/rivven", str(home))

@@ -33,7 +33,9 @@ MEANINGS = [
 
 
 @pytest.mark.parametrize(("action", "text", "realm", "resource", "word"), MEANINGS)
-def test_a_policy_is_a_permission_and_is_listed_as_it_was_written(action, text, realm, resource, word):
+def test_tenant_policy_becomes_a_permission_and_is_listed_as_it_was_written(
+    action, text, realm, resource, word
+):
     permit = Permit(resource, (word,))
     assert parse_policy(action, text) == (realm, permit)
     assert grants_of(permit)
@@ -62,12 +64,12 @@ def test_a_policy_is_a_permission_and_is_listed_as_it_was_written(action, text, 
         ("*", "stream:acme/prod/x", "No such action"),
     ],
 )
-def test_wide_and_unfitting_policies_are_refused(action, text, why):
+def test_too_wide_or_mismatched_tenant_policies_are_refused(action, text, why):
     with pytest.raises(WordError, match=why):
         parse_policy(action, text)
 
 
-def test_an_action_within_a_wider_object():
+def test_policy_action_on_a_wider_object_grants_only_the_resources_it_applies_to():
     def within(action, text):
         return [(realm, permit.resource) for realm, permit in permits_within(action, text)]
 
@@ -78,7 +80,7 @@ def test_an_action_within_a_wider_object():
     assert within("tenant.manage", "namespace:t/*") == within("cache.read", "stream:t/p/x") == []
 
 
-def test_all_does_not_include_the_rights_over_rules_and_kafka_has_no_word_for_them():
+def test_operation_all_excludes_rbac_unmask_and_erase_which_kafka_cannot_name():
     added = [each for each in Operation if each > Operation.ALL and each not in KAFKA_OPERATIONS]
     assert {each.name for each in added} == {
         "RBAC_VIEW",
@@ -93,7 +95,7 @@ def test_all_does_not_include_the_rights_over_rules_and_kafka_has_no_word_for_th
         assert operation_of(each.name) is None
 
 
-def test_every_namespace_leaves_out_users_and_tokens():
+def test_policy_for_every_namespace_leaves_out_users_and_tokens():
     kinds = {grant.pattern.resource_type for grant in grants_of(Permit("namespace:*", ("*",)))}
     assert ResourceType.CLUSTER in kinds
     assert not kinds & {ResourceType.USER, ResourceType.DELEGATION_TOKEN}

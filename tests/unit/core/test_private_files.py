@@ -22,7 +22,7 @@ def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_written_whole_and_owner_only_whatever_the_umask(tmp_path: Path) -> None:
+def test_private_file_is_written_completely_and_owner_only_whatever_the_umask(tmp_path: Path) -> None:
     old = os.umask(0)
     try:
         write_private(tmp_path / "key", b"secret")
@@ -33,7 +33,7 @@ def test_written_whole_and_owner_only_whatever_the_umask(tmp_path: Path) -> None
     assert [path.name for path in tmp_path.iterdir()] == ["key"]
 
 
-def test_replacing_an_open_file_closes_it_to_others(tmp_path: Path) -> None:
+def test_replacing_an_exposed_file_makes_it_owner_only(tmp_path: Path) -> None:
     path = tmp_path / "key"
     path.write_bytes(b"old")
     path.chmod(0o644)
@@ -42,7 +42,7 @@ def test_replacing_an_open_file_closes_it_to_others(tmp_path: Path) -> None:
     assert path.read_bytes() == b"new"
 
 
-def test_a_stray_temporary_file_or_link_is_not_followed(tmp_path: Path) -> None:
+def test_private_file_write_does_not_follow_a_stray_temporary_file_or_link(tmp_path: Path) -> None:
     victim = tmp_path / "victim"
     victim.write_bytes(b"untouched")
     (tmp_path / ".key.new").symlink_to(victim)
@@ -51,7 +51,9 @@ def test_a_stray_temporary_file_or_link_is_not_followed(tmp_path: Path) -> None:
     assert not (tmp_path / "key").is_symlink()
 
 
-def test_a_failed_write_leaves_the_old_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_private_file_write_leaves_the_old_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     write_private(tmp_path / "key", b"old")
 
     def fail(descriptor: int) -> None:
@@ -64,7 +66,9 @@ def test_a_failed_write_leaves_the_old_file(tmp_path: Path, monkeypatch: pytest.
     assert [path.name for path in tmp_path.iterdir()] == ["key"]
 
 
-def test_order_of_a_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_private_file_write_syncs_the_file_then_renames_then_syncs_the_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Content is synced before the name is, and the directory after."""
     done: list[str] = []
     fsync, replace = os.fsync, os.replace
@@ -83,7 +87,7 @@ def test_order_of_a_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     assert done == ["sync file", "rename", "sync directory"]
 
 
-def test_a_secret_open_to_others_is_refused(tmp_path: Path) -> None:
+def test_secret_file_readable_by_others_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "key"
     path.write_bytes(b"x")
     for bits in (0o640, 0o604, 0o660):
@@ -93,7 +97,9 @@ def test_a_secret_open_to_others_is_refused(tmp_path: Path) -> None:
         assert read_bounded(path) == b"x"
 
 
-def test_reading_what_is_not_there_or_not_a_file(tmp_path: Path) -> None:
+def test_private_file_read_gives_none_if_missing_and_refuses_directories_and_large_files(
+    tmp_path: Path,
+) -> None:
     assert read_private(tmp_path / "nothing") is None
     with pytest.raises(PrivateFileError, match="Is a directory"):
         read_private(tmp_path)
@@ -102,13 +108,13 @@ def test_reading_what_is_not_there_or_not_a_file(tmp_path: Path) -> None:
         read_bounded(tmp_path / "big")
 
 
-def test_a_directory_is_made_for_its_owner(tmp_path: Path) -> None:
+def test_private_directory_is_created_owner_only(tmp_path: Path) -> None:
     make_private_directory(tmp_path / "a" / "b")
     assert mode(tmp_path / "a" / "b") == 0o700
     make_private_directory(tmp_path / "a" / "b")
 
 
-def test_an_open_directory_is_refused_with_a_hint(tmp_path: Path) -> None:
+def test_private_directory_accessible_to_others_is_refused_with_a_hint(tmp_path: Path) -> None:
     path = tmp_path / "data"
     path.mkdir()
     for bits in (0o755, 0o701, 0o770):
@@ -117,7 +123,7 @@ def test_an_open_directory_is_refused_with_a_hint(tmp_path: Path) -> None:
             make_private_directory(path)
 
 
-def test_a_file_in_the_way(tmp_path: Path) -> None:
+def test_private_directory_is_refused_when_a_file_has_its_path(tmp_path: Path) -> None:
     (tmp_path / "data").write_bytes(b"")
     with pytest.raises(PrivateFileError, match="not a directory"):
         make_private_directory(tmp_path / "data")
@@ -125,7 +131,9 @@ def test_a_file_in_the_way(tmp_path: Path) -> None:
         make_private_directory(tmp_path / "data" / "below")
 
 
-def test_a_directory_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_private_directory_of_another_user_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(private_files.os, "geteuid", lambda: 12345)
     with pytest.raises(PrivateFileError, match="belongs to another user"):
         make_private_directory(tmp_path)

@@ -17,7 +17,7 @@ async def work(turns: Scheduler, whose: str, done: list[str], pieces: int = PIEC
         done.append(whose)
 
 
-async def test_one_piece_is_done_in_each_turn_of_the_loop_and_principals_take_turns() -> None:
+async def test_scheduler_runs_one_piece_per_event_loop_turn_and_alternates_principals() -> None:
     turns, done, seen = Scheduler(seconds=0), list[str](), list[int]()
     many = [asyncio.ensure_future(work(turns, "greedy", done)) for _ in range(20)]
     one = asyncio.ensure_future(work(turns, "modest", done))
@@ -30,7 +30,7 @@ async def test_one_piece_is_done_in_each_turn_of_the_loop_and_principals_take_tu
     assert len(done) == 21 * PIECES
 
 
-async def test_who_gave_up_holds_up_nobody() -> None:
+async def test_cancelled_scheduler_waiter_blocks_nobody() -> None:
     turns, done = Scheduler(seconds=0), list[str]()
     gone = asyncio.ensure_future(work(turns, "a", done))
     stays = asyncio.ensure_future(work(turns, "b", done))
@@ -40,7 +40,7 @@ async def test_who_gave_up_holds_up_nobody() -> None:
     assert done == ["b"] * PIECES
 
 
-async def test_a_short_piece_is_not_over_and_waiting_for_something_else_begins_another() -> None:
+async def test_scheduler_time_slice_ends_only_when_used_up_and_restarts_after_another_wait() -> None:
     turn = Scheduler(seconds=60).begin()
     assert this_turn() is turn
     assert not turn.over() and turn.pieces == 1
@@ -52,7 +52,7 @@ async def test_a_short_piece_is_not_over_and_waiting_for_something_else_begins_a
     assert hurried.pieces == 2, "others were not waited for"
 
 
-async def test_a_generator_runs_to_its_value_and_slices_keep_the_order() -> None:
+async def test_scheduled_generator_runs_to_its_return_value_and_slices_keep_their_order() -> None:
     turn = Scheduler(seconds=0).begin()
 
     def steps():
@@ -65,7 +65,7 @@ async def test_a_generator_runs_to_its_value_and_slices_keep_the_order() -> None
     assert [some async for some in turn.slices(range(5), 2)] == [[0, 1], [2, 3], [4]]
 
 
-async def test_full_collections_resume_after_two_schedulers_have_suspended_them(monkeypatch) -> None:
+async def test_full_garbage_collections_resume_after_two_schedulers_have_suspended_them(monkeypatch) -> None:
     monkeypatch.setattr("rivven.core.turns.QUIET_SECONDS", 0.001)
     before, usual = gc.get_threshold(), (700, 10, 10)
     first, second = Scheduler(), Scheduler()

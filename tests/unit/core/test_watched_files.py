@@ -28,7 +28,7 @@ class Watch:
         return self.calls
 
 
-async def test_new_content_is_a_change_and_a_touch_is_not(tmp_path: Path) -> None:
+async def test_file_watcher_reports_new_content_but_not_a_touch(tmp_path: Path) -> None:
     path = tmp_path / "users.yaml"
     path.write_text("a")
     watch = Watch(path)
@@ -40,7 +40,7 @@ async def test_new_content_is_a_change_and_a_touch_is_not(tmp_path: Path) -> Non
     assert await watch.look() == 1
 
 
-async def test_rename_removal_and_return_are_changes(tmp_path: Path) -> None:
+async def test_file_watcher_reports_rename_removal_and_return(tmp_path: Path) -> None:
     path = tmp_path / "users.yaml"
     path.write_text("a")
     watch = Watch(path)
@@ -54,7 +54,7 @@ async def test_rename_removal_and_return_are_changes(tmp_path: Path) -> None:
     assert await watch.look() == 3
 
 
-async def test_a_pipe_holds_nobody_up(tmp_path: Path) -> None:
+async def test_named_pipe_does_not_block_the_file_watcher(tmp_path: Path) -> None:
     watch = Watch(tmp_path / "pipe")
     os.mkfifo(tmp_path / "pipe")
     assert await asyncio.wait_for(watch.look(), 5) == 1
@@ -62,7 +62,7 @@ async def test_a_pipe_holds_nobody_up(tmp_path: Path) -> None:
     assert await watch.look() == 2
 
 
-async def test_a_symlink_swap_as_kubernetes_makes_it_is_a_change(tmp_path: Path) -> None:
+async def test_file_watcher_reports_a_kubernetes_style_symlink_swap(tmp_path: Path) -> None:
     for version in ("one", "two"):
         (tmp_path / version).mkdir()
         (tmp_path / version / "tls.crt").write_text(version)
@@ -74,14 +74,14 @@ async def test_a_symlink_swap_as_kubernetes_makes_it_is_a_change(tmp_path: Path)
     assert await watch.look() == 1
 
 
-async def test_a_file_that_joins_the_list_is_a_change(tmp_path: Path) -> None:
+async def test_file_watcher_reports_a_file_added_to_its_list(tmp_path: Path) -> None:
     watch = Watch()
     (tmp_path / "a").write_text("a")
     watch.paths.append(tmp_path / "a")
     assert await watch.look() == 1
 
 
-async def test_a_callback_that_fails_is_logged_and_the_next_change_is_seen(
+async def test_failing_file_watcher_callback_is_logged_and_the_next_change_is_seen(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "a"
@@ -101,7 +101,7 @@ async def test_a_callback_that_fails_is_logged_and_the_next_change_is_seen(
     assert "roles changed" in caplog.text
 
 
-async def test_a_file_that_is_being_written_counts_once_it_is_complete(tmp_path: Path) -> None:
+async def test_file_watcher_reports_a_file_being_written_once_it_is_complete(tmp_path: Path) -> None:
     """Emptied first and filled in pieces, as editors and shells do it."""
     path = tmp_path / "denied"
     path.write_text("one\n")
@@ -122,7 +122,7 @@ async def test_a_file_that_is_being_written_counts_once_it_is_complete(tmp_path:
     assert seen == ["one\ntwo\n"]
 
 
-async def test_a_file_that_never_rests_is_taken_as_it_is(tmp_path: Path) -> None:
+async def test_file_watcher_eventually_reports_a_file_that_never_stops_changing(tmp_path: Path) -> None:
     path = tmp_path / "log"
     path.write_text("")
     watch = Watch(path)
@@ -136,7 +136,9 @@ async def test_a_file_that_never_rests_is_taken_as_it_is(tmp_path: Path) -> None
     assert watch.calls == 1
 
 
-async def test_content_is_compared_now_and_then_though_the_file_looks_the_same(tmp_path: Path) -> None:
+async def test_file_watcher_compares_content_periodically_even_if_the_metadata_is_unchanged(
+    tmp_path: Path,
+) -> None:
     """What a network file system says of a file may be old."""
     path = tmp_path / "leaf.crt"
     path.write_text("old")
@@ -149,7 +151,7 @@ async def test_content_is_compared_now_and_then_though_the_file_looks_the_same(t
     assert calls == [1]
 
 
-async def test_what_could_not_be_used_is_offered_again(tmp_path: Path) -> None:
+async def test_file_watcher_offers_a_change_again_that_could_not_be_applied(tmp_path: Path) -> None:
     path = tmp_path / "leaf.crt"
     path.write_text("begins tomorrow")
     calls = []
@@ -160,7 +162,7 @@ async def test_what_could_not_be_used_is_offered_again(tmp_path: Path) -> None:
     assert [await watcher.poll_once() for _ in range(4)] == [False, True, False, False]
 
 
-async def test_a_file_system_that_hangs_holds_up_nobody_else(
+async def test_hanging_file_system_blocks_no_other_file_watcher(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """As an NFS mount does whose server is gone."""
@@ -191,7 +193,7 @@ async def test_a_file_system_that_hangs_holds_up_nobody_else(
     assert await look == 1, "nothing was missed"
 
 
-async def test_a_watcher_that_is_gone_leaves_no_thread(tmp_path: Path) -> None:
+async def test_discarded_file_watcher_leaves_no_thread(tmp_path: Path) -> None:
     watch = Watch(tmp_path / "a")
     await watch.look()
     thread = watch.watcher._thread

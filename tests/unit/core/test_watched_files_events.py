@@ -137,7 +137,7 @@ def as_kubernetes_does(mount: Path, text: str) -> None:
         as_kubernetes_does,
     ],
 )
-async def test_a_change_is_seen_long_before_the_slow_poll(
+async def test_file_events_report_a_change_long_before_the_slow_poll(
     events: FileEvents, tmp_path: Path, change: Callable[[Path, str], None]
 ) -> None:
     mount = tmp_path / "mount"
@@ -153,7 +153,7 @@ async def test_a_change_is_seen_long_before_the_slow_poll(
             await until(lambda: run.calls > 0)
 
 
-async def test_a_link_on_the_way_is_followed_when_it_leads_elsewhere(
+async def test_file_watcher_follows_a_symlink_on_the_path_when_it_is_retargeted(
     events: FileEvents, tmp_path: Path
 ) -> None:
     for version in ("v1", "v2"):
@@ -175,7 +175,9 @@ async def test_a_link_on_the_way_is_followed_when_it_leads_elsewhere(
         assert run.calls == 2
 
 
-async def test_a_file_that_joins_an_empty_directory(events: FileEvents, tmp_path: Path) -> None:
+async def test_file_watcher_reports_a_file_added_to_an_empty_directory(
+    events: FileEvents, tmp_path: Path
+) -> None:
     policies = tmp_path / "policies"
     policies.mkdir()
     async with running(events, listing=policies) as run:
@@ -184,7 +186,7 @@ async def test_a_file_that_joins_an_empty_directory(events: FileEvents, tmp_path
         await run.sees(1)
 
 
-async def test_many_events_make_no_more_looks_than_polling(events: FileEvents, tmp_path: Path) -> None:
+async def test_many_file_events_cause_no_more_checks_than_polling(events: FileEvents, tmp_path: Path) -> None:
     (tmp_path / "users.yaml").write_text("a")
     async with running(events, tmp_path / "users.yaml", interval_s=0.5) as run:
         await asyncio.sleep(1.5)  # the first look, and one when events have begun
@@ -196,7 +198,7 @@ async def test_many_events_make_no_more_looks_than_polling(events: FileEvents, t
         assert run.calls == 0
 
 
-async def test_where_events_would_not_tell_the_files_are_polled(
+async def test_files_are_polled_where_file_events_are_unreliable(
     events: FileEvents, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mounts = tmp_path / "mountinfo"
@@ -222,7 +224,7 @@ class Mute(FileEvents):
         return
 
 
-async def test_what_nobody_tells_of_is_found_by_the_slow_poll(tmp_path: Path) -> None:
+async def test_file_change_without_an_event_is_found_by_the_slow_poll(tmp_path: Path) -> None:
     path = tmp_path / "users.yaml"
     path.write_text("a")
     async with running(Mute(), path, slow_s=0.5) as run:
@@ -235,7 +237,7 @@ async def test_what_nobody_tells_of_is_found_by_the_slow_poll(tmp_path: Path) ->
         assert run.looks - looks <= (time.monotonic() - began) / 0.5 + 1
 
 
-async def test_content_is_compared_in_time_however_seldom_files_are_looked_at(tmp_path: Path) -> None:
+async def test_file_content_is_compared_on_schedule_however_seldom_files_are_polled(tmp_path: Path) -> None:
     path = tmp_path / "leaf.crt"
     path.write_text("a")
     calls: list[float] = []
@@ -298,7 +300,9 @@ loop.run_until_complete(main())  # and the end, while the thread listens still
 
 
 @pytest.mark.parametrize("what", ["limited", "free"])
-def test_at_the_limit_of_the_system_files_are_polled_and_the_end_is_clean(tmp_path: Path, what: str) -> None:
+def test_at_the_inotify_limit_files_are_polled_and_the_watcher_stops_cleanly(
+    tmp_path: Path, what: str
+) -> None:
     """The limit of open files stands for that of inotify instances: both are EMFILE to who asks for one."""
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", AT_THE_LIMIT, str(tmp_path / "users.yaml"), what],

@@ -27,7 +27,7 @@ NAMES = frozenset("a")
 
 
 @pytest.mark.parametrize("assignor", [uniform, by_range])
-def test_every_partition_goes_to_one_subscriber_and_stays(assignor):
+def test_assignors_give_every_partition_to_one_subscriber_and_are_sticky(assignor):
     luck, targets = random.Random(1), [{}] * 6
     for _ in range(200):
         pools = [
@@ -50,7 +50,7 @@ def test_every_partition_goes_to_one_subscriber_and_stays(assignor):
                 assert assignor is by_range or most - min(loads[each] for each in members) <= 1
 
 
-def test_uniform_moves_only_a_newcomers_share_and_range_splits_topics_alike():
+def test_uniform_assignor_moves_only_a_newcomers_share_and_range_splits_topics_alike():
     before = finish(uniform([TopicPool({A: 6, B: 6}, range(2))], [{}] * 2))
     *after, new = finish(uniform([TopicPool({A: 6, B: 6}, range(3))], [*before, {}]))
     assert all(flat(now) < flat(old) for now, old in zip(after, before, strict=True))
@@ -65,7 +65,7 @@ def join(member_id):
     return c.ConsumerHeartbeat("g", member_id, 0, "", "", rebalance_timeout_ms=1, names=NAMES, owned={})
 
 
-async def test_many_joins_share_their_plans_which_are_written_in_parts():
+async def test_many_group_joins_share_one_assignment_that_is_written_in_parts():
     image, tasks, written = new_image(), Tasks(), []
     image.apply(TopicCreated("a", A, 2_000, {}, False))
     groups = GroupCoordinator(
@@ -106,7 +106,7 @@ class Calm(World):
         return finish(self.ask(c.JoinGroup("g", "", "1", "", "", 9_000, 9_000, "consumer", protocols, "i")))
 
 
-def test_the_policy_forbids_an_upgrade_and_so_does_an_assignors_own_data():
+def test_group_upgrade_is_prevented_by_the_migration_policy_or_custom_assignor_data():
     for world, data, reason in (
         (Calm(upgrades=False), b"", "policy"),
         (Calm(), bytes(9) + b"\1x", "their own"),
@@ -130,7 +130,7 @@ def test_a_static_member_that_upgrades_its_group_leaves_no_deadline_behind():
     assert not world.machine.decide(Wake(), None, much_later).events
 
 
-def test_a_group_that_is_too_large_is_not_upgraded(monkeypatch):
+def test_oversized_classic_group_is_not_upgraded_to_the_consumer_protocol(monkeypatch):
     monkeypatch.setattr("rivven.groups.consumer.migration.GROUP_BYTES_MAX", 1)
     world = Calm()
     world.classic_join()
@@ -139,7 +139,7 @@ def test_a_group_that_is_too_large_is_not_upgraded(monkeypatch):
 
 
 @pytest.mark.parametrize("downgrades", [True, False])
-def test_the_policy_decides_about_a_downgrade(downgrades):
+def test_migration_policy_decides_whether_a_consumer_group_is_downgraded(downgrades):
     world = Calm(downgrades=downgrades)
     finish(world.ask(join("m")))
     generation = world.classic_join().generation
@@ -163,7 +163,7 @@ def test_offsets_of_subscribed_topics_expire_only_after_the_group_is_empty():
     assert not world.replayed().group_ids()
 
 
-def test_while_nothing_can_be_written_members_stay_and_nobody_joins():
+def test_while_the_group_journal_is_unwritable_members_stay_and_nobody_joins():
     world, resolved = Calm(), c.Resolved(0, c.Subscription(NAMES), NAMES)
     beat = c.ConsumerHeartbeat("g", "m", finish(world.ask(join("m"))).epoch, "", "")
     stays = finish(world.submit(c.MemberRequest(beat, 0, resolved, writable=False)))
@@ -173,7 +173,7 @@ def test_while_nothing_can_be_written_members_stay_and_nobody_joins():
     assert list(world.members) == ["m"]
 
 
-def test_classic_members_that_could_not_be_stored_or_read_are_refused():
+def test_classic_members_with_malformed_or_oversized_subscriptions_are_refused():
     world = Calm()
     finish(world.ask(join("m")))
 

@@ -30,7 +30,7 @@ async def settled() -> None:
         await asyncio.sleep(0)
 
 
-async def test_live_records_are_loaded_in_order() -> None:
+async def test_group_journal_loads_live_records_in_order() -> None:
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
     await journal.append([A, B])
@@ -40,7 +40,7 @@ async def test_live_records_are_loaded_in_order() -> None:
     assert await loaded(store) == [C, B]
 
 
-async def test_appends_of_one_turn_share_a_batch() -> None:
+async def test_group_journal_appends_of_one_event_loop_turn_share_a_batch() -> None:
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
     entries: list[Entry] = []
@@ -51,7 +51,9 @@ async def test_appends_of_one_turn_share_a_batch() -> None:
     assert await loaded(store) == [A, B, C]
 
 
-async def test_a_batch_ends_at_the_limit_but_never_inside_an_append(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_group_journal_batch_ends_at_the_size_limit_but_never_inside_an_append(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(journal_module, "BATCH_BYTES_MAX", 120)
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
@@ -59,7 +61,7 @@ async def test_a_batch_ends_at_the_limit_but_never_inside_an_append(monkeypatch:
     assert [parse_header(batch).record_count for batch in store.batches] == [1, 3, 1]
 
 
-async def test_futures_complete_in_order_and_only_when_committed() -> None:
+async def test_group_journal_appends_complete_in_order_and_only_when_committed() -> None:
     store = MemoryStore(manual=True)
     journal = PartitionJournal(store, SystemClock())
     done: list[int] = []
@@ -72,7 +74,7 @@ async def test_futures_complete_in_order_and_only_when_committed() -> None:
     assert done == [0, 1]
 
 
-async def test_a_full_disk_fails_what_follows_and_not_what_came_before() -> None:
+async def test_full_disk_fails_later_group_journal_appends_but_not_earlier_ones() -> None:
     store = MemoryStore(manual=True)
     journal = PartitionJournal(store, SystemClock())
     before = journal.append([A])
@@ -96,7 +98,7 @@ async def test_a_full_disk_fails_what_follows_and_not_what_came_before() -> None
     assert await loaded(store) == [A, C]
 
 
-async def test_an_append_made_while_a_failure_is_being_reported_fails_with_it() -> None:
+async def test_group_journal_append_made_while_a_failure_is_reported_fails_too() -> None:
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
     store.full = True
@@ -113,7 +115,7 @@ async def test_an_append_made_while_a_failure_is_being_reported_fails_with_it() 
     assert await loaded(store) == [C]
 
 
-async def test_after_a_lost_commit_nothing_is_accepted() -> None:
+async def test_group_journal_accepts_nothing_after_a_lost_commit() -> None:
     store = MemoryStore(manual=True)
     journal = PartitionJournal(store, SystemClock())
     first = journal.append([A])
@@ -128,7 +130,7 @@ async def test_after_a_lost_commit_nothing_is_accepted() -> None:
         journal.append([C])
 
 
-async def test_loading_waits_until_the_recovered_tail_is_committed() -> None:
+async def test_group_journal_load_waits_until_the_recovered_tail_is_committed() -> None:
     store = MemoryStore()
     await PartitionJournal(store, SystemClock()).append([A])
     store.manual, store.high_watermark = True, 0
@@ -139,7 +141,9 @@ async def test_loading_waits_until_the_recovered_tail_is_committed() -> None:
     assert await loading == [A]
 
 
-async def test_loading_reads_in_portions_and_over_holes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_group_journal_load_reads_in_portions_and_across_offset_gaps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(loading_module, "LOAD_BYTES", 1)
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
@@ -151,14 +155,14 @@ async def test_loading_reads_in_portions_and_over_holes(monkeypatch: pytest.Monk
     assert await loaded(store) == [A]
 
 
-async def test_control_batches_are_not_records_of_ours() -> None:
+async def test_group_journal_load_skips_control_batches() -> None:
     store = MemoryStore()
     store.append_internal(build_batch([Record(0, 1, b"\0\0\0\1", b"\0\0\0\0\0\0")], control=True), 1)
     await PartitionJournal(store, SystemClock()).append([A])
     assert await loaded(store) == [A]
 
 
-async def test_a_bad_checksum_is_named_and_stops_the_load() -> None:
+async def test_bad_checksum_stops_the_group_journal_load_and_is_reported() -> None:
     store = MemoryStore()
     await PartitionJournal(store, SystemClock()).append([A])
     store.batches[0][-1] ^= 1
@@ -166,7 +170,7 @@ async def test_a_bad_checksum_is_named_and_stops_the_load() -> None:
         await loaded(store)
 
 
-async def test_closing_writes_what_nobody_waited_for() -> None:
+async def test_closing_the_group_journal_writes_appends_that_nobody_waited_for() -> None:
     store = MemoryStore()
     journal = PartitionJournal(store, SystemClock())
     future = journal.append([A])

@@ -3,12 +3,12 @@ from rivven.groups.lag import LargestLags, lags_in
 from tests.unit.cluster.metadata.controller import finished
 
 
-def test_offsets_count_from_the_start_of_the_log_to_its_end():
+def test_consumer_lag_counts_only_offsets_between_log_start_and_log_end():
     offsets = {index: CommittedOffset(offset, 0, "", 0) for index, offset in enumerate((7, 2, 99, -1, 5))}
     assert lags_in(offsets, dict.fromkeys(range(4), (4, 10))) == [3, 6, 0, None]
 
 
-def test_the_largest_are_kept_and_no_owner_crowds_out_another():
+def test_largest_consumer_lags_are_kept_and_no_owner_crowds_out_another():
     largest = LargestLags(4)
     for lag in (50, 90, 10, 70, 80, 60):
         largest.add("big", f"g{lag}", "t", [lag, None, 0])

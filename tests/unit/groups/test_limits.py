@@ -64,12 +64,12 @@ class Machine:
         ({"protocols": (("a", b"x" * MEMBER_BYTES_MAX), ("b", b"x"))}, ErrorCode.MESSAGE_TOO_LARGE),
     ],
 )
-def test_too_long_to_join(change: dict[str, Any], error: ErrorCode) -> None:
+def test_group_join_with_an_overlong_field_is_refused(change: dict[str, Any], error: ErrorCode) -> None:
     assert Machine().ask(replace(JOIN, **change)).error is error
 
 
 @pytest.mark.parametrize("instance_id", [None, LONGEST])
-def test_the_longest_names_can_be_stored(instance_id: str | None) -> None:
+def test_longest_allowed_group_names_can_be_stored(instance_id: str | None) -> None:
     machine = Machine()
     joined = machine.ask(
         replace(
@@ -86,7 +86,7 @@ def test_the_longest_names_can_be_stored(instance_id: str | None) -> None:
     assert synced.error is ErrorCode.NONE
 
 
-def test_assignments_that_do_not_fit_are_refused_and_the_group_goes_on() -> None:
+def test_oversized_assignments_are_refused_and_the_group_continues() -> None:
     machine = Machine()
     member_id = machine.ask(JOIN).member_id
     sync = SyncGroup("g", 1, member_id, assignments=((member_id, b"x" * GROUP_BYTES_MAX),))
@@ -94,7 +94,7 @@ def test_assignments_that_do_not_fit_are_refused_and_the_group_goes_on() -> None
     assert machine.ask(replace(sync, assignments=((member_id, b"x"),))).error is ErrorCode.NONE
 
 
-def test_commits_that_do_not_fit() -> None:
+def test_offset_commit_with_an_overlong_group_id_or_metadata_is_refused() -> None:
     machine = Machine()
     offset = OffsetToCommit("t", 0, 1, 7, "é" * 2048)
     assert machine.ask(CommitOffsets(LONG, (offset,))) == (ErrorCode.INVALID_GROUP_ID,)
@@ -103,7 +103,7 @@ def test_commits_that_do_not_fit() -> None:
     assert machine.ask(CommitOffsets("g", (longer,))) == (ErrorCode.OFFSET_METADATA_TOO_LARGE,)
 
 
-def test_keeping_an_offset_for_ever_is_not_an_overflow() -> None:
+def test_unlimited_offset_retention_does_not_overflow() -> None:
     machine = Machine()
     command = CommitOffsets("g", (OffsetToCommit("t", 0, 1, 7, ""),), retention_ms=INT64_MAX)
     assert machine.ask(command) == (ErrorCode.NONE,)
@@ -111,7 +111,7 @@ def test_keeping_an_offset_for_ever_is_not_an_overflow() -> None:
     assert committed.expire_ms == INT64_MAX and committed.leader_epoch == -1
 
 
-def test_settings_come_by_their_kafka_names() -> None:
+def test_group_settings_are_read_by_their_kafka_names() -> None:
     assert group_settings(
         {
             "group.min.session.timeout.ms": 1,

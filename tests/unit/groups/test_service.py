@@ -114,7 +114,7 @@ async def test_groups_and_offsets_survive_a_restart(node: Node) -> None:
     assert listed == {"g": GroupState.STABLE, "simple": GroupState.EMPTY}
 
 
-async def test_each_group_lives_in_its_own_shard(node: Node) -> None:
+async def test_each_group_is_stored_in_the_shard_of_its_name(node: Node) -> None:
     coordinator = await node.start()
     for index in range(20):
         await coordinator.submit(commit(f"group-{index}"))
@@ -124,7 +124,7 @@ async def test_each_group_lives_in_its_own_shard(node: Node) -> None:
     assert [store.log_end_offset for store in node.stores] == expected
 
 
-async def test_a_restored_member_that_stays_silent_is_removed(node: Node) -> None:
+async def test_restored_group_member_that_stays_silent_is_removed(node: Node) -> None:
     await stable(await node.start(), session_ms=50)
     second = await node.start()
     node.clock.ms += 60
@@ -135,7 +135,7 @@ async def test_a_restored_member_that_stays_silent_is_removed(node: Node) -> Non
     await eventually(removed)
 
 
-async def test_nothing_is_answered_while_loading(node: Node) -> None:
+async def test_group_coordinator_answers_nothing_while_it_is_loading(node: Node) -> None:
     node.stores[0].manual = True
     coordinator = GroupCoordinator(
         SHARDS, node.stores.__getitem__, SETTINGS, SystemClock(), node.tasks, node.topics.__contains__
@@ -146,7 +146,7 @@ async def test_nothing_is_answered_while_loading(node: Node) -> None:
         assert caught.value.code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 
 
-async def test_a_shard_that_cannot_be_read_is_unavailable_and_the_others_serve(
+async def test_unreadable_group_shard_is_unavailable_and_the_others_serve(
     node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
     first = await node.start()
@@ -165,7 +165,7 @@ async def test_a_shard_that_cannot_be_read_is_unavailable_and_the_others_serve(
     assert await second.submit(commit(other)) == (ErrorCode.NONE,)
 
 
-async def test_a_shard_whose_keys_come_later_is_loaded_then(
+async def test_group_shard_is_loaded_once_its_keys_become_available(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(shards, "RELOAD_SECONDS", 0.001)
@@ -203,7 +203,7 @@ def _asks(coordinator: GroupCoordinator) -> Iterator[Callable[[], Any]]:
     yield offsets
 
 
-async def test_a_full_disk_is_an_unavailable_coordinator_until_there_is_room(
+async def test_group_coordinator_is_unavailable_while_the_disk_is_full(
     node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
     coordinator = await node.start()
@@ -225,7 +225,7 @@ async def test_a_full_disk_is_an_unavailable_coordinator_until_there_is_room(
     assert coordinator.committed_offsets("g")["t"][0].offset == 3
 
 
-async def test_an_offset_is_shown_only_once_it_is_durable(node: Node) -> None:
+async def test_committed_offset_is_visible_only_once_it_is_durable(node: Node) -> None:
     coordinator = await node.start()
     store = node.stores[shard_of("g", SHARDS)]
     store.manual = True
@@ -238,7 +238,9 @@ async def test_an_offset_is_shown_only_once_it_is_durable(node: Node) -> None:
     assert coordinator.committed_offsets("g")["t"][0].offset == 1
 
 
-async def test_offsets_expire_and_empty_groups_go(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_offsets_expire_and_empty_groups_are_removed(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(service_module, "EXPIRE_OFFSETS_PER_TURN", 2)
     coordinator = await node.start()
     member = await stable(coordinator)
@@ -253,7 +255,7 @@ async def test_offsets_expire_and_empty_groups_go(node: Node, monkeypatch: pytes
     assert await (await node.start()).list_groups() == [], "expiry is durable"
 
 
-async def test_expiry_runs_by_itself(node: Node) -> None:
+async def test_offset_expiry_runs_in_the_background(node: Node) -> None:
     coordinator = await node.start(GroupSettings(retention_ms=0, check_interval_ms=10))
     await coordinator.submit(commit("g"))
 
@@ -263,7 +265,7 @@ async def test_expiry_runs_by_itself(node: Node) -> None:
     await eventually(gone)
 
 
-async def test_offsets_of_deleted_topics_go(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_offsets_of_deleted_topics_are_removed(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service_module, "FORGET_OFFSETS_PER_TURN", 2)
     coordinator = await node.start()
     for index in range(12):
@@ -274,7 +276,9 @@ async def test_offsets_of_deleted_topics_go(node: Node, monkeypatch: pytest.Monk
         assert list(coordinator.committed_offsets(f"group-{index}")) == ["u"]
 
 
-async def test_offsets_of_topics_deleted_just_before_a_crash_go_at_the_next_start(node: Node) -> None:
+async def test_offsets_of_topics_deleted_just_before_a_crash_are_removed_at_the_next_start(
+    node: Node,
+) -> None:
     first = await node.start()
     await first.submit(commit("g", topic="t"))
     await first.submit(commit("g", topic="u"))
@@ -282,7 +286,7 @@ async def test_offsets_of_topics_deleted_just_before_a_crash_go_at_the_next_star
     assert list((await node.start()).committed_offsets("g")) == ["u"]
 
 
-async def test_closing_answers_who_waits(node: Node) -> None:
+async def test_closing_the_group_coordinator_answers_waiting_requests(node: Node) -> None:
     coordinator = await node.start(GroupSettings(initial_delay_ms=60_000))
     waiting = asyncio.create_task(coordinator.submit(join()))
     await asyncio.sleep(0)

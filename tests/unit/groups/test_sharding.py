@@ -19,11 +19,11 @@ from rivven.shards.sharding import java_string_hash, shard_of
         ("\U0001f600", 0xD83D * 31 + 0xDE00),
     ],
 )
-def test_hash_code(text: str, value: int) -> None:
+def test_java_string_hash_matches_javas_hash_code(text: str, value: int) -> None:
     assert java_string_hash(text) == value
 
 
-def test_shards() -> None:
+def test_group_shard_is_the_absolute_java_hash_modulo_the_shard_count() -> None:
     assert shard_of("abc", 50) == 96354 % 50
     assert shard_of("polygenelubricants", 50) == 0, "the one number without an absolute value"
     assert java_string_hash("console-consumer") < 0

@@ -29,7 +29,7 @@ from tests.unit.moments import at
 PLACE = UUID(int=1), 0
 
 
-def test_the_opt_in_needs_its_level():
+def test_share_group_job_opt_in_needs_its_cluster_level():
     def opt_in(level):
         cluster = Controller(1)
         cluster.register(1, levels=(1, level))
@@ -42,7 +42,7 @@ def test_the_opt_in_needs_its_level():
         opt_in(JOBS_LEVEL - 1)
 
 
-def test_causes_are_not_stored_and_yield_to_their_notes_at_a_full_pool():
+def test_job_failure_causes_are_not_stored_and_are_dropped_first_when_memory_is_full():
     image, bound = new_image(), 100_000
     image.apply(TopicCreated("t", PLACE[0], 1, {}, False))
     image.apply(GroupConfigsChanged("g", {JOBS: "true"}, DeadLetterWriter("User:a")))

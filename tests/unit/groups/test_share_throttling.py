@@ -53,7 +53,7 @@ def work_through(limit, partitions, batch, bad, *, exact=False, crashes=False):
 
 @pytest.mark.parametrize("limit", [2, 3, 5, 10])
 @pytest.mark.parametrize(("partitions", "batch"), [(1, 20), (1, 1), (3, 5)])
-def test_only_the_bad_record_is_given_up(limit, partitions, batch):
+def test_share_redelivery_gives_up_only_the_poison_record(limit, partitions, batch):
     everything = {(index, offset) for index in range(partitions) for offset in range(20)}
     for offset, exact, crashes in ((0, False, False), (7, True, False), (19, False, True)):
         bad = partitions - 1, offset
@@ -62,11 +62,11 @@ def test_only_the_bad_record_is_given_up(limit, partitions, batch):
         assert (processed, len(with_it), with_it[-1]) == (everything - {bad}, limit, {bad})
 
 
-def test_fetches_are_halved_once_half_of_the_deliveries_are_used():
+def test_share_fetches_are_halved_once_half_of_the_delivery_attempts_are_used():
     fetches, _ = work_through(5, 1, 20, (0, 0))
     assert [len(records) for records in fetches[:5]] == [20, 20, 20, 10, 1]
 
 
-def test_each_redelivery_is_half_of_the_one_before():
+def test_each_share_redelivery_has_half_the_records_of_the_previous_one():
     fetches, _ = work_through(10, 1, 20, (0, 0))
     assert [len(records) for records in fetches[:10]] == [20] * 5 + [10, 5, 2, 1, 1]

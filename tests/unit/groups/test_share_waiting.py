@@ -62,7 +62,7 @@ class Queue:
 
 
 @pytest.mark.parametrize("bound", ["count", "memory", "long name"])
-def test_a_full_group_takes_no_new_jobs_until_some_are_done(monkeypatch, bound):
+def test_full_share_group_takes_no_new_jobs_until_some_are_done(monkeypatch, bound):
     monkeypatch.setattr(jobs, "WAITING_MAX", 2000 if bound == "count" else 10**6)
     settings = {"offsets_bytes_max": 200_000} if bound == "memory" else {}
     queue = Queue("g" * (32_000 if bound == "long name" else 1), **settings)
@@ -77,14 +77,14 @@ def test_a_full_group_takes_no_new_jobs_until_some_are_done(monkeypatch, bound):
     assert not queue.ask(Describe()).full
 
 
-def test_a_deletion_in_steps_frees_all_pages():
+def test_stepwise_share_group_deletion_frees_all_pages_of_waiting_jobs():
     queue = Queue("g" * 32_000)
     queue.fill()
     answers = [queue.do(DeleteGroup(queue.name, with_members=True)) for _ in range(3)]
     assert answers == [None, None, 0] and queue.ledger.used == 0
 
 
-def test_waiting_jobs_still_come_after_an_opt_out():
+def test_waiting_jobs_are_still_delivered_after_the_share_group_opts_out():
     queue = Queue()
     queue.fetch()
     queue.image.apply(GroupConfigsChanged("g", {JOBS: "false"}, None))
@@ -98,7 +98,7 @@ def batch_of(*values, timestamp=TODAY_MS):
     return bytes(build_batch([Record(at, timestamp, None, b"", each) for at, each in enumerate(headers)]))
 
 
-def test_the_last_header_counts_and_retention_counts_from_the_timestamp():
+def test_job_delay_uses_the_last_not_before_header_and_retention_counts_from_the_timestamp():
     soon, late = b"%d" % (TODAY_MS + 10), b"%d" % (TODAY_MS + 11)
     data = batch_of([late, soon], [], [b"0"], [late], [None], [b""], [b"-1"], [soon + b"000"])
     found = [(0, TODAY_MS + 10, False), (3, TODAY_MS + 11, True), *((at, -1, False) for at in range(4, 8))]
@@ -108,7 +108,7 @@ def test_the_last_header_counts_and_retention_counts_from_the_timestamp():
     assert delays.NOT_BEFORE_HEADER == NOT_BEFORE_HEADER
 
 
-def test_a_search_is_bounded_and_says_where_it_has_ended():
+def test_search_for_delayed_jobs_is_bounded_and_reports_where_it_stopped():
     data = batch_of(*[[b"%d" % (TODAY_MS + 1)]] * 2000)
     found, end = delays_in(data, 7, 1, TODAY_MS, -1)
     assert (len(found), found[0][0], end) == (DELAYS_MAX, 7, 7 + DELAYS_MAX)

@@ -175,7 +175,7 @@ KINDS = {
 
 
 @pytest.mark.parametrize("take", KINDS.values(), ids=KINDS)
-def test_one_user_gets_most_of_a_pool_and_another_finds_room(take):
+def test_one_user_gets_most_of_a_group_memory_pool_and_another_still_finds_room(take):
     node = Node()
     node.fill(take)
     assert 0.8 * BOUND < max(node.held("greedy")) <= 1.125 * BOUND
@@ -195,7 +195,7 @@ def test_one_user_gets_most_of_a_pool_and_another_finds_room(take):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("take", KINDS.values(), ids=KINDS)
-def test_what_is_charged_covers_the_memory(take):
+def test_charged_group_memory_covers_the_memory_really_used(take):
     take(Node(), "imports", 0)
     node = Node()
     node.logs = None
@@ -212,7 +212,7 @@ def test_what_is_charged_covers_the_memory(take):
 @pytest.mark.parametrize(
     "kind", ["classic groups", "subscriptions", "topologies", "share members", "offsets", "pending offsets"]
 )
-def test_a_share_is_still_full_after_a_restart(kind):
+def test_users_group_memory_share_is_still_full_after_a_restart(kind):
     node = Node()
     count = node.fill(KINDS[kind])
     node.restart()
@@ -220,7 +220,7 @@ def test_a_share_is_still_full_after_a_restart(kind):
     assert KINDS[kind](node, "other", 0) == 0
 
 
-def test_what_a_user_has_works_on_far_above_its_share_and_stops_nobody():
+def test_existing_groups_of_a_user_far_above_its_share_keep_working_and_block_nobody():
     node = Node(10 * BOUND)
     assert node.stable("greedy", "classic") == 0
     (classic,) = node.deciding[sum(b"classic") % 2].stored["classic"].members
@@ -250,7 +250,7 @@ def test_what_a_user_has_works_on_far_above_its_share_and_stops_nobody():
     assert node.commit("other", "a") == node.stable("other", "b") == node.consumer("other", "c") == 0
 
 
-def test_a_user_with_too_many_offsets_returns_to_its_groups():
+def test_user_above_its_offsets_share_can_rejoin_its_groups_but_not_create_one():
     node = Node(10 * BOUND)
     assert node.stable("greedy", "classic") == node.consumer("greedy", "new") == 0
     node.fill(KINDS["texts of offsets"])
@@ -260,7 +260,7 @@ def test_a_user_with_too_many_offsets_returns_to_its_groups():
     assert node.classic("greedy", "another") == E.GROUP_MAX_SIZE_REACHED
 
 
-def test_assignments_that_grow_with_a_topic_are_bounded_too():
+def test_assignments_that_grow_with_a_topic_count_against_the_group_memory_limit():
     node = Node()
     node.fill(KINDS["consumer groups"])
     node.image.apply(PartitionsAdded(UUID(int=1), 200))
@@ -272,7 +272,7 @@ def test_assignments_that_grow_with_a_topic_are_bounded_too():
     assert node.stable("other", "g") == 0
 
 
-def test_a_guest_in_a_group_pays_for_its_own_members_and_offsets():
+def test_user_in_another_users_group_is_charged_for_its_own_members_and_offsets():
     node = Node()
     assert node.commit("host", "g") == node.consumer("host", "h") == 0
     before = node.held("host")
@@ -282,7 +282,7 @@ def test_a_guest_in_a_group_pays_for_its_own_members_and_offsets():
     assert node.commit("host", "g", topic="wide") == node.consumer("host", "h") == 0
 
 
-def test_state_without_a_principal_is_charged_at_its_first_use():
+def test_group_state_without_a_principal_is_charged_at_its_first_use():
     node = Node()
     assert node.commit("", "offsets") == node.consumer("", "g") == 0
     node.restart()
@@ -295,13 +295,13 @@ def test_state_without_a_principal_is_charged_at_its_first_use():
     assert min(node.held("user")[:2]) > 0 == node.held("")[0]
 
 
-def test_members_pay_once_for_a_subscription_that_they_share():
+def test_group_members_are_charged_once_for_a_subscription_that_they_share():
     node, shared = Node(), frozenset(map(str, range(500)))
     assert node.fill(lambda node, user, n: node.consumer(user, "g", names=shared)) > 40
 
 
 @pytest.mark.parametrize("take", KINDS.values(), ids=KINDS)
-def test_the_groups_of_a_namespace_that_ends_go_with_their_members(take):
+def test_groups_of_a_deleted_namespace_are_removed_with_their_members(take):
     node = Node()
     assert [take(node, "ending", number) for number in range(3)] == [0, 0, 0]
     for machine in node.deciding:

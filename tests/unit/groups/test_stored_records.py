@@ -25,14 +25,14 @@ GROUP_VALUE = (
 )  # fmt: skip
 
 
-def test_the_bytes_are_kafkas() -> None:
+def test_consumer_offsets_records_have_kafkas_bytes() -> None:
     assert encode(OFFSET) == (OFFSET_KEY, OFFSET_VALUE)
     assert encode(GROUP) == (GROUP_KEY, GROUP_VALUE)
     assert encode(OffsetRemoved("grp", "top", 7)) == (OFFSET_KEY, None)
     assert encode(GroupRemoved("grp")) == (GROUP_KEY, None)
 
 
-def test_an_expiry_chosen_by_the_client_needs_the_old_layout() -> None:
+def test_offset_expiry_chosen_by_the_client_is_stored_in_the_old_record_layout() -> None:
     event = OffsetStored("grp", "top", 7, CommittedOffset(300, -1, "note", 1_000, 2_000))
     record = encode(event)
     expected = "0001000000000000012c00046e6f746500000000000003e800000000000007d0"
@@ -40,7 +40,7 @@ def test_an_expiry_chosen_by_the_client_needs_the_old_layout() -> None:
     assert decode(record) == event
 
 
-def test_what_other_brokers_wrote_is_read() -> None:
+def test_consumer_offsets_records_written_by_other_brokers_are_read() -> None:
     old_key = JournalRecord(b"\0\0" + OFFSET_KEY[2:], OFFSET_VALUE)
     assert decode(old_key) == OFFSET
     oldest_value = bytes.fromhex("0000000000000000012c000000000000000003e8")
@@ -49,7 +49,7 @@ def test_what_other_brokers_wrote_is_read() -> None:
     )
 
 
-def test_records_of_other_group_types_are_left_alone() -> None:
+def test_consumer_offsets_records_of_other_group_types_are_ignored() -> None:
     assert decode(JournalRecord(b"\0\x11\0\x03grp", b"\0\0whatever")) is None
 
 
@@ -65,13 +65,13 @@ def test_records_of_other_group_types_are_left_alone() -> None:
         JournalRecord(GROUP_KEY, GROUP_VALUE[:-2]),
     ],
 )
-def test_damage_is_one_kind_of_error(record: JournalRecord) -> None:
+def test_damaged_consumer_offsets_records_raise_one_error_type(record: JournalRecord) -> None:
     with pytest.raises(ValueError, match="__consumer_offsets"):
         decode(record)
 
 
 @given(st.binary(max_size=40), st.none() | st.binary(max_size=60))
-def test_random_bytes_raise_nothing_else(key: bytes, value: bytes | None) -> None:
+def test_random_consumer_offsets_bytes_raise_only_the_damage_error(key: bytes, value: bytes | None) -> None:
     try:
         decode(JournalRecord(key, value))
     except ValueError:
@@ -103,5 +103,5 @@ events = (
 
 
 @given(events)
-def test_every_event_comes_back(event: object) -> None:
+def test_every_group_event_is_decoded_as_it_was_encoded(event: object) -> None:
     assert decode(encode(event)) == event  # type: ignore[arg-type]

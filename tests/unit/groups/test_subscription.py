@@ -17,7 +17,7 @@ def subscription(*topics: str, version: int = 1, rest: bytes = b"\xff\xff\xff\xf
     return struct.pack(">hi", version, len(names)) + body + rest
 
 
-def test_topics_of_every_version() -> None:
+def test_subscribed_topics_are_parsed_from_every_member_metadata_version() -> None:
     assert topics_of(subscription()) == frozenset()
     assert topics_of(subscription("a", "bé", version=0)) == {"a", "bé"}
     assert topics_of(subscription("a", version=3, rest=b"whatever v3 has")) == {"a"}
@@ -38,10 +38,10 @@ def test_topics_of_every_version() -> None:
         struct.pack(">hih", 1, 2, 5) + b"abcde",
     ],
 )
-def test_other_bytes_are_no_subscription(metadata: bytes) -> None:
+def test_foreign_member_metadata_gives_no_subscription(metadata: bytes) -> None:
     assert topics_of(metadata) is None
 
 
 @given(st.binary(max_size=60))
-def test_random_bytes_never_raise(metadata: bytes) -> None:
+def test_parsing_random_bytes_as_a_subscription_never_raises(metadata: bytes) -> None:
     topics_of(metadata)

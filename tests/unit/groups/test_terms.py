@@ -58,7 +58,7 @@ async def shard(monkeypatch):
 
 
 @pytest.mark.parametrize("command", [JOIN, COMMIT])
-async def test_who_waits_is_sent_to_the_new_coordinator(shard, command, caplog):
+async def test_waiting_group_requests_are_sent_to_the_new_coordinator(shard, command, caplog):
     waiting = await shard.waiting(command)
     shard.elect(2)
     with pytest.raises(NotCoordinator):
@@ -67,7 +67,7 @@ async def test_who_waits_is_sent_to_the_new_coordinator(shard, command, caplog):
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
-async def test_a_new_term_waits_for_the_records_of_the_old_one(shard):
+async def test_new_coordinator_term_waits_for_the_records_of_the_old_one(shard):
     waiting = await shard.waiting(COMMIT)
     shard.elect(1)
     with pytest.raises(CoordinatorUnavailable):
@@ -76,7 +76,7 @@ async def test_a_new_term_waits_for_the_records_of_the_old_one(shard):
     assert await shard.loaded_offset() == 42
 
 
-async def test_a_decision_of_an_old_term_is_not_written_in_the_next(shard):
+async def test_decision_of_an_old_coordinator_term_is_not_written_in_the_next(shard):
     decided = asyncio.ensure_future(shard.groups.submit(COMMIT))
     await asyncio.sleep(0)
     shard.elect(1)
@@ -85,14 +85,14 @@ async def test_a_decision_of_an_old_term_is_not_written_in_the_next(shard):
     assert shard.copy.log_end_offset == 0
 
 
-async def test_a_commit_that_timed_out_counts_if_the_followers_get_it_later(shard, monkeypatch):
+async def test_offset_commit_that_timed_out_counts_if_the_followers_get_it_later(shard, monkeypatch):
     monkeypatch.setattr(term, "COMMIT_SECONDS", 0)
     with pytest.raises(CoordinatorUnavailable):
         await shard.groups.submit(COMMIT)
     assert await shard.loaded_offset() == 42
 
 
-async def test_a_leader_that_is_cut_off_does_not_keep_its_clients_waiting(shard, monkeypatch):
+async def test_isolated_coordinator_does_not_keep_its_clients_waiting(shard, monkeypatch):
     monkeypatch.setattr(term, "COMMIT_SECONDS", 0)
     monkeypatch.setattr(term, "OVERDUE_SECONDS", 0)
     for command in (COMMIT, JOIN):
@@ -104,7 +104,7 @@ async def test_a_leader_that_is_cut_off_does_not_keep_its_clients_waiting(shard,
     assert shard.groups.committed_offsets("g")["t"][0].offset == 42
 
 
-async def test_a_topic_that_is_made_anew_during_the_load_inherits_no_offsets(shard):
+async def test_topic_recreated_during_the_offsets_load_inherits_no_offsets(shard):
     waiting = await shard.waiting(COMMIT)
     shard.elect(1)
     with pytest.raises(CoordinatorUnavailable):
@@ -116,7 +116,7 @@ async def test_a_topic_that_is_made_anew_during_the_load_inherits_no_offsets(sha
     assert not shard.groups.committed_offsets("g")
 
 
-async def test_a_deletion_does_not_reach_a_shard_that_arrives_after_it(shard):
+async def test_topic_deletion_does_not_reach_a_group_shard_that_arrives_after_it(shard):
     waiting = await shard.waiting(COMMIT)
     shard.elect(2)
     with pytest.raises(NotCoordinator):
@@ -129,7 +129,7 @@ async def test_a_deletion_does_not_reach_a_shard_that_arrives_after_it(shard):
     assert task.done() and shard.copy.log_end_offset == 1
 
 
-async def test_commits_are_refused_without_enough_replicas(shard):
+async def test_offset_commits_are_refused_without_enough_replicas(shard):
     shard.copy.enough = False
     with pytest.raises(CoordinatorUnavailable):
         await shard.groups.submit(COMMIT)
@@ -140,7 +140,7 @@ async def test_commits_are_refused_without_enough_replicas(shard):
     assert await waiting == (ErrorCode.NONE,)
 
 
-async def test_a_stop_does_not_wait_for_followers(shard):
+async def test_group_coordinator_stop_does_not_wait_for_followers(shard):
     waiting = await shard.waiting(COMMIT)
     await shard.groups.close()
     with pytest.raises(CoordinatorUnavailable):

@@ -52,7 +52,7 @@ class Shard:
 
 
 @pytest.mark.parametrize("more", [{}, {"retention_ms": 5000}, {"producer": PRODUCER}])
-def test_a_load_removes_only_the_offsets_of_an_earlier_topic(more):
+def test_offsets_load_removes_only_the_offsets_of_an_earlier_topic_of_the_same_name(more):
     shard = Shard()
     shard.commit(OLD, **more)
     assert shard.load(OLD) == ()
@@ -61,7 +61,7 @@ def test_a_load_removes_only_the_offsets_of_an_earlier_topic(more):
 
 
 @pytest.mark.parametrize("namesake", [False, True])
-def test_a_load_moves_an_offset_that_is_ahead_of_a_restored_snapshot(namesake):
+def test_offsets_load_moves_back_an_offset_that_is_ahead_of_a_restored_snapshot(namesake):
     """The topic `bills` was restored as `orders` after the last snapshot of the metadata."""
     shard = Shard()
     [stored] = shard.commit(OLD)
@@ -74,7 +74,7 @@ def test_a_load_moves_an_offset_that_is_ahead_of_a_restored_snapshot(namesake):
     assert shard.machine.offsets_of("billing") == {"bills": {0: stored.committed}}
 
 
-def test_an_offset_of_an_older_version_gets_the_id_once_and_keeps_its_time():
+def test_offset_stored_by_an_older_version_gets_its_topic_id_once_and_keeps_its_time():
     shard = Shard()
     [stored] = shard.commit(None, principal="User:ann")
     assert len(shard.load(OLD)) == 1 and shard.load(OLD) == ()
@@ -82,7 +82,7 @@ def test_an_offset_of_an_older_version_gets_the_id_once_and_keeps_its_time():
 
 
 @pytest.mark.parametrize("earlier, pending", [(None, None), (None, NEW), (OLD, NEW)])
-def test_a_load_keeps_the_offset_of_an_open_transaction(earlier, pending):
+def test_offsets_load_keeps_the_offset_of_an_open_transaction(earlier, pending):
     shard = Shard()
     shard.commit(earlier)
     shard.commit(pending, 5, producer=PRODUCER)
@@ -90,7 +90,7 @@ def test_a_load_keeps_the_offset_of_an_open_transaction(earlier, pending):
 
 
 @pytest.mark.parametrize("topic_id, offset", [(OLD, None), (NEW, 60), (None, 60)])
-def test_a_restore_removes_an_offset_of_another_topic_and_caps_the_others(topic_id, offset):
+def test_topic_restore_removes_an_offset_of_another_topic_id_and_caps_the_others(topic_id, offset):
     [event] = Shard().commit(topic_id)
     headers = (("topic_id", topic_id.bytes),) if topic_id else ()
     offsets = GroupOffsets(lambda topic, _index: {"orders": 60, NEW: 60}.get(topic))

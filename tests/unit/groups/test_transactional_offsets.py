@@ -64,7 +64,7 @@ async def shard():
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_the_last_written_of_the_committed_offsets_counts_live_and_after_a_replay(shard, seed):
+async def test_last_written_transactional_offset_wins_both_live_and_after_a_replay(shard, seed):
     choose, counts, pending = random.Random(seed), 0, {}
     for offset in range(1, 50):
         producer, step = ProducerEpoch(choose.randrange(3), 0), choose.random()
@@ -86,12 +86,12 @@ async def test_the_last_written_of_the_committed_offsets_counts_live_and_after_a
 @pytest.mark.parametrize(
     "removal", [DeleteGroup("g"), DeleteOffsets("g", (("t", 0),)), ForgetTopics(frozenset("t"), 9)]
 )
-async def test_a_commit_does_not_bring_back_what_was_removed(shard, removal):
+async def test_transaction_commit_does_not_bring_back_a_removed_offset(shard, removal):
     await shard.submit(commit(7, ONE), removal, end(ONE))
     assert shard.offset(stable=True) is None
 
 
-async def test_an_offset_does_not_expire_under_a_transaction(shard):
+async def test_offset_does_not_expire_while_a_transaction_has_it_pending(shard):
     await shard.submit(commit(1), commit(2, ONE))
     assert await shard.done(shard.groups.expire()) == 0
     await shard.submit(end(ONE))
@@ -105,7 +105,7 @@ async def test_an_offset_does_not_expire_under_a_transaction(shard):
         (TransactionEnded(ONE, Marker(True, 2)), ErrorCode.TRANSACTION_COORDINATOR_FENCED),
     ],
 )
-async def test_what_is_fenced_disturbs_no_rebalance(shard, late, code):
+async def test_fenced_transactional_offset_commit_disturbs_no_rebalance(shard, late, code):
     joining = shard.tasks.spawn(shard.groups.submit(JOIN), "join")
     await shard.submit(commit(1, ONE), end(ONE))
     with pytest.raises(RivvenError) as refused:

@@ -12,10 +12,10 @@ STORIES = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda path: path.stem)
-def test_a_group_does_what_the_transcript_says(story: Path) -> None:
+def test_group_coordinator_replays_each_recorded_transcript_exactly(story: Path) -> None:
     expected = story.read_text()
     assert Transcript().run(expected) == expected
 
 
-def test_there_are_stories() -> None:
+def test_at_least_twelve_group_transcripts_are_found() -> None:
     assert len(STORIES) >= 12

@@ -22,7 +22,7 @@ def loaded(files: CrashFiles, provider: ScriptedProvider, cluster: str = "c") ->
     return MetadataKey.load_or_create(files, PATH, provider, cluster, os.urandom)
 
 
-def test_the_same_keys_come_back_and_each_purpose_has_its_own() -> None:
+def test_bootstrap_file_returns_the_same_keys_again_and_a_distinct_one_per_purpose() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     assert MetadataKey.load(files, PATH, provider, "c") is None
     first = loaded(files, provider)
@@ -31,7 +31,7 @@ def test_the_same_keys_come_back_and_each_purpose_has_its_own() -> None:
     assert len(first.journal_key()) == len(first.secrets_key()) == 32
 
 
-def test_derived_keys_are_those_of_earlier_versions() -> None:
+def test_keys_derived_from_the_metadata_key_match_those_of_earlier_versions() -> None:
     key = MetadataKey(CrashFiles(), PATH, "c", None, bytearray(range(32)))  # type: ignore[arg-type]
     assert key.journal_key().hex() == JOURNAL
     assert key.secrets_key().hex() == SECRETS
@@ -41,7 +41,7 @@ JOURNAL = "092534623598e3cbdf1a315d658092e173cd27b060a5c0d219e46bab78973526"
 SECRETS = "fe035710abf202a1791e2bb5e733bb8741a4a0f9719f23f1321654dd14d2a2bf"
 
 
-def test_the_file_is_clear_but_tells_no_key() -> None:
+def test_bootstrap_file_is_readable_but_reveals_no_key() -> None:
     files, provider, drawn = CrashFiles(), ScriptedProvider(), [b"m" * 31 + b"k"]
     key = MetadataKey.load_or_create(files, PATH, provider, "c", lambda _size: drawn[0])
     content = json.loads(files.content(PATH))
@@ -51,7 +51,7 @@ def test_the_file_is_clear_but_tells_no_key() -> None:
     assert not leaks(secrets, {"file": files.content(PATH), "repr": repr(key)})
 
 
-def test_a_rewrapped_key_is_the_same_key_under_another_kek() -> None:
+def test_rewrapped_metadata_key_is_the_same_key_under_another_kek() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     key = loaded(files, provider)
     old = key.kek_id
@@ -62,7 +62,7 @@ def test_a_rewrapped_key_is_the_same_key_under_another_kek() -> None:
     assert loaded(files, provider).journal_key() == key.journal_key()
 
 
-def test_a_provider_that_does_not_have_the_kek_opens_nothing_and_changes_nothing() -> None:
+def test_provider_without_the_kek_neither_opens_nor_changes_the_bootstrap_file() -> None:
     files = CrashFiles()
     loaded(files, ScriptedProvider())
     before = files.content(PATH)
@@ -71,7 +71,7 @@ def test_a_provider_that_does_not_have_the_kek_opens_nothing_and_changes_nothing
     assert files.content(PATH) == before
 
 
-def test_another_cluster_or_another_kind_of_provider_is_refused() -> None:
+def test_bootstrap_file_of_another_cluster_or_provider_kind_is_refused() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     loaded(files, provider)
     with pytest.raises(KeyFileRefused, match=r"^/encryption.key: belongs to cluster c, not to d"):
@@ -93,7 +93,7 @@ def test_another_cluster_or_another_kind_of_provider_is_refused() -> None:
         (b'{"version": 1, "cluster": "c", "provider": "file", "kek": "k", "wrapped": "?"}', "is damaged"),
     ],
 )
-def test_a_file_that_is_not_as_written_is_refused_by_name_and_left_alone(content: bytes, reason: str) -> None:
+def test_altered_bootstrap_file_is_refused_by_name_and_left_unchanged(content: bytes, reason: str) -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     files.put(PATH, content)
     with pytest.raises(KeyFileRefused, match=f"^{PATH}: {reason}"):
@@ -101,7 +101,7 @@ def test_a_file_that_is_not_as_written_is_refused_by_name_and_left_alone(content
     assert files.content(PATH) == content
 
 
-def test_every_flipped_bit_is_noticed() -> None:
+def test_every_flipped_bit_of_the_bootstrap_file_is_detected() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     key = loaded(files, provider)
     whole = files.content(PATH)
@@ -119,7 +119,7 @@ def test_every_flipped_bit_is_noticed() -> None:
     assert noticed > 0.9 * len(whole)
 
 
-def test_what_was_unwrapped_must_be_a_metadata_key() -> None:
+def test_unwrapped_metadata_key_of_the_wrong_length_is_refused() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     MetadataKey.load_or_create(files, PATH, provider, "c", lambda size: bytes(size - 1))
     with pytest.raises(KeyMismatch, match="is no metadata key"):
@@ -127,7 +127,7 @@ def test_what_was_unwrapped_must_be_a_metadata_key() -> None:
 
 
 @pytest.mark.parametrize("change", ["create", "rewrap"])
-def test_a_power_cut_at_any_step_leaves_a_file_that_opens(change: str) -> None:
+def test_power_cut_at_any_step_leaves_a_bootstrap_file_that_opens(change: str) -> None:
     reached = 0
     for step in range(1, 8):
         files, provider = CrashFiles(), ScriptedProvider()
@@ -146,7 +146,7 @@ def test_a_power_cut_at_any_step_leaves_a_file_that_opens(change: str) -> None:
     assert reached >= 4, "the power was cut nowhere"
 
 
-def test_a_rewrap_that_fails_leaves_the_key_as_it_was() -> None:
+def test_failed_rewrap_leaves_the_metadata_key_unchanged() -> None:
     files, provider = CrashFiles(), ScriptedProvider()
     key = loaded(files, provider)
     old = key.kek_id
@@ -158,7 +158,7 @@ def test_a_rewrap_that_fails_leaves_the_key_as_it_was() -> None:
     assert loaded(files, provider).kek_id == old
 
 
-def test_a_wiped_key_is_zeros() -> None:
+def test_wiped_metadata_key_is_all_zeros() -> None:
     key = loaded(CrashFiles(), ScriptedProvider())
     key.wipe()
     assert key._secret == bytes(32)

@@ -31,7 +31,7 @@ def defined_in(module: ModuleType) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("earlier", MOVED)
-def test_an_earlier_name_is_the_same_object(earlier: str) -> None:
+def test_earlier_import_paths_of_key_provider_classes_give_the_same_objects(earlier: str) -> None:
     old, names = import_module(earlier), defined_in(import_module(MOVED[earlier]))
     assert names
     for name, value in names.items():
@@ -48,6 +48,8 @@ def test_an_earlier_name_is_the_same_object(earlier: str) -> None:
         (VaultAuthConfig, VaultAuth),
     ],
 )
-def test_a_section_has_every_field_that_its_provider_reads(section: type, settings: type) -> None:
+def test_key_provider_config_section_has_every_field_that_its_provider_reads(
+    section: type, settings: type
+) -> None:
     """The broker hands its sections to the providers as they are."""
     assert {field.name for field in fields(settings)} <= set(section.model_fields)

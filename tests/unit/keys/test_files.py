@@ -21,7 +21,7 @@ def path(tmp_path: Path) -> str:
     return str(tmp_path / "keys" / "keyring")
 
 
-def test_a_keyring_is_made_kept_and_rotated(path: str) -> None:
+def test_keyring_on_real_files_is_created_reopened_and_rotated(path: str) -> None:
     first = keyring_at(path).create()
     wrapped = keyring_at(path).wrap("", b"a data key", USE)
     second = keyring_at(path).rotate("")
@@ -32,7 +32,7 @@ def test_a_keyring_is_made_kept_and_rotated(path: str) -> None:
         keyring_at(path).unwrap(wrapped, USE)
 
 
-def test_only_its_owner_reads_it(path: str) -> None:
+def test_keyring_file_is_readable_only_by_its_owner(path: str) -> None:
     keyring_at(path).create()
     directory = os.path.dirname(path)
     assert stat.S_IMODE(os.stat(directory).st_mode) == 0o700
@@ -46,7 +46,7 @@ def test_only_its_owner_reads_it(path: str) -> None:
         keyring_at(path).rotate("")
 
 
-def test_two_do_not_change_it_at_a_time(path: str) -> None:
+def test_keyring_file_cannot_be_changed_by_two_writers_at_once(path: str) -> None:
     keyring_at(path).create()
     lock = PrivateFiles().lock(f"{path}.lock")
     assert lock is not None

@@ -55,7 +55,7 @@ class TestFake(Conformance):
             yield Subject(provider, relay.outage, f"{KEY}{VERSIONS}/77", tuple(kms.tokens), completes=False)
 
 
-def test_a_destruction_is_pending_until_the_service_has_carried_it_out(kms, connect):
+def test_gcp_kms_destruction_is_pending_until_the_service_has_carried_it_out(kms, connect):
     provider = connect()
     wrapped = provider.wrap("", PLAIN, CONTEXT)
     provider.rotate("")
@@ -78,13 +78,13 @@ def test_a_destruction_is_pending_until_the_service_has_carried_it_out(kms, conn
         {"name": SECOND},
     ],
 )
-def test_a_damaged_answer_is_never_stored(kms, connect, damage):
+def test_damaged_gcp_kms_answer_is_never_stored(kms, connect, damage):
     kms.tamper = lambda answer: answer | damage
     with pytest.raises(ProviderUnavailable, match="damaged"):
         connect().wrap("", PLAIN, CONTEXT)
 
 
-def test_damage_while_unwrapping_is_no_mismatch(kms, connect):
+def test_gcp_kms_unwrap_that_arrives_damaged_is_not_reported_as_a_key_mismatch(kms, connect):
     provider = connect()
     wrapped = provider.wrap("", PLAIN, CONTEXT)
     kms.tamper = lambda answer: answer | {"plaintext": "AAAA"}
@@ -94,7 +94,7 @@ def test_damage_while_unwrapping_is_no_mismatch(kms, connect):
             provider.unwrap(wrapped, CONTEXT)
 
 
-def test_a_replica_that_is_behind_brings_no_old_key_back(kms, connect):
+def test_stale_gcp_kms_replica_does_not_bring_an_old_key_version_back(kms, connect):
     provider, old = connect(), deepcopy(kms.versions[FIRST])
     kms.stale = {KEY: (200, {"primary": old}), FIRST: (200, old)}
     kms.fault(":updatePrimaryVersion", *failure("NOT_FOUND"), times=1)
@@ -103,7 +103,7 @@ def test_a_replica_that_is_behind_brings_no_old_key_back(kms, connect):
     assert provider.state(FIRST) == "pending-destruction"
 
 
-def test_not_found_proves_nothing_at_first_nor_from_a_proxy(kms, connect):
+def test_gcp_kms_not_found_is_no_proof_of_destruction_right_after_start_or_from_a_proxy(kms, connect):
     clock = HandClock()
     provider = connect(clock=clock)
     with pytest.raises(ProviderUnavailable, match="not known everywhere"):
@@ -119,7 +119,7 @@ def test_not_found_proves_nothing_at_first_nor_from_a_proxy(kms, connect):
         provider.destroy(FIRST)
 
 
-def test_a_rotation_that_was_cut_off_goes_on_with_its_version(kms, connect):
+def test_interrupted_gcp_kms_rotation_continues_with_its_key_version(kms, connect):
     provider = connect()
     kms.fault(":updatePrimaryVersion", close=True, times=2)
     with pytest.raises(ProviderUnavailable):
@@ -129,7 +129,7 @@ def test_a_rotation_that_was_cut_off_goes_on_with_its_version(kms, connect):
 
 
 @pytest.mark.parametrize("path", ["/token", KEY])
-def test_silence_is_an_outage(kms, connect, path):
+def test_gcp_kms_timeout_is_reported_as_an_outage(kms, connect, path):
     kms.fault(path, hold=True)
     with pytest.raises(ProviderUnavailable):
         connect(timeout_secs=0.2).current_id("")
@@ -144,14 +144,16 @@ def test_silence_is_an_outage(kms, connect, path):
         ("/token", (400, {"error": "invalid_grant", "error_description": "quoted"}), KeyRefused),
     ],
 )
-def test_errors_are_told_apart_without_the_services_words(kms, connect, path, answer, kind):
+def test_gcp_kms_errors_are_classified_without_repeating_the_services_message(
+    kms, connect, path, answer, kind
+):
     kms.fault(path, *answer)
     with pytest.raises(kind) as caught:
         connect().current_id("")
     assert "quoted" not in str(caught.value)
 
 
-def test_a_token_is_kept_until_it_is_revoked(kms, connect):
+def test_gcp_kms_access_token_is_reused_until_it_is_revoked(kms, connect):
     provider = connect()
     wrapped = provider.wrap("", PLAIN, CONTEXT)
     kms.tokens.clear()
@@ -159,7 +161,7 @@ def test_a_token_is_kept_until_it_is_revoked(kms, connect):
     assert len(kms.asked("/token")) == 2
 
 
-def test_without_a_key_file_the_librarys_credentials_are_used(kms, connect, monkeypatch):
+def test_gcp_kms_uses_default_credentials_without_a_key_file(kms, connect, monkeypatch):
     class Ambient(Credentials):
         def refresh(self, _request):
             self.token = "of-the-machine"
@@ -177,7 +179,7 @@ def test_without_a_key_file_the_librarys_credentials_are_used(kms, connect, monk
 
 
 @pytest.mark.parametrize("text", ["secret", "[]", json.dumps({"token_uri": "ftp://127.0.0.1"})])
-def test_a_file_that_is_no_key_of_an_account_is_refused(kms, connect, tmp_path, text):
+def test_gcp_kms_refuses_a_file_that_is_not_a_service_account_key(kms, connect, tmp_path, text):
     provider = connect()
     (tmp_path / "account.json").write_text(text)
     with pytest.raises(KeyRefused, match="not the JSON key"):
@@ -185,7 +187,7 @@ def test_a_file_that_is_no_key_of_an_account_is_refused(kms, connect, tmp_path, 
     assert not kms.requests
 
 
-def test_the_certificate_is_verified(kms, connect, tmp_path):
+def test_gcp_kms_provider_verifies_the_tls_certificate(kms, connect, tmp_path):
     pki = make_pki(tmp_path / "pki")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pki.certificate, pki.key)
@@ -197,18 +199,18 @@ def test_the_certificate_is_verified(kms, connect, tmp_path):
     assert connect(url, ca_path=pki.ca).current_id("") == FIRST
 
 
-def test_a_name_cannot_address_another_path(kms, connect):
+def test_gcp_kms_key_name_cannot_address_another_url_path(kms, connect):
     for name in ("../../x", f"{FIRST}:destroy", "a?b", f"{KEY}\n"):
         with pytest.raises(KeyRefused, match="not the name"):
             connect().current_id(name)
     assert not kms.requests
 
 
-def test_all_versions_of_a_key_belong_to_one_node():
+def test_all_versions_of_a_gcp_kms_key_are_claimed_by_one_node():
     assert claim_of("kms", FIRST) == claim_of("kms", SECOND) == KEY
 
 
-def test_payloads_open_after_a_rotation_but_not_under_a_strangers_key(kms, connect):
+def test_gcp_kms_payloads_decrypt_after_rotation_but_not_with_a_foreign_key(kms, connect):
     kms.make(f"{RING}/cryptoKeys/other")
     with Payloads(connect()) as ours, Payloads(connect(), key="other") as theirs:
         sealed, foreign = ours.seal("t", b"x"), theirs.seal("t", b"x")
@@ -223,7 +225,7 @@ def reads(kms):
     return sum(request.method == "GET" for request in kms.requests)
 
 
-def test_wraps_cost_no_reads_and_still_follow_the_services_rotation(kms, connect):
+def test_gcp_kms_wraps_need_no_key_reads_and_still_follow_automatic_rotation(kms, connect):
     provider = connect()
     assert {provider.wrap("", PLAIN, CONTEXT).key_id for _ in range(5)} == {FIRST}
     kms.rotate()
@@ -232,7 +234,7 @@ def test_wraps_cost_no_reads_and_still_follow_the_services_rotation(kms, connect
     assert reads(kms) == 2
 
 
-def test_many_new_topics_share_the_check_of_their_key(kms, connect):
+def test_many_new_topics_share_one_check_of_their_gcp_kms_key(kms, connect):
     provider = connect(clock=(clock := HandClock()))
     assert {provider.current_id("") for _ in range(400)} == {FIRST} and reads(kms) <= 30
     kms.rotate()
@@ -240,7 +242,7 @@ def test_many_new_topics_share_the_check_of_their_key(kms, connect):
     assert provider.current_id("") == SECOND
 
 
-def test_an_old_primary_is_not_used_for_hours_unless_the_new_one_is_disabled(kms, connect):
+def test_gcp_kms_avoids_a_stale_primary_version_for_hours_unless_the_new_one_is_disabled(kms, connect):
     provider = connect(clock=(clock := HandClock()))
     provider.rotate("")
     kms.primary[KEY] = FIRST
@@ -250,7 +252,7 @@ def test_an_old_primary_is_not_used_for_hours_unless_the_new_one_is_disabled(kms
     assert provider.wrap("", PLAIN, CONTEXT).key_id == FIRST
 
 
-def test_a_producer_that_may_only_encrypt_goes_on(kms, connect):
+def test_producer_with_encrypt_only_gcp_kms_permission_can_seal_payloads(kms, connect):
     kms.fault(":decrypt", *failure("PERMISSION_DENIED"), times=1)
     with Payloads(connect()) as producer, Payloads(connect()) as consumer:
         assert consumer.open("t", *producer.seal("t", b"x")) == b"x"

@@ -23,7 +23,7 @@ from tests.unit.waiting import until
 # -- a provider that fails -----------------------------------------------------------------------------------
 
 
-async def test_an_outage_does_not_reach_open_topics_and_new_ones_wait_for_its_end(world: World) -> None:
+async def test_key_provider_outage_spares_open_topics_and_new_ones_wait_for_its_end(world: World) -> None:
     other = uuid4()
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -39,7 +39,7 @@ async def test_an_outage_does_not_reach_open_topics_and_new_ones_wait_for_its_en
         assert opens(keys, sealed(keys, other)) and keys.failure(other) == ""
 
 
-async def test_retries_come_less_and_less_often_and_not_in_step(world: World) -> None:
+async def test_key_provider_retries_back_off_with_jitter(world: World) -> None:
     async with world.broker() as keys:
         world.provider.failure = world.down
         await keys.prepare({TOPIC: ""})
@@ -53,7 +53,7 @@ async def test_retries_come_less_and_less_often_and_not_in_step(world: World) ->
         assert len(set(world.pauses)) > 10
 
 
-async def test_a_provider_that_is_down_is_not_asked_for_ten_thousand_keys(world: World) -> None:
+async def test_key_provider_that_is_down_is_not_asked_for_each_of_ten_thousand_keys(world: World) -> None:
     topics = {uuid4(): "" for _ in range(1_000)}
     async with world.broker() as keys:
         world.provider.failure = world.down
@@ -63,7 +63,7 @@ async def test_a_provider_that_is_down_is_not_asked_for_ten_thousand_keys(world:
         assert keys.waiting_topics == 1_000
 
 
-async def test_a_topic_that_is_refused_does_not_hold_up_the_others(world: World) -> None:
+async def test_topic_refused_by_the_key_provider_does_not_delay_the_others(world: World) -> None:
     topics = {uuid4(): "" for _ in range(20)}
     unlucky = list(topics)[3]
 
@@ -77,7 +77,7 @@ async def test_a_topic_that_is_refused_does_not_hold_up_the_others(world: World)
         assert keys.failure(unlucky) == "access denied"
 
 
-async def test_calls_are_bounded(world: World) -> None:
+async def test_concurrent_key_provider_calls_are_bounded(world: World) -> None:
     def slow(_call: str, _context: Mapping[str, str]) -> None:
         import time
 
@@ -91,7 +91,7 @@ async def test_calls_are_bounded(world: World) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"old", b"RVKT\x00\x00" + bytes(20)])
-async def test_a_damaged_file_keeps_one_topic_offline_and_is_never_replaced(
+async def test_damaged_topic_key_file_keeps_one_topic_offline_and_is_never_replaced(
     world: World, content: bytes
 ) -> None:
     other = uuid4()
@@ -116,7 +116,7 @@ async def test_a_damaged_file_keeps_one_topic_offline_and_is_never_replaced(
 # -- keys that are lost --------------------------------------------------------------------------------------
 
 
-async def test_a_topic_with_sealed_segments_and_without_keys_gets_no_new_ones(world: World) -> None:
+async def test_topic_with_sealed_segments_and_lost_keys_gets_no_new_keys(world: World) -> None:
     other = uuid4()
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -139,7 +139,7 @@ async def test_a_topic_with_sealed_segments_and_without_keys_gets_no_new_ones(wo
         assert opens(keys, segment) and keys.failure(TOPIC) == "", "restored while the broker ran"
 
 
-async def test_a_topic_whose_keys_are_lost_starts_over_only_when_asked_to(world: World) -> None:
+async def test_topic_whose_keys_are_lost_gets_new_ones_only_on_request(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         old = sealed(keys)
@@ -159,7 +159,7 @@ async def test_a_topic_whose_keys_are_lost_starts_over_only_when_asked_to(world:
         assert opens(keys, new)
 
 
-async def test_start_over_replaces_no_key_that_cannot_be_had_now(world: World) -> None:
+async def test_start_over_does_not_replace_a_topic_key_that_is_only_unavailable(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
     before = world.files.content(PATH)
@@ -177,7 +177,7 @@ async def test_start_over_replaces_no_key_that_cannot_be_had_now(world: World) -
     assert before and world.files.content(PATH) == b"damaged"
 
 
-async def test_segments_that_cannot_be_looked_at_are_looked_at_again(world: World) -> None:
+async def test_failed_scan_for_sealed_segments_is_retried_before_topic_keys_are_made(world: World) -> None:
     class Broken(set):  # type: ignore[type-arg]
         def __and__(self, other: object) -> set[object]:
             raise OSError(5, "Input/output error", "/data/partitions")
@@ -195,7 +195,7 @@ async def test_segments_that_cannot_be_looked_at_are_looked_at_again(world: Worl
 # -- rewrapping ----------------------------------------------------------------------------------------------
 
 
-async def test_rewrap_moves_everything_under_the_newest_kek_and_says_what_can_go(world: World) -> None:
+async def test_rewrap_moves_all_keys_to_the_newest_kek_and_lists_retirable_keks(world: World) -> None:
     other, progress = uuid4(), []
     async with world.broker() as keys:
         await keys.prepare({TOPIC: "", other: ""})
@@ -214,7 +214,7 @@ async def test_rewrap_moves_everything_under_the_newest_kek_and_says_what_can_go
         assert opens(keys, segment)
 
 
-async def test_rewrap_reaches_topics_that_are_not_open(world: World) -> None:
+async def test_kek_rewrap_includes_topics_that_are_not_open(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
     new = world.provider.keyring.rotate("")
@@ -223,7 +223,7 @@ async def test_rewrap_reaches_topics_that_are_not_open(world: World) -> None:
         assert keys.kek_ids() == {new}
 
 
-async def test_a_rewrap_that_an_outage_ends_goes_on_where_it_was(world: World) -> None:
+async def test_rewrap_interrupted_by_an_outage_resumes_where_it_stopped(world: World) -> None:
     topics = {uuid4(): "" for _ in range(30)}
     async with world.broker() as keys:
         await keys.prepare(topics)
@@ -244,7 +244,7 @@ async def test_a_rewrap_that_an_outage_ends_goes_on_where_it_was(world: World) -
         assert len(second.retirable) == 1
 
 
-async def test_rewrap_reports_topics_it_could_not_move(world: World) -> None:
+async def test_kek_rewrap_reports_topics_whose_keys_it_could_not_rewrap(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
     world.files.put(PATH, b"")
@@ -258,7 +258,7 @@ async def test_rewrap_reports_topics_it_could_not_move(world: World) -> None:
 
 
 @pytest.mark.parametrize("change", ["first", "renew", "retire", "rewrap", "rewriting"])
-async def test_a_power_cut_at_any_step_loses_no_key_that_was_used(change: str) -> None:
+async def test_power_cut_at_any_step_loses_no_topic_key_that_was_used(change: str) -> None:
     reached = 0
     for step in range(1, 14):
         world = World()
@@ -307,7 +307,7 @@ async def change_keys(keys: TopicKeys, change: str) -> None:
 # -- old KEKs that are about to be destroyed -----------------------------------------------------------------
 
 
-async def test_a_rewrap_waits_for_topics_that_are_just_being_made(world: World) -> None:
+async def test_kek_rewrap_waits_for_topics_that_are_being_created(world: World) -> None:
     """Wrapped under the old KEK and not stored yet: nobody may believe that KEK to be unused."""
     other, wrapped, go_on = uuid4(), threading.Event(), threading.Event()
     real = world.provider.wrap
@@ -339,7 +339,7 @@ async def test_a_rewrap_waits_for_topics_that_are_just_being_made(world: World) 
         assert opens(keys, segment)
 
 
-async def test_a_kek_that_was_left_wraps_nothing_again(world: World) -> None:
+async def test_kek_that_was_rotated_out_never_wraps_a_new_topic_key(world: World) -> None:
     """A provider whose parts hear of a rotation late may wrap with the old KEK for a while."""
     other = uuid4()
     real = world.provider.wrap

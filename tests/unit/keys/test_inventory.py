@@ -27,7 +27,7 @@ def inventory(*topics: TopicKeyUse, metadata_kek: str = "k2") -> KeyInventory:
     return take_inventory("file", DESCRIBED, {"k0": "", "x9": "other"}, topics, metadata_kek)
 
 
-def test_what_rests_on_each_kek() -> None:
+def test_key_inventory_sums_topics_keys_and_bytes_per_kek() -> None:
     by_id = {kek.key_id: kek for kek in inventory(ORDERS, LOGS).keks}
     old, new = by_id["k1"], by_id["k2"]
     assert (old.topics, old.topic_keys, old.stored, old.wraps_metadata_key) == (1, 1, Stored(3, 300), False)
@@ -35,7 +35,7 @@ def test_what_rests_on_each_kek() -> None:
     assert [item.key_id for item in by_id.values() if item.retirable] == ["o1"]
 
 
-def test_percentages() -> None:
+def test_key_inventory_gives_the_percentage_of_bytes_under_the_newest_key() -> None:
     found = inventory(ORDERS, LOGS)
     assert found.newest_percent == 62.5
     assert found.older_keys == 1
@@ -44,16 +44,16 @@ def test_percentages() -> None:
     assert inventory().newest_percent == 100.0
 
 
-def test_without_bytes_the_keys_count() -> None:
+def test_key_inventory_percentage_counts_keys_when_no_bytes_are_stored() -> None:
     assert inventory(a_topic("new", {"t1": "k1", "t2": "k2"}, {})).newest_percent == 50.0
 
 
-def test_the_metadata_key_keeps_a_kek() -> None:
+def test_kek_that_wraps_the_metadata_key_is_not_retirable() -> None:
     by_id = {kek.key_id: kek for kek in inventory(LOGS, metadata_kek="k1").keks}
     assert not by_id["k1"].retirable
 
 
-def test_keys_the_provider_does_not_list_are_shown_while_something_rests_on_them() -> None:
+def test_key_inventory_shows_keks_in_use_that_the_provider_does_not_list() -> None:
     found = inventory(a_topic("old", {"t1": "x9"}, {"t1": Stored(1, 10)}), metadata_kek="k0")
     by_id = {kek.key_id: kek for kek in found.keks}
     assert (by_id["x9"].name, by_id["x9"].stored, by_id["x9"].current) == ("other", Stored(1, 10), False)
@@ -64,5 +64,7 @@ def test_keys_the_provider_does_not_list_are_shown_while_something_rests_on_them
     ("part", "whole", "shown"),
     [(0, 0, 100.0), (0, 1, 0.0), (999_999, 1_000_000, 99.9), (1, 3, 33.3), (5, 5, 100.0)],
 )
-def test_nothing_short_of_everything_is_a_hundred(part: int, whole: int, shown: float) -> None:
+def test_key_inventory_never_rounds_an_incomplete_share_up_to_100_percent(
+    part: int, whole: int, shown: float
+) -> None:
     assert percent(part, whole) == shown

@@ -21,7 +21,7 @@ async def keks(world: World) -> AsyncIterator[Keks]:
         yield Keks(world.provider, keys, world.metadata_key, ErasureFiles(world.files, world.store))
 
 
-async def test_a_rotation_leaves_what_is_wrapped_to_a_rewrap(keks: Keks) -> None:
+async def test_kek_rotation_leaves_wrapped_keys_unchanged_until_a_rewrap(keks: Keks) -> None:
     before = keks.metadata_kek
     made = await keks.rotate("")
     assert (made.previous_id, made.older_keys) == (before, 2)
@@ -33,14 +33,14 @@ async def test_a_rotation_leaves_what_is_wrapped_to_a_rewrap(keks: Keks) -> None
     assert (report.moved, report.unchanged) == (0, 3)
 
 
-async def test_the_first_kek_of_a_name(keks: Keks) -> None:
+async def test_rotating_a_new_kek_name_creates_its_first_kek(keks: Keks) -> None:
     made = await keks.rotate("payments")
     assert (made.previous_id, made.older_keys) == ("", 0)
     assert (await keks.rotate("payments")).previous_id == made.key_id
     assert [payment.current for payment in (await keks.described(["payments"]))["payments"]] == [False, True]
 
 
-async def test_every_kek_is_remembered(keks: Keks, world: World) -> None:
+async def test_keks_stay_known_after_the_provider_stops_listing_them(keks: Keks, world: World) -> None:
     first = keks.metadata_kek
     second = (await keks.rotate("")).key_id
     world.provider.describe = lambda key: [KekInfo(second, 1, "enabled", True)]  # type: ignore[method-assign]
@@ -48,14 +48,16 @@ async def test_every_kek_is_remembered(keks: Keks, world: World) -> None:
     assert await keks.known(described) == {first: "", second: ""}
 
 
-async def test_a_name_the_provider_does_not_know_has_no_keks(keks: Keks) -> None:
+async def test_key_name_unknown_to_the_provider_has_no_keks(keks: Keks) -> None:
     found = await keks.described(["", "payments"])
     assert found["payments"] == []
     assert len(found[""]) == 1
     assert keks.names() == [""]
 
 
-async def test_a_provider_that_does_not_tell_is_shown_by_its_current_kek(keks: Keks, world: World) -> None:
+async def test_provider_that_cannot_describe_keys_is_shown_with_its_current_kek(
+    keks: Keks, world: World
+) -> None:
     current = keks.metadata_kek
     world.provider.failure = lambda call, _use: KeyRefused("cannot describe") if call == "describe" else None
     assert await keks.shown() == {"": [KekInfo(current, None, "enabled", True)]}
@@ -76,7 +78,7 @@ async def test_a_rewrap_that_missed_a_key_is_a_failure(
     assert len(keks.kek_ids()) == 1
 
 
-async def test_a_topic_whose_first_key_is_being_made_is_not_missed(keks: Keks, world: World) -> None:
+async def test_kek_rewrap_includes_a_topic_whose_first_key_is_being_created(keks: Keks, world: World) -> None:
     """Its key may be wrapped under the old KEK before the rotation and stored after it."""
     await keks.rotate("")
     topics = keks._topic_keys._held.topics
@@ -97,11 +99,13 @@ async def test_a_topic_whose_first_key_is_being_made_is_not_missed(keks: Keks, w
     ("age_days", "current", "expected"),
     [(89.9, True, []), (90, True, [""]), (400, True, [""]), (400, False, [])],
 )
-def test_whose_turn_it_is(age_days: float, current: bool, expected: list[str]) -> None:
+def test_current_kek_is_due_for_rotation_once_it_reaches_the_age_limit(
+    age_days: float, current: bool, expected: list[str]
+) -> None:
     now = 1_000 * DAY_MS
     infos = [KekInfo("k1", now - int(age_days * DAY_MS), "enabled", current)]
     assert due({"": infos}, 90, now) == expected
 
 
-def test_an_unknown_age_is_never_too_old() -> None:
+def test_kek_of_unknown_age_is_never_due_for_rotation() -> None:
     assert due({"": [KekInfo("arn", None, "enabled", True)], "x": []}, 1, 10**15) == []

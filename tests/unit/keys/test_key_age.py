@@ -14,7 +14,7 @@ from tests.unit.keys.key_site import LOGS, Site, states
 from tests.unit.waiting import until
 
 
-async def test_a_key_that_is_too_old_is_replaced_once(site: Site) -> None:
+async def test_kek_older_than_key_rotation_days_is_rotated_once(site: Site) -> None:
     site.days = 90
     async with site.process() as operations:
         made = site.world.provider.describe("")[0].created_ms
@@ -28,7 +28,7 @@ async def test_a_key_that_is_too_old_is_replaced_once(site: Site) -> None:
         assert states(site) == ["enabled", "enabled"]
 
 
-async def test_what_a_crash_left_under_an_older_key_is_rewrapped(site: Site) -> None:
+async def test_keys_that_a_crash_left_under_an_older_kek_are_rewrapped(site: Site) -> None:
     site.days = 90
     async with site.process() as operations:
         made = await operations.rotate("")
@@ -37,7 +37,7 @@ async def test_what_a_crash_left_under_an_older_key_is_rewrapped(site: Site) -> 
         assert await operations.age.rotate_old() == []
 
 
-async def test_a_key_that_cannot_be_rotated_keeps_no_other_old(site: Site) -> None:
+async def test_kek_that_cannot_be_rotated_does_not_block_the_rotation_of_others(site: Site) -> None:
     site.days = 1
     async with site.process() as operations:
         await operations.rotate("payments")
@@ -58,7 +58,7 @@ async def test_a_key_that_cannot_be_rotated_keeps_no_other_old(site: Site) -> No
         assert wrapped == site.world.provider.current_id("payments")
 
 
-async def test_what_cannot_be_recorded_is_not_done(site: Site) -> None:
+async def test_automatic_kek_rotation_is_skipped_if_it_cannot_be_audited(site: Site) -> None:
     site.days, site.trail.refuses = 1, True
     async with site.process() as operations:
         site.world.clock.ms = 10**15
@@ -67,7 +67,7 @@ async def test_what_cannot_be_recorded_is_not_done(site: Site) -> None:
         assert states(site) == ["enabled"]
 
 
-async def test_a_failure_is_on_record(site: Site) -> None:
+async def test_failed_automatic_kek_rotation_is_audited(site: Site) -> None:
     site.days = 1
     async with site.process() as operations:
         site.world.clock.ms = 10**15
@@ -79,7 +79,7 @@ async def test_a_failure_is_on_record(site: Site) -> None:
         await operations.rotate("")
 
 
-async def test_what_was_in_the_way_is_not_in_the_way_for_an_hour(
+async def test_failed_automatic_kek_rotation_is_retried_before_the_next_hourly_check(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(key_age, "AGAIN_SECONDS", 0.001)

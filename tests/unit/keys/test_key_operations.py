@@ -19,7 +19,7 @@ from tests.unit.keys.key_site import LOGS, ORDERS, Site
 class TestTheRest:
     """Counting, re-encryption, signing keys."""
 
-    async def test_counts_reach_the_metrics(self, site: Site) -> None:
+    async def test_key_counts_appear_in_the_metrics_after_rotation_and_rewrap(self, site: Site) -> None:
         async with site.process() as operations:
             made = await operations.rotate("")
             assert site.metric("rivven_keks")["enabled",] == 2
@@ -36,7 +36,7 @@ class TestTheRest:
             found = await operations.inventory()
             assert (found.older_keys, found.plain.stored_bytes) == (0, 270)
 
-    async def test_a_rewrap_that_missed_keys_says_so(self, site: Site) -> None:
+    async def test_rewrap_that_missed_keys_fails_and_reports_how_many(self, site: Site) -> None:
         async with site.process() as operations:
             await operations.rotate("")
             site.fails("wrap", error=KeyProviderError("denied"))
@@ -48,7 +48,7 @@ class TestTheRest:
             with pytest.raises(StorageFailed, match="1 keys were rewrapped, 2 were not"):
                 await operations.rewrap()
 
-    async def test_a_topic_starts_over_where_keys_are_lost_only(self, site: Site) -> None:
+    async def test_start_over_is_allowed_only_for_a_topic_whose_keys_are_lost(self, site: Site) -> None:
         async with site.process() as operations:
             first = site.keys.newest(ORDERS)
             with pytest.raises(KeyOperationRefused, match="nothing to give up"):
@@ -71,7 +71,9 @@ class TestTheRest:
             with pytest.raises(NotFound):
                 await operations.start_over("nothing")
 
-    async def test_a_reencryption_that_runs_gets_no_second_key(self, site: Site) -> None:
+    async def test_repeated_request_for_a_running_reencryption_creates_no_second_key(
+        self, site: Site
+    ) -> None:
         async with site.process() as operations:
             first = site.keys.newest(ORDERS)
             shown = await operations.reencrypt("orders")
@@ -86,7 +88,9 @@ class TestTheRest:
             with pytest.raises(KeyOperationRefused, match=r"encryption\.enabled"):
                 await operations.reencrypt("logs")
 
-    async def test_signing_keys(self, site: Site) -> None:
+    async def test_signing_key_rotation_lists_both_public_keys_and_refuses_unknown_names(
+        self, site: Site
+    ) -> None:
         async with site.process() as operations:
             [first] = await operations.public_keys("erasure")
             second = await operations.rotate_signing("erasure")

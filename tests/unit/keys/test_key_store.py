@@ -35,7 +35,7 @@ def opened(files: CrashFiles, cluster: str = "c") -> KeyStore:
     return open_key_store(files, "/keys", cluster, may_create=True)
 
 
-def test_topics_come_back_as_they_were_stored() -> None:
+def test_key_store_returns_topic_keys_as_they_were_stored() -> None:
     files = CrashFiles()
     store, other = opened(files), uuid4()
     store.write_topic(STORED)
@@ -56,7 +56,7 @@ def test_the_largest_file_of_topic_keys_can_be_read_again() -> None:
     assert store.read_topic(TOPIC) == largest
 
 
-def test_a_removed_topic_is_gone_with_its_temporary_file() -> None:
+def test_removing_a_topic_from_the_key_store_also_removes_its_temporary_file() -> None:
     files = CrashFiles()
     store = opened(files)
     store.write_topic(STORED)
@@ -66,7 +66,7 @@ def test_a_removed_topic_is_gone_with_its_temporary_file() -> None:
     assert files.list("/keys/topics") == []
 
 
-def test_a_file_that_is_not_ours_is_left_alone() -> None:
+def test_key_store_leaves_foreign_files_alone() -> None:
     files = CrashFiles()
     store = opened(files)
     for name in ("README", "x.keys", f"{TOPIC}.keys~"):
@@ -87,7 +87,7 @@ def test_a_file_that_is_not_ours_is_left_alone() -> None:
         encode(TOPIC_MAGIC, 1, b"\xff"),
     ],
 )
-def test_a_damaged_topic_is_refused_by_name_beside_whole_ones(content: bytes) -> None:
+def test_key_store_refuses_a_damaged_topic_file_by_name_and_reads_the_intact_ones(content: bytes) -> None:
     files = CrashFiles()
     store, other = opened(files), uuid4()
     store.write_topic(STORED)
@@ -98,7 +98,7 @@ def test_a_damaged_topic_is_refused_by_name_beside_whole_ones(content: bytes) ->
     assert refused[other].startswith(path)
 
 
-def test_a_topic_s_file_under_another_topic_s_name_is_refused() -> None:
+def test_topic_key_file_under_another_topics_name_is_refused() -> None:
     files = CrashFiles()
     store, other = opened(files), uuid4()
     store.write_topic(STORED)
@@ -114,7 +114,7 @@ def test_wrapped_keys_larger_than_any_provider_makes_are_refused() -> None:
     assert list(store.topics()[1]) == [TOPIC]
 
 
-def test_a_store_that_must_be_there_is_not_made() -> None:
+def test_required_key_store_that_is_missing_is_refused_and_not_created() -> None:
     files = CrashFiles()
     with pytest.raises(KeyRefused, match=r"/keys: there is no key store; mount it"):
         open_key_store(files, "/keys", "c", may_create=False)
@@ -123,7 +123,7 @@ def test_a_store_that_must_be_there_is_not_made() -> None:
     open_key_store(files, "/keys", "c", may_create=False).close()
 
 
-def test_a_store_belongs_to_one_cluster_and_one_process() -> None:
+def test_key_store_belongs_to_one_cluster_and_one_process() -> None:
     files = CrashFiles()
     store = opened(files)
     with pytest.raises(KeyRefused, match="in use by another process"):
@@ -135,7 +135,7 @@ def test_a_store_belongs_to_one_cluster_and_one_process() -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"x", encode(STATE_MAGIC, 1, b"{"), encode(STATE_MAGIC, 3, b"{}")])
-def test_a_damaged_state_is_refused_by_name_and_never_replaced(content: bytes) -> None:
+def test_damaged_key_store_state_is_refused_by_name_and_never_replaced(content: bytes) -> None:
     files = CrashFiles()
     opened(files).close()
     files.put("/keys/state", content)
@@ -144,7 +144,7 @@ def test_a_damaged_state_is_refused_by_name_and_never_replaced(content: bytes) -
     assert files.content("/keys/state") == content
 
 
-def test_an_operation_is_remembered_until_it_ends() -> None:
+def test_key_store_remembers_an_operation_until_it_ends() -> None:
     files = CrashFiles()
     store = opened(files)
     assert store.operation() is None
@@ -159,7 +159,7 @@ def test_an_operation_is_remembered_until_it_ends() -> None:
         store.operation()
 
 
-def test_a_disk_that_fails_is_no_refusal() -> None:
+def test_disk_failure_in_the_key_store_is_not_reported_as_a_refusal() -> None:
     files = CrashFiles()
     store = opened(files)
     store.write_topic(STORED)
@@ -171,7 +171,7 @@ def test_a_disk_that_fails_is_no_refusal() -> None:
             store.write_topic(STORED)
 
 
-def test_a_power_cut_at_any_step_of_making_a_store_leaves_one_that_can_be_made() -> None:
+def test_key_store_creation_can_be_repeated_after_a_power_cut_at_any_step() -> None:
     reached = 0
     for step in range(1, 20):
         files = CrashFiles()

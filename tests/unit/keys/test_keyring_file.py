@@ -84,7 +84,7 @@ class TestOnARealDisk(Conformance):
 # -- the file ------------------------------------------------------------------------------------------------
 
 
-def test_the_file_is_private_and_a_second_one_is_never_made(private_path: Path) -> None:
+def test_keyring_file_is_private_and_is_never_created_twice(private_path: Path) -> None:
     provider = open_keyring(EncryptionConfig(key_directory=private_path))
     provider.create()
     path = private_path / "keyring"
@@ -108,7 +108,7 @@ def test_a_missing_keyring_says_how_to_make_one() -> None:
         on_disk(CrashFiles()).current_id("")
 
 
-def test_that_the_keyring_is_away_is_no_proof_of_a_destruction() -> None:
+def test_missing_keyring_is_no_proof_that_a_key_was_destroyed() -> None:
     files = CrashFiles()
     provider = on_disk(files)
     provider.create()
@@ -171,7 +171,7 @@ def test_every_flipped_bit_of_a_keyring_is_noticed_and_nothing_is_written() -> N
         assert files.content("/keyring") == bytes(changed)
 
 
-def test_another_cluster_s_keyring_opens_nothing() -> None:
+def test_keyring_of_another_cluster_unwraps_no_key() -> None:
     ours, theirs = CrashFiles(), CrashFiles()
     on_disk(ours).create()
     on_disk(theirs).create()
@@ -180,7 +180,7 @@ def test_another_cluster_s_keyring_opens_nothing() -> None:
         on_disk(theirs).unwrap(wrapped, CONTEXT)
 
 
-def test_what_another_process_changed_is_seen_and_it_is_kept_out_meanwhile() -> None:
+def test_keyring_sees_changes_of_another_process_and_locks_it_out_while_changing() -> None:
     files = CrashFiles()
     ours, theirs = on_disk(files), on_disk(files)
     ours.create()
@@ -194,7 +194,7 @@ def test_what_another_process_changed_is_seen_and_it_is_kept_out_meanwhile() -> 
     assert ours.rotate("") != made
 
 
-def test_keys_have_names() -> None:
+def test_keyring_keeps_a_separate_kek_per_name_and_refuses_invalid_names() -> None:
     provider = on_disk(CrashFiles())
     default = provider.create()
     payroll = provider.rotate("payroll")
@@ -208,7 +208,7 @@ def test_keys_have_names() -> None:
             provider.rotate(name)
 
 
-def test_a_keyring_has_an_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_keyring_refuses_another_rotation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keyring, "KEKS_MAX", 2)
     provider = on_disk(CrashFiles())
     provider.create()
@@ -239,7 +239,7 @@ def test_the_bytes_of_a_destroyed_key_are_in_no_file_and_not_on_the_disk_under_i
 # -- the passphrase ------------------------------------------------------------------------------------------
 
 
-def test_a_keyring_with_a_passphrase_opens_with_it_alone() -> None:
+def test_keyring_with_a_passphrase_opens_only_with_that_passphrase() -> None:
     files = CrashFiles()
     made = on_disk(files, lambda: PASSPHRASE).create()
     assert on_disk(files, lambda: PASSPHRASE).current_id("") == made
@@ -261,7 +261,7 @@ def test_a_passphrase_that_is_configured_later_seals_the_keyring() -> None:
         clear.current_id("")
 
 
-def test_a_passphrase_is_read_where_the_configuration_says(
+def test_keyring_passphrase_is_read_from_the_configured_source(
     private_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = EncryptionConfig(
@@ -275,7 +275,7 @@ def test_a_passphrase_is_read_where_the_configuration_says(
     assert open_keyring(config).current_id("") == made
 
 
-def test_a_passphrase_costs_one_derivation_however_often_it_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keyring_passphrase_is_derived_once_however_often_it_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[int] = []
 
     def passphrase() -> str:
@@ -290,7 +290,7 @@ def test_a_passphrase_costs_one_derivation_however_often_it_is_used(monkeypatch:
     assert len(asked) == 1
 
 
-def test_costs_nobody_would_choose_are_not_paid() -> None:
+def test_keyring_with_absurd_passphrase_costs_is_refused() -> None:
     files = CrashFiles()
     on_disk(files, lambda: PASSPHRASE).create()
     from rivven_keys.framed_file import encode
@@ -337,7 +337,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_keyring_or_the_new_one(change: s
     assert reached >= 4, "the power was cut nowhere"
 
 
-def test_a_change_that_fails_on_a_full_disk_changes_nothing() -> None:
+def test_keyring_change_that_fails_on_a_full_disk_leaves_the_keyring_unchanged() -> None:
     files = CrashFiles()
     provider = on_disk(files)
     made = provider.create()
@@ -351,7 +351,7 @@ def test_a_change_that_fails_on_a_full_disk_changes_nothing() -> None:
             assert on_disk(files).current_id("") == provider.current_id("") == made
 
 
-def test_the_file_system_of_keys_is_the_ordinary_one_but_for_open_files(private_path: Path) -> None:
+def test_key_files_that_other_users_can_read_are_refused_in_every_open_mode(private_path: Path) -> None:
     files = PrivateOsFiles()
     path = str(private_path / "a")
     OsFiles().open(path, "create").write((b"x",), 0)
@@ -363,7 +363,7 @@ def test_the_file_system_of_keys_is_the_ordinary_one_but_for_open_files(private_
     assert files.open(path, "read").read(9, 0) == b"x"
 
 
-def test_a_directory_that_others_can_change_is_refused_by_name(private_path: Path) -> None:
+def test_keyring_directory_writable_by_others_is_refused_by_name(private_path: Path) -> None:
     provider = open_keyring(EncryptionConfig(key_directory=private_path))
     made = provider.create()
     for mode in (0o770, 0o702):

@@ -113,7 +113,7 @@ class TestScripted(Conformance):
         ("SomethingNew", 503, ProviderUnavailable),
     ],
 )
-def test_each_refusal_has_its_meaning_and_repeats_no_message(
+def test_aws_kms_errors_are_classified_without_repeating_the_services_message(
     shared: tuple[ScriptedKms, KmsProvider], code: str, status: int, kind: type[KeyProviderError]
 ) -> None:
     kms, provider = shared
@@ -128,13 +128,13 @@ def test_each_refusal_has_its_meaning_and_repeats_no_message(
     assert not leaks([PLAIN], {"error": f"{caught.value} {caught.value!r} {caught.value.__cause__!r}"})
 
 
-def test_an_overload_is_tried_twice_in_one_call(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_overloaded_aws_kms_is_tried_twice_in_one_call(kms: ScriptedKms, provider: KmsProvider) -> None:
     kms.refuse("Encrypt", "ThrottlingException", times=1)
     assert provider.unwrap(provider.wrap("", PLAIN, CONTEXT), CONTEXT) == PLAIN
     assert len(kms.asked("Encrypt")) == 2
 
 
-def test_silence_ends_with_the_time_limit(kms: ScriptedKms) -> None:
+def test_aws_kms_call_without_an_answer_ends_at_the_timeout(kms: ScriptedKms) -> None:
     provider = KmsProvider(config(kms.url, timeout_secs=1.0))
     kms.fault("Encrypt", hold=True)
     with pytest.raises(ProviderUnavailable, match="ReadTimeoutError"):
@@ -146,7 +146,9 @@ def test_silence_ends_with_the_time_limit(kms: ScriptedKms) -> None:
 @pytest.mark.parametrize(
     "fault", [{"close": True}, {"status": 200, "payload": b"<html>not JSON"}, {"status": 200, "payload": {}}]
 )
-def test_nonsense_is_no_answer(kms: ScriptedKms, provider: KmsProvider, fault: dict[str, object]) -> None:
+def test_malformed_aws_kms_answer_is_rejected(
+    kms: ScriptedKms, provider: KmsProvider, fault: dict[str, object]
+) -> None:
     wrapped = provider.wrap("", PLAIN, CONTEXT)
     for operation, call in (
         ("Encrypt", lambda: provider.wrap("", PLAIN, CONTEXT)),
@@ -160,7 +162,7 @@ def test_nonsense_is_no_answer(kms: ScriptedKms, provider: KmsProvider, fault: d
     assert provider.unwrap(wrapped, CONTEXT) == PLAIN
 
 
-def test_the_context_goes_along_and_an_arn_is_stored_for_the_alias(
+def test_aws_kms_wrap_sends_the_encryption_context_and_stores_the_arn_of_the_alias(
     kms: ScriptedKms, provider: KmsProvider
 ) -> None:
     wrapped = provider.wrap("", PLAIN, CONTEXT)
@@ -172,7 +174,7 @@ def test_the_context_goes_along_and_an_arn_is_stored_for_the_alias(
     assert (request.body["EncryptionContext"], request.body["KeyId"]) == (CONTEXT, wrapped.key_id)
 
 
-def test_a_topics_own_key_is_used_by_its_name(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_aws_kms_uses_a_topics_own_key_by_alias_or_arn(kms: ScriptedKms, provider: KmsProvider) -> None:
     own = kms.make()
     kms.aliases["alias/payments"] = own.arn
     assert provider.wrap("alias/payments", PLAIN, CONTEXT).key_id == own.arn
@@ -180,7 +182,9 @@ def test_a_topics_own_key_is_used_by_its_name(kms: ScriptedKms, provider: KmsPro
     assert provider.current_id("alias/payments") == own.arn
 
 
-def test_a_key_that_says_another_opened_it_is_a_mismatch(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_aws_kms_decrypt_answered_by_another_key_is_a_mismatch(
+    kms: ScriptedKms, provider: KmsProvider
+) -> None:
     wrapped, other = provider.wrap("", PLAIN, CONTEXT), kms.make()
     kms.fault("Decrypt", 200, {"KeyId": other.arn, "Plaintext": "eA=="})
     with pytest.raises(KeyMismatch, match="another key did"):
@@ -190,7 +194,9 @@ def test_a_key_that_says_another_opened_it_is_a_mismatch(kms: ScriptedKms, provi
 # -- rotation ------------------------------------------------------------------------------------------------
 
 
-def test_a_new_key_is_like_the_old_one_and_names_it(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_aws_kms_rotation_copies_the_old_keys_policy_and_names_it_in_the_description(
+    kms: ScriptedKms, provider: KmsProvider
+) -> None:
     old = kms.keys[kms.aliases[kms.ALIAS]]
     old.policy = '{"Statement": "own"}'
     made = kms.keys[provider.rotate("")]
@@ -198,7 +204,7 @@ def test_a_new_key_is_like_the_old_one_and_names_it(kms: ScriptedKms, provider: 
     assert kms.aliases[kms.ALIAS] == made.arn
 
 
-def test_a_moved_alias_is_remembered_until_the_service_must_know(kms: ScriptedKms) -> None:
+def test_moved_aws_kms_alias_is_remembered_for_ten_minutes(kms: ScriptedKms) -> None:
     clock = HandClock()
     provider = KmsProvider(config(kms.url), clock)
     old = kms.aliases[kms.ALIAS]
@@ -215,7 +221,7 @@ def test_a_moved_alias_is_remembered_until_the_service_must_know(kms: ScriptedKm
 
 
 @pytest.mark.parametrize("form", ["arn", "id"])
-def test_a_key_without_an_alias_cannot_be_rotated(kms: ScriptedKms, form: str) -> None:
+def test_aws_kms_key_without_an_alias_cannot_be_rotated(kms: ScriptedKms, form: str) -> None:
     arn = kms.aliases[kms.ALIAS]
     provider = KmsProvider(config(kms.url, key_id=arn if form == "arn" else arn.rpartition("/")[2]))
     assert provider.wrap("", PLAIN, CONTEXT).key_id == arn
@@ -225,14 +231,16 @@ def test_a_key_without_an_alias_cannot_be_rotated(kms: ScriptedKms, form: str) -
     provider.close()
 
 
-def test_an_alias_may_be_given_as_arn(kms: ScriptedKms) -> None:
+def test_aws_kms_alias_may_be_given_as_an_arn(kms: ScriptedKms) -> None:
     provider = KmsProvider(config(kms.url, key_id=f"arn:aws:kms:{REGION}:{ACCOUNT}:{kms.ALIAS}"))
     made = provider.rotate("")
     assert kms.aliases[kms.ALIAS] == made == provider.current_id("")
     provider.close()
 
 
-def test_imported_material_cannot_be_made_anew(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_aws_kms_key_with_imported_material_cannot_be_rotated(
+    kms: ScriptedKms, provider: KmsProvider
+) -> None:
     kms.keys[kms.aliases[kms.ALIAS]].origin = "EXTERNAL"
     with pytest.raises(KeyRefused, match="key material from elsewhere"):
         provider.rotate("")
@@ -240,7 +248,7 @@ def test_imported_material_cannot_be_made_anew(kms: ScriptedKms, provider: KmsPr
 
 
 @pytest.mark.parametrize("operation", ["GetKeyPolicy", "CreateKey", "UpdateAlias"])
-def test_a_rotation_that_fails_leaves_the_old_key_current(
+def test_failed_aws_kms_rotation_leaves_the_old_key_current(
     kms: ScriptedKms, provider: KmsProvider, operation: str
 ) -> None:
     before = provider.current_id("")
@@ -250,7 +258,7 @@ def test_a_rotation_that_fails_leaves_the_old_key_current(
     assert provider.current_id("") == before == provider.wrap("", PLAIN, CONTEXT).key_id
 
 
-def test_a_new_key_that_is_not_known_everywhere_yet_comes_into_force(
+def test_new_aws_kms_key_becomes_current_despite_eventual_consistency(
     kms: ScriptedKms, provider: KmsProvider
 ) -> None:
     """`UpdateAlias` and `Encrypt` do not find what `CreateKey` has made a moment ago."""
@@ -262,7 +270,7 @@ def test_a_new_key_that_is_not_known_everywhere_yet_comes_into_force(
     assert provider.wrap("", PLAIN, CONTEXT).key_id == made
 
 
-def test_a_rotation_that_is_refused_leaves_no_key_behind(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_refused_aws_kms_rotation_leaves_no_key_behind(kms: ScriptedKms, provider: KmsProvider) -> None:
     before = set(kms.keys)
     kms.refuse("UpdateAlias", "AccessDeniedException")
     with pytest.raises(KeyRefused):
@@ -272,7 +280,7 @@ def test_a_rotation_that_is_refused_leaves_no_key_behind(kms: ScriptedKms, provi
 
 
 @pytest.mark.parametrize("code", ["NotFoundException", "KMSInternalException"])
-def test_a_rotation_that_could_not_end_is_ended_by_the_next(kms: ScriptedKms, code: str) -> None:
+def test_unfinished_aws_kms_rotation_is_completed_by_the_next_one(kms: ScriptedKms, code: str) -> None:
     provider = KmsProvider(config(kms.url))
     provider._settling._patience_s = 0.5  # A short `timeout_secs` would limit each request too.
     fault = kms.refuse("UpdateAlias", code)
@@ -290,7 +298,7 @@ def test_a_rotation_that_could_not_end_is_ended_by_the_next(kms: ScriptedKms, co
 # -- destruction ---------------------------------------------------------------------------------------------
 
 
-def test_deletion_waits_as_long_as_configured(kms: ScriptedKms) -> None:
+def test_aws_kms_key_deletion_uses_the_configured_waiting_period(kms: ScriptedKms) -> None:
     provider = KmsProvider(config(kms.url, deletion_days=30))
     old = provider.current_id("")
     provider.rotate("")
@@ -312,7 +320,7 @@ def test_deletion_waits_as_long_as_configured(kms: ScriptedKms) -> None:
     provider.close()
 
 
-def test_a_living_key_that_is_not_found_shortly_after_a_change_is_not_called_destroyed(
+def test_aws_kms_key_not_found_shortly_after_a_change_is_not_reported_destroyed(
     kms: ScriptedKms,
 ) -> None:
     clock = HandClock()
@@ -340,7 +348,7 @@ def test_a_living_key_that_is_not_found_shortly_after_a_change_is_not_called_des
     provider.close()
 
 
-def test_after_a_start_a_key_that_was_never_seen_is_not_called_destroyed(kms: ScriptedKms) -> None:
+def test_aws_kms_key_never_seen_since_the_start_is_not_reported_destroyed(kms: ScriptedKms) -> None:
     """The change may have been made by the process before."""
     clock = HandClock()
     provider = KmsProvider(config(kms.url), clock, earlier_changes=True)
@@ -352,7 +360,9 @@ def test_after_a_start_a_key_that_was_never_seen_is_not_called_destroyed(kms: Sc
     provider.close()
 
 
-def test_what_another_alias_points_at_is_not_destroyed(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_aws_kms_key_that_another_alias_points_at_is_not_destroyed(
+    kms: ScriptedKms, provider: KmsProvider
+) -> None:
     own = kms.make()
     kms.aliases["alias/payments"] = own.arn
     with pytest.raises(KeyRefused, match="alias/payments points at"):
@@ -360,7 +370,9 @@ def test_what_another_alias_points_at_is_not_destroyed(kms: ScriptedKms, provide
     assert own.state == "Enabled"
 
 
-def test_an_alias_that_is_gone_is_no_proof_of_a_destruction(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_missing_aws_kms_alias_is_no_proof_of_key_destruction(
+    kms: ScriptedKms, provider: KmsProvider
+) -> None:
     old = provider.current_id("")
     del kms.aliases[ScriptedKms.ALIAS]
     for ask in (provider.destroy, provider.state):
@@ -378,7 +390,7 @@ def test_an_alias_that_is_gone_is_no_proof_of_a_destruction(kms: ScriptedKms, pr
         ("", "not the ARN"),
     ],
 )
-def test_not_found_elsewhere_is_no_proof_of_destruction(
+def test_aws_kms_not_found_from_elsewhere_is_no_proof_of_key_destruction(
     shared: tuple[ScriptedKms, KmsProvider], key_id: str, why: str
 ) -> None:
     _, provider = shared
@@ -387,7 +399,7 @@ def test_not_found_elsewhere_is_no_proof_of_destruction(
             ask(key_id)
 
 
-def test_a_disabled_key_is_described_as_such(kms: ScriptedKms, provider: KmsProvider) -> None:
+def test_disabled_aws_kms_key_is_described_as_disabled(kms: ScriptedKms, provider: KmsProvider) -> None:
     kms.keys[provider.current_id("")].state = "Disabled"
     [one] = provider.describe("")
     assert (one.state, one.current) == ("disabled", True)
@@ -398,7 +410,7 @@ def test_a_disabled_key_is_described_as_such(kms: ScriptedKms, provider: KmsProv
 # -- credentials ---------------------------------------------------------------------------------------------
 
 
-def test_a_secret_that_cannot_be_read_is_named_not_shown(
+def test_unreadable_aws_kms_secret_is_named_in_the_error_but_not_shown(
     kms: ScriptedKms, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("TEST_SECRET")
@@ -407,7 +419,7 @@ def test_a_secret_that_cannot_be_read_is_named_not_shown(
         provider.current_id("")
 
 
-def test_the_factory_opens_nothing(kms: ScriptedKms) -> None:
+def test_creating_the_aws_kms_provider_opens_no_connection(kms: ScriptedKms) -> None:
     section = EncryptionConfig(enabled=True, key_source="kms", kms=config("http://127.0.0.1:9"))
     made = open_kms(section)
     made.close()

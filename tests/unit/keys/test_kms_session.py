@@ -58,12 +58,12 @@ def signed_with(request: Request) -> tuple[str, str]:
     return scope[0], scope[2]
 
 
-def test_the_sdks_own_chain_is_the_default(aws: ScriptedAws, connect: Connect) -> None:
+def test_aws_kms_uses_the_sdk_credential_chain_by_default(aws: ScriptedAws, connect: Connect) -> None:
     connect().current_id("")
     assert signed_with(aws.requests[0]) == (ACCESS_KEY[0], REGION)
 
 
-def test_credentials_of_the_configuration_come_first(
+def test_configured_aws_credentials_take_precedence(
     aws: ScriptedAws, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("OUR_ID", "AKIDCONFIGURED")
@@ -72,7 +72,7 @@ def test_credentials_of_the_configuration_come_first(
     assert signed_with(aws.requests[0])[0] == "AKIDCONFIGURED"
 
 
-def test_a_profile_of_the_sdk_may_be_the_default(
+def test_aws_sdk_profile_can_supply_the_default_credentials(
     aws: ScriptedAws, connect: Connect, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
@@ -85,7 +85,7 @@ def test_a_profile_of_the_sdk_may_be_the_default(
     assert signed_with(aws.requests[0])[0] == "AKIDPROFILE"
 
 
-def test_no_credentials_may_be_a_matter_of_time(
+def test_missing_aws_credentials_count_as_an_outage_until_they_appear(
     aws: ScriptedAws, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
@@ -101,7 +101,7 @@ def test_no_credentials_may_be_a_matter_of_time(
     assert provider.current_id("") == aws.aliases[ScriptedKms.ALIAS]
 
 
-def test_renewed_files_of_credentials_are_read(aws, connect, monkeypatch, tmp_path):
+def test_renewed_aws_credential_files_are_read_again(aws, connect, monkeypatch, tmp_path):
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     shared, own = tmp_path / "credentials", tmp_path / "id"
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(shared))
@@ -116,7 +116,7 @@ def test_renewed_files_of_credentials_are_read(aws, connect, monkeypatch, tmp_pa
     assert [signed_with(request)[0] for request in aws.requests] == ["OLD", "OLD", "NEW", "NEW", "NEW"]
 
 
-def test_a_producer_that_may_only_encrypt_goes_on(aws, connect):
+def test_producer_with_encrypt_only_aws_kms_permission_can_seal_payloads(aws, connect):
     aws.refuse("Decrypt", "AccessDeniedException")
     with Payloads(connect()) as producer:
         assert producer.seal("orders", b"value")[0] != b"value"
@@ -126,7 +126,7 @@ def test_a_producer_that_may_only_encrypt_goes_on(aws, connect):
 # -- the role ------------------------------------------------------------------------------------------------
 
 
-def test_a_role_is_assumed_with_what_it_asks_for(
+def test_aws_role_is_assumed_with_its_external_id_and_signs_kms_calls(
     aws: ScriptedAws, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("EXTERNAL_ID", EXTERNAL_ID)
@@ -140,7 +140,7 @@ def test_a_role_is_assumed_with_what_it_asks_for(
     assert aws.asked("Encrypt")[0].headers["X-Amz-Security-Token"] == "session-1"
 
 
-def test_a_role_is_taken_again_before_its_credentials_end(aws: ScriptedAws, connect: Connect) -> None:
+def test_aws_role_is_assumed_again_before_its_credentials_expire(aws: ScriptedAws, connect: Connect) -> None:
     aws.lifetime = timedelta(seconds=30)  # within the SDK's margin: every use asks anew
     provider = connect(role_arn=ROLE)
     provider.current_id("")
@@ -151,7 +151,9 @@ def test_a_role_is_taken_again_before_its_credentials_end(aws: ScriptedAws, conn
     assert len(aws.asked("AssumeRole")) == 2
 
 
-def test_a_role_that_may_not_be_taken_is_a_refusal(aws: ScriptedAws, connect: Connect) -> None:
+def test_aws_role_that_may_not_be_assumed_is_reported_as_a_refusal(
+    aws: ScriptedAws, connect: Connect
+) -> None:
     refusal = f"<ErrorResponse><Error><Code>AccessDenied</Code><Message>{ROLE_SECRET}</Message></Error>"
     aws.fault("AssumeRole", 403, (refusal + "</ErrorResponse>").encode())
     with pytest.raises(
@@ -161,7 +163,7 @@ def test_a_role_that_may_not_be_taken_is_a_refusal(aws: ScriptedAws, connect: Co
     assert not leaks([ROLE_SECRET], {"error": f"{caught.value!r}"})
 
 
-def test_an_external_id_that_cannot_be_read_is_named(aws: ScriptedAws, connect: Connect) -> None:
+def test_unreadable_aws_external_id_is_named_in_the_error(aws: ScriptedAws, connect: Connect) -> None:
     with pytest.raises(KeyRefused, match="external_id: env:NO_SUCH_VARIABLE"):
         connect(role_arn=ROLE, external_id="env:NO_SUCH_VARIABLE").current_id("")
     assert not aws.requests
@@ -170,7 +172,7 @@ def test_an_external_id_that_cannot_be_read_is_named(aws: ScriptedAws, connect: 
 # -- region and authorities ----------------------------------------------------------------------------------
 
 
-def test_the_region_is_that_of_the_configuration_the_arn_or_the_environment(
+def test_aws_region_comes_from_the_configuration_the_arn_or_the_environment(
     aws: ScriptedAws, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     arn = aws.aliases[ScriptedKms.ALIAS]
@@ -183,7 +185,7 @@ def test_the_region_is_that_of_the_configuration_the_arn_or_the_environment(
     assert signed_with(aws.requests[-1])[1] == "us-west-2"
 
 
-def test_keys_of_another_region_are_asked_for_there(
+def test_aws_kms_keys_of_another_region_are_requested_in_that_region(
     aws: ScriptedAws, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was wrapped before a move of the configuration opens where its ARN says."""
@@ -193,7 +195,7 @@ def test_keys_of_another_region_are_asked_for_there(
     assert signed_with(aws.requests[-1])[1] == REGION
 
 
-def test_authorities_that_are_not_there_are_named(connect: Connect, tmp_path: Path) -> None:
+def test_missing_ca_file_for_aws_kms_is_named_in_the_error(connect: Connect, tmp_path: Path) -> None:
     provider = connect(endpoint_url="https://127.0.0.1:1", ca_path=tmp_path / "no-such-file")
     with pytest.raises(KeyRefused, match="no-such-file"):
         provider.current_id("")

@@ -60,7 +60,7 @@ def half() -> ObservedProvider:
     )
 
 
-def test_the_keyring_is_beside_the_data_unless_the_configuration_says_else(private_path: Path) -> None:
+def test_keyring_lies_beside_the_data_directory_unless_configured_otherwise(private_path: Path) -> None:
     (private_path / "data-keys").mkdir(mode=0o700)
     provider = load_provider(EncryptionConfig(), private_path / "data")
     assert provider.name == "file"
@@ -68,13 +68,13 @@ def test_the_keyring_is_beside_the_data_unless_the_configuration_says_else(priva
         provider.current_id("")
 
 
-def test_every_built_in_source_has_a_row() -> None:
+def test_every_built_in_key_source_has_a_registered_provider() -> None:
     from rivven.config.storage import BUILT_IN_SOURCES
 
     assert tuple(PROVIDERS.names())[:4] == BUILT_IN_SOURCES
 
 
-def test_an_unknown_provider_and_a_missing_package_say_what_to_do() -> None:
+def test_unknown_key_provider_or_missing_package_gives_an_error_with_a_hint() -> None:
     with pytest.raises(UnknownExtension, match="did you mean 'vault'"):
         load_provider(EncryptionConfig(key_source="vaults"), Path("data"))
     missing = Extensions("rivven.key_providers", {"kms": "no_such_package:open"}, {"kms": "aws"})
@@ -82,7 +82,7 @@ def test_an_unknown_provider_and_a_missing_package_say_what_to_do() -> None:
         load_provider(EncryptionConfig(key_source="kms", kms={"key_id": "x"}), Path("data"), missing)
 
 
-def test_a_provider_that_cannot_be_made_says_so_without_its_own_words() -> None:
+def test_key_provider_that_fails_to_load_is_reported_without_its_own_message() -> None:
     table = Extensions("rivven.key_providers", {"broken": f"{HERE}:broken"})
     with pytest.raises(KeyRefused, match="provider broken cannot be made: RuntimeError") as refused:
         load_provider(EncryptionConfig(key_source="broken"), Path("data"), table)
@@ -90,7 +90,7 @@ def test_a_provider_that_cannot_be_made_says_so_without_its_own_words() -> None:
     assert refused.value.__suppress_context__
 
 
-def test_what_a_provider_raises_becomes_an_error_of_the_seam_without_its_words() -> None:
+def test_key_provider_exceptions_become_provider_errors_without_their_message() -> None:
     provider = half()
     with pytest.raises(ProviderUnavailable, match="half failed: ConnectionError") as failed:
         provider.wrap("", b"x", {})
@@ -99,7 +99,7 @@ def test_what_a_provider_raises_becomes_an_error_of_the_seam_without_its_words()
         provider.unwrap(WrappedKey("half", "half-1", b""), {})
 
 
-def test_a_provider_without_a_lifecycle_refuses_it_by_name() -> None:
+def test_key_provider_without_lifecycle_support_refuses_such_calls_by_name() -> None:
     provider = half()
     assert provider.current_id("") == "half-1"
     for call in (lambda: provider.rotate(""), lambda: provider.destroy("x"), lambda: provider.describe("")):
@@ -108,7 +108,7 @@ def test_a_provider_without_a_lifecycle_refuses_it_by_name() -> None:
     provider.close()
 
 
-def test_calls_are_counted_by_what_came_of_them() -> None:
+def test_key_provider_calls_are_counted_by_outcome() -> None:
     scripted = ScriptedProvider()
     provider = ObservedProvider(scripted)
     wrapped = provider.wrap("", b"plain", {})
@@ -143,7 +143,7 @@ GOOGLE_SECTION = {"key_source": "kms", "kms": {"provider": "gcp", "key_id": GOOG
         ({}, ["google.auth", "pkcs11", "requests"], "loaded"),
     ],
 )
-def test_a_provider_needs_its_own_library_and_no_other(section, absent, said):
+def test_key_provider_imports_only_its_own_library(section, absent, said):
     program = f"""
 import sys
 sys.modules.update(dict.fromkeys({absent}))

@@ -40,7 +40,7 @@ async def marked(world: World) -> None:
 # -- setting it ----------------------------------------------------------------------------------------------
 
 
-async def test_a_new_topic_has_it_from_its_first_keys_on(world: World) -> None:
+async def test_new_encrypted_topic_has_the_only_sealed_mark_from_its_first_keys_on(world: World) -> None:
     async with world.broker() as keys:
         assert keys.may_begin_plain(TOPIC) and not keys.only_sealed(TOPIC)
         await keys.prepare({TOPIC: ""})
@@ -51,7 +51,9 @@ async def test_a_new_topic_has_it_from_its_first_keys_on(world: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_keys_are_never_there_without_it(world: World, seed: int) -> None:
+async def test_power_cut_never_leaves_a_new_topics_keys_without_the_only_sealed_mark(
+    world: World, seed: int
+) -> None:
     """Wherever power goes while the first ones are made."""
     world.threads = InlineThreads()
     world.files.cut_power_at = world.files.operations + 20 + seed
@@ -64,7 +66,7 @@ async def test_keys_are_never_there_without_it(world: World, seed: int) -> None:
     assert found is None or found.only_sealed
 
 
-async def test_a_topic_with_a_directory_does_not_get_it(world: World) -> None:
+async def test_topic_with_an_existing_directory_gets_no_only_sealed_mark_with_its_keys(world: World) -> None:
     world.on_disk.add(TOPIC)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -74,7 +76,7 @@ async def test_a_topic_with_a_directory_does_not_get_it(world: World) -> None:
         assert keys.only_sealed(TOPIC) and stored_mark(world) and not keys.unmarked()
 
 
-async def test_a_topic_that_was_there_while_its_keys_were_waited_for_does_not_get_it(world: World) -> None:
+async def test_topic_written_while_waiting_for_its_keys_gets_no_only_sealed_mark(world: World) -> None:
     """It may have been plain for a while."""
     async with world.broker() as keys:
         world.provider.failure = world.down
@@ -87,7 +89,9 @@ async def test_a_topic_that_was_there_while_its_keys_were_waited_for_does_not_ge
         assert not keys.only_sealed(TOPIC)
 
 
-async def test_nothing_plain_is_begun_behind_a_look(world: World) -> None:
+async def test_plain_segments_are_held_back_while_the_disk_is_scanned_for_the_only_sealed_mark(
+    world: World,
+) -> None:
     """Nor between the look and the mark."""
     allowed: list[bool] = []
     async with world.broker() as keys:
@@ -109,7 +113,7 @@ async def test_nothing_plain_is_begun_behind_a_look(world: World) -> None:
         assert keys.may_begin_plain(other)
 
 
-async def test_a_look_that_fails_holds_nothing_back_for_long(world: World) -> None:
+async def test_failed_disk_scan_for_the_only_sealed_mark_does_not_block_plain_segments(world: World) -> None:
     async with world.broker() as keys:
 
         def broken(_asked: Collection[UUID]) -> Traces:
@@ -122,7 +126,7 @@ async def test_a_look_that_fails_holds_nothing_back_for_long(world: World) -> No
             keys.create(TOPIC, 0)
 
 
-async def test_it_is_not_set_for_what_is_not_sealed_any_more(world: World) -> None:
+async def test_only_sealed_mark_is_not_set_for_a_frozen_unencrypted_or_unknown_topic(world: World) -> None:
     world.on_disk.add(TOPIC)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -138,7 +142,7 @@ async def test_it_is_not_set_for_what_is_not_sealed_any_more(world: World) -> No
             await keys.mark_only_sealed(uuid4())
 
 
-async def test_a_mark_that_is_not_stored_does_not_count(world: World) -> None:
+async def test_only_sealed_mark_that_could_not_be_stored_is_not_in_effect(world: World) -> None:
     world.on_disk.add(TOPIC)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -151,7 +155,7 @@ async def test_a_mark_that_is_not_stored_does_not_count(world: World) -> None:
 # -- keeping it ----------------------------------------------------------------------------------------------
 
 
-async def test_whatever_else_becomes_of_the_keys_it_stays(world: World) -> None:
+async def test_only_sealed_mark_survives_key_renewal_retirement_and_rewrap(world: World) -> None:
     await marked(world)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -165,7 +169,7 @@ async def test_whatever_else_becomes_of_the_keys_it_stays(world: World) -> None:
         assert keys.only_sealed(TOPIC) and stored_mark(world)
 
 
-async def test_a_topic_that_nobody_hosts_keeps_it(world: World) -> None:
+async def test_topic_not_hosted_on_this_node_keeps_its_only_sealed_mark(world: World) -> None:
     """An older copy of the data is here, and the newer one may come back."""
     await marked(world)
     async with world.broker() as keys:
@@ -176,7 +180,9 @@ async def test_a_topic_that_nobody_hosts_keeps_it(world: World) -> None:
 # -- taking it away ------------------------------------------------------------------------------------------
 
 
-async def test_switched_off_it_goes_and_comes_back_with_a_look_only(world: World) -> None:
+async def test_disabling_encryption_removes_the_only_sealed_mark_and_enabling_does_not_restore_it(
+    world: World,
+) -> None:
     await marked(world)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: None})
@@ -185,7 +191,7 @@ async def test_switched_off_it_goes_and_comes_back_with_a_look_only(world: World
         assert not keys.only_sealed(TOPIC) and keys.unmarked() == {TOPIC}
 
 
-async def test_it_goes_without_a_provider(world: World) -> None:
+async def test_only_sealed_mark_is_removed_while_provider_is_down(world: World) -> None:
     await marked(world)
     async with world.broker() as keys:
         world.provider.failure = world.down
@@ -194,7 +200,7 @@ async def test_it_goes_without_a_provider(world: World) -> None:
         assert open_topics(keys) == 0, "the control: it gave nothing"
 
 
-async def test_it_goes_of_many_topics_without_a_provider(world: World) -> None:
+async def test_only_sealed_marks_of_many_topics_are_removed_while_provider_is_down(world: World) -> None:
     """The first that is not opened does not keep the others waiting for the provider's return."""
     topics = [uuid4() for _ in range(5 * CALLS_MAX)]
     async with world.broker() as keys:
@@ -207,7 +213,7 @@ async def test_it_goes_of_many_topics_without_a_provider(world: World) -> None:
         assert keys.waiting_topics == len(topics), "their sealed segments wait"
 
 
-async def test_while_the_key_store_cannot_be_written_nothing_plain_is_begun(world: World) -> None:
+async def test_no_plain_segment_is_begun_while_the_only_sealed_mark_cannot_be_removed(world: World) -> None:
     await marked(world)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -224,7 +230,9 @@ async def test_while_the_key_store_cannot_be_written_nothing_plain_is_begun(worl
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_nothing_plain_may_be_begun_before_it_is_gone_for_good(world: World, seed: int) -> None:
+async def test_no_plain_segment_is_allowed_before_the_only_sealed_mark_is_durably_removed(
+    world: World, seed: int
+) -> None:
     await marked(world)
     world.threads = InlineThreads()
     allowed = False
@@ -238,7 +246,9 @@ async def test_nothing_plain_may_be_begun_before_it_is_gone_for_good(world: Worl
     assert not (allowed and stored_mark(world))
 
 
-async def test_switched_off_while_its_first_keys_are_made(world: World) -> None:
+async def test_disabling_encryption_while_the_first_keys_are_made_leaves_no_only_sealed_mark(
+    world: World,
+) -> None:
     async with world.broker() as keys:
         asked = asyncio.Event()
         loop = asyncio.get_running_loop()
@@ -259,7 +269,7 @@ async def _switch_off(keys: TopicKeys, asked: asyncio.Event) -> None:
     asked.set()
 
 
-async def test_a_file_that_cannot_be_read_may_have_it(world: World) -> None:
+async def test_unreadable_topic_key_file_blocks_plain_segments_until_it_can_be_read(world: World) -> None:
     await marked(world)
     content = world.files.content(PATH)
     world.files.put(PATH, content[:-1] + bytes([content[-1] ^ 1]))
@@ -272,7 +282,7 @@ async def test_a_file_that_cannot_be_read_may_have_it(world: World) -> None:
         assert not stored_mark(world)
 
 
-async def test_a_file_of_an_earlier_version_says_nothing(world: World) -> None:
+async def test_topic_key_file_of_an_earlier_version_has_no_only_sealed_mark(world: World) -> None:
     await marked(world)
     async with world.broker() as keys:
         stored = keys.stored()[TOPIC]
@@ -284,7 +294,9 @@ async def test_a_file_of_an_earlier_version_says_nothing(world: World) -> None:
 
 
 @pytest.mark.parametrize("failures", [0, 2])
-async def test_switched_off_while_the_mark_is_written(world: World, failures: int) -> None:
+async def test_disabling_encryption_while_the_only_sealed_mark_is_written_removes_the_mark(
+    world: World, failures: int
+) -> None:
     """Who switches it off sees no mark yet; nothing plain would ever be begun if it stayed."""
     world.on_disk.add(TOPIC)
     async with world.broker() as keys:

@@ -37,7 +37,9 @@ async def carry_out(keys, copies) -> list[str]:
 
 
 @pytest.mark.parametrize("returns", [False, True])
-async def test_the_old_key_goes_unless_a_copy_returns_while_the_provider_is_asked(returns, monkeypatch):
+async def test_reencryption_drops_the_old_key_unless_a_replica_returns_during_the_provider_call(
+    returns, monkeypatch
+):
     world, segments = World(), []
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})

@@ -41,7 +41,7 @@ class TestSoftHsm(Conformance):
         return Subject(provider, token.outage, "rivven:v77-00000000", (PIN,))
 
 
-def test_a_new_key_cannot_leave_the_token_and_a_destroyed_one_is_not_in_it(token, provider):
+def test_new_pkcs11_key_is_not_extractable_and_a_destroyed_one_leaves_the_token(token, provider):
     old = provider.current_id("")
     provider.rotate("")
     provider.destroy(old)
@@ -52,7 +52,7 @@ def test_a_new_key_cannot_leave_the_token_and_a_destroyed_one_is_not_in_it(token
         key[Attribute.VALUE]
 
 
-def test_a_key_that_could_leave_the_token_or_is_ambiguous_wraps_nothing(token, provider):
+def test_extractable_or_ambiguous_pkcs11_key_wraps_nothing(token, provider):
     token.make("weak", extractable=True)
     with pytest.raises(KeyRefused, match="sensitive and not extractable"):
         provider.wrap("weak", PLAIN, CONTEXT)
@@ -77,7 +77,7 @@ def watch_logins(monkeypatch, flags=None):
     return tried
 
 
-def test_a_wrong_pin_is_tried_once_and_a_corrected_one_at_once(token, provider, monkeypatch):
+def test_wrong_pkcs11_pin_is_tried_once_and_a_corrected_one_immediately(token, provider, monkeypatch):
     provider.close()
     tried = watch_logins(monkeypatch)
     token.pin.write_text("mistyped")
@@ -91,7 +91,7 @@ def test_a_wrong_pin_is_tried_once_and_a_corrected_one_at_once(token, provider, 
 
 
 @pytest.mark.parametrize("flag", [TokenFlag.USER_PIN_FINAL_TRY, TokenFlag.USER_PIN_LOCKED])
-def test_the_last_try_is_left_to_the_owner(provider, monkeypatch, flag):
+def test_pkcs11_provider_does_not_use_the_last_pin_attempt(provider, monkeypatch, flag):
     provider.close()
     tried = watch_logins(monkeypatch, flag)
     with pytest.raises(KeyRefused, match="lock"):
@@ -100,7 +100,7 @@ def test_the_last_try_is_left_to_the_owner(provider, monkeypatch, flag):
 
 
 @pytest.mark.parametrize("loss", ["session", "login", "module"])
-def test_what_was_lost_is_replaced_and_no_key_counts_as_destroyed(token, provider, loss):
+def test_lost_pkcs11_session_is_reopened_and_no_key_counts_as_destroyed(token, provider, loss):
     wrapped = provider.wrap("", PLAIN, CONTEXT)
     provider.rotate("")
     session = token.use(lambda session: session)
@@ -114,7 +114,7 @@ def test_what_was_lost_is_replaced_and_no_key_counts_as_destroyed(token, provide
     assert provider.unwrap(wrapped, CONTEXT) == PLAIN
 
 
-def test_a_missing_key_proves_nothing_at_first_nor_on_an_empty_token(token):
+def test_missing_pkcs11_key_is_no_proof_of_destruction_right_after_start_or_on_an_empty_token(token):
     clock = HandClock()
     provider = Pkcs11Provider(token.settings, clock, earlier_changes=True)
     with pytest.raises(ProviderUnavailable, match="not known everywhere"):
@@ -128,7 +128,7 @@ def test_a_missing_key_proves_nothing_at_first_nor_on_an_empty_token(token):
         provider.destroy(known)
 
 
-def test_a_fault_of_the_token_is_no_mismatch(provider, monkeypatch):
+def test_pkcs11_token_fault_is_not_reported_as_a_key_mismatch(provider, monkeypatch):
     wrapped = provider.wrap("", PLAIN, CONTEXT)
 
     def broken(*_):
@@ -139,7 +139,7 @@ def test_a_fault_of_the_token_is_no_mismatch(provider, monkeypatch):
         provider.unwrap(wrapped, CONTEXT)
 
 
-def test_a_token_that_answers_late_holds_up_no_caller(token, provider):
+def test_slow_pkcs11_token_blocks_no_caller(token, provider):
     hasty, entered, answer = replace(token.settings, timeout_secs=0.05), threading.Event(), threading.Event()
 
     def hang():
@@ -157,7 +157,7 @@ def test_a_token_that_answers_late_holds_up_no_caller(token, provider):
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_a_forked_worker_logs_in_by_itself(token, provider):
+def test_forked_worker_logs_in_to_the_pkcs11_token_by_itself(token, provider):
     wrapped, inherited = provider.wrap("", PLAIN, CONTEXT), token.use(lambda session: session)
     if (child := os.fork()) == 0:
         code = 1
@@ -169,13 +169,13 @@ def test_a_forked_worker_logs_in_by_itself(token, provider):
     assert provider.unwrap(wrapped, CONTEXT) == PLAIN
 
 
-def test_a_module_that_is_none_is_named(token):
+def test_missing_or_invalid_pkcs11_module_is_named_in_the_error(token):
     for path, reason in ((token.files / "missing.so", "no such file"), (token.pin, "loading")):
         with pytest.raises(KeyRefused, match=f"pkcs11.module: .*{reason}"):
             Pkcs11Provider(replace(token.settings, module=path)).current_id("")
 
 
-def test_payloads_open_after_a_rotation_but_not_under_a_strangers_key(token, provider):
+def test_pkcs11_payloads_decrypt_after_rotation_but_not_with_a_foreign_key(token, provider):
     token.make("other")
     with Payloads(provider) as ours, Payloads(provider, key="other") as theirs:
         sealed, foreign = ours.seal("t", b"x"), theirs.seal("t", b"x")
@@ -187,7 +187,7 @@ def test_payloads_open_after_a_rotation_but_not_under_a_strangers_key(token, pro
 
 
 @pytest.mark.parametrize("appended", [b"", b"the token's!"])
-def test_a_token_that_replaces_the_nonce_wraps_nothing(provider, monkeypatch, appended):
+def test_pkcs11_token_that_replaces_the_nonce_wraps_nothing(provider, monkeypatch, appended):
     encrypt = implementation._encrypt
     monkeypatch.setattr(
         implementation, "_encrypt", lambda *given: bytes(12) + encrypt(*given)[12:] + appended

@@ -42,7 +42,7 @@ both = pytest.mark.parametrize("wrap", [by_the_broker, by_a_producer])
         (lambda wrapped: wrapped._replace(provider="other"), "another name"),
     ],
 )
-def test_a_wrapped_key_that_would_not_open_later_is_refused(wrap, change, words):
+def test_wrapped_key_that_fails_its_read_back_check_is_refused(wrap, change, words):
     provider = ScriptedProvider()
     provider.wrap = lambda *arguments: change(provider.keyring.wrap(*arguments))
     with pytest.raises(KeyRefused, match=words):
@@ -50,7 +50,7 @@ def test_a_wrapped_key_that_would_not_open_later_is_refused(wrap, change, words)
 
 
 @both
-def test_another_key_than_the_wrapped_one_is_refused(wrap):
+def test_wrapped_key_that_unwraps_to_a_different_key_is_refused(wrap):
     provider = ScriptedProvider()
     provider.unwrap = lambda *_: b"x" * 32
     with pytest.raises(KeyRefused, match="another key"):
@@ -62,12 +62,12 @@ def test_another_key_than_the_wrapped_one_is_refused(wrap):
     ("raised", "seen"),
     [(KeyRefused, KeyRefused), (KeyGone, ProviderUnavailable), (ProviderUnavailable, ProviderUnavailable)],
 )
-def test_a_failed_check_never_looks_like_a_destroyed_key(wrap, raised, seen):
+def test_failed_read_back_of_a_wrapped_key_is_never_reported_as_a_destroyed_key(wrap, raised, seen):
     with pytest.raises(seen):
         wrap(failing_to_unwrap(raised("no")))
 
 
-def test_only_a_producer_goes_on_without_the_right_to_decrypt(caplog):
+def test_only_a_producer_may_skip_the_key_read_back_when_decrypt_is_denied(caplog):
     provider = failing_to_unwrap(KeyRefused("no", access_denied=True))
     with pytest.raises(KeyRefused, match="does not open"):
         by_the_broker(provider)

@@ -28,7 +28,7 @@ from tests.unit.keys.key_world import PATH, TOPIC, World
 from tests.unit.waiting import until
 
 
-async def test_a_remote_key_seals_no_segment_and_outlives_the_retirement_of_old_keys():
+async def test_remote_key_encrypts_no_segment_and_survives_the_retirement_of_old_keys():
     world, key = World(), new_remote_key(0, os.urandom)
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -50,7 +50,7 @@ async def test_a_remote_key_seals_no_segment_and_outlives_the_retirement_of_old_
         assert not world.files.exists(PATH)
 
 
-def test_a_signed_head_opens_only_unchanged_and_in_its_place():
+def test_signed_head_verifies_only_unchanged_and_at_its_own_location():
     key, other = new_remote_key(0, os.urandom), new_remote_key(0, os.urandom)
     stored = signed(b"head", TOPIC, 1, key.key_id, key.tag)
     assert checked(stored, TOPIC, 1, key.tag) == b"head"
@@ -61,7 +61,7 @@ def test_a_signed_head_opens_only_unchanged_and_in_its_place():
             checked(*attempt)
 
 
-async def test_a_copy_of_the_store_has_no_keyring_wherever_that_lies():
+async def test_key_store_backup_never_includes_the_keyring_wherever_that_lies():
     world = World()
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -90,7 +90,7 @@ class Backup:
         return remote_keys_in(self.versions[version][topic_id], self.site.world.provider, "c")
 
 
-async def test_no_kek_is_destroyed_before_the_backup_does_without_it(site, monkeypatch):
+async def test_shredding_destroys_no_kek_before_the_bucket_backup_stops_needing_it(site, monkeypatch):
     monkeypatch.setattr(shredding, "RETRY_SECONDS_MIN", 0.001)
     backup = Backup(site, {"lost": "", "unknown": None, "of-another-name": "acme"})
     async with site.process() as operations:
@@ -112,7 +112,7 @@ async def test_no_kek_is_destroyed_before_the_backup_does_without_it(site, monke
     assert any(limit.endswith("destroyed too: lost, unknown") for limit in certificate["does_not_cover"])
 
 
-async def test_no_kek_is_called_retirable_while_the_backup_needs_it(site):
+async def test_kek_is_not_retirable_while_the_bucket_backup_needs_it(site):
     backup = Backup(site)
     async with site.process() as operations:
         old = (await operations.rotate("")).previous_id
@@ -124,7 +124,7 @@ async def test_no_kek_is_called_retirable_while_the_backup_needs_it(site):
         assert backup.versions[-1][LOGS].wrapped.key_id != old
 
 
-async def test_plain_objects_of_the_past_must_be_accepted(site):
+async def test_shredding_needs_accept_plaintext_if_the_bucket_once_had_plain_objects(site):
     Backup(site)
     site.image.remote_keys[ORDERS] = RemoteKeyState(ORDERS, was_plain=True)
     async with site.process() as operations:
@@ -135,7 +135,7 @@ async def test_plain_objects_of_the_past_must_be_accepted(site):
         ]
 
 
-def test_a_cluster_names_the_keks_that_none_of_its_nodes_has_destroyed():
+def test_cluster_certificate_lists_the_keks_that_none_of_its_nodes_has_destroyed():
     order, parts = KeyOrder(uuid4().hex, "shred", "orders", uuid4()), []
     for node, others in (1, ["k2", "old"]), (2, ["k1", "old"]):
         remote = {

@@ -19,7 +19,7 @@ def config_text(reference: str) -> str:
     )
 
 
-def test_a_file_reference_is_read_when_asked(tmp_path: Path) -> None:
+def test_secret_file_reference_is_read_on_use(tmp_path: Path) -> None:
     (tmp_path / "password").write_text(CANARY + "\n")
     path = tmp_path / "rivven.yaml"
     path.write_text(config_text(f"'file:{tmp_path}/password'"))
@@ -38,13 +38,15 @@ def test_a_file_reference_is_read_when_asked(tmp_path: Path) -> None:
         assert CANARY not in shown
 
 
-def test_an_environment_reference_is_read_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_secret_environment_reference_is_read_on_use(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CANARY_PASSWORD", CANARY)
     assert SecretReference("env:CANARY_PASSWORD").reveal() == CANARY
 
 
 @pytest.mark.parametrize("literal", [f"'{CANARY}'", f"{{a: {CANARY}}}", f"[{CANARY}]", f"'plain:{CANARY}'"])
-def test_a_literal_secret_is_refused_and_not_repeated(tmp_path: Path, literal: str) -> None:
+def test_literal_secret_in_place_of_a_reference_is_refused_and_not_echoed(
+    tmp_path: Path, literal: str
+) -> None:
     path = tmp_path / "rivven.yaml"
     path.write_text(config_text(literal))
     with pytest.raises(ConfigError) as caught:
@@ -57,7 +59,9 @@ def test_a_literal_secret_is_refused_and_not_repeated(tmp_path: Path, literal: s
     ("content", "reason"),
     [(None, "No such file"), (b"\xff\xfe", "not UTF-8"), (b"\n", "empty"), (b"x" * 70_000, "larger than")],
 )
-def test_an_unreadable_secret_names_the_reference(tmp_path: Path, content: bytes | None, reason: str) -> None:
+def test_error_for_an_unreadable_secret_names_its_reference(
+    tmp_path: Path, content: bytes | None, reason: str
+) -> None:
     if content is not None:
         (tmp_path / "secret").write_bytes(content)
     reference = SecretReference(f"file:{tmp_path}/secret")
@@ -66,11 +70,11 @@ def test_an_unreadable_secret_names_the_reference(tmp_path: Path, content: bytes
     assert str(reference) in str(caught.value)
 
 
-def test_a_missing_variable_names_the_reference() -> None:
+def test_missing_environment_variable_of_a_secret_is_reported_with_its_reference() -> None:
     with pytest.raises(ValueError, match="env:RIVVEN_NO_SUCH_VARIABLE"):
         SecretReference("env:RIVVEN_NO_SUCH_VARIABLE").reveal()
 
 
-def test_equal_references_are_equal() -> None:
+def test_secret_references_to_the_same_source_compare_equal() -> None:
     assert SecretReference("env:A") == SecretReference("env:A")
     assert len({SecretReference("env:A"), SecretReference("env:A"), SecretReference("env:B")}) == 2

@@ -53,7 +53,9 @@ def world() -> World:
     return World()
 
 
-async def test_new_tokens_get_the_new_key_and_old_ones_keep_theirs(world: World) -> None:
+async def test_hash_key_rotation_gives_new_tokens_the_new_key_and_old_tokens_keep_theirs(
+    world: World,
+) -> None:
     old = world.token()
     made = await world.rotation.rotate(TOKEN_HASH)
     assert made.key_id == world.keys.key_id != old
@@ -66,7 +68,7 @@ async def test_new_tokens_get_the_new_key_and_old_ones_keep_theirs(world: World)
     assert world.keys.key_ids == kept, "as after a restart"
 
 
-async def test_keys_that_no_living_token_needs_go(world: World) -> None:
+async def test_hash_key_rotation_drops_keys_that_no_valid_token_needs(world: World) -> None:
     first = world.token("expired")
     second = (await world.rotation.rotate(TOKEN_HASH)).key_id
     await world.rotation.rotate(TOKEN_HASH)
@@ -77,7 +79,7 @@ async def test_keys_that_no_living_token_needs_go(world: World) -> None:
     assert len(world.keys.key_ids) == 3
 
 
-async def test_more_keys_than_there_may_be_are_refused(world: World) -> None:
+async def test_hash_key_rotation_is_refused_at_the_maximum_number_of_keys(world: World) -> None:
     for _ in range(HASH_KEYS_MAX - 1):
         world.token()
         await world.rotation.rotate(TOKEN_HASH)
@@ -91,7 +93,7 @@ async def test_more_keys_than_there_may_be_are_refused(world: World) -> None:
     assert world.keys.key_ids[1:] == before[:-1], "the key of the token that went"
 
 
-async def test_a_decoy_key_counts_at_once_and_stays(world: World) -> None:
+async def test_rotated_scram_decoy_key_applies_at_once_and_survives_a_restart(world: World) -> None:
     before = world.decoys.verifier("nobody", ScramMechanism.SCRAM_SHA_256)
     made = await world.rotation.rotate(SCRAM_DECOY)
     after = world.decoys.verifier("nobody", ScramMechanism.SCRAM_SHA_256)
@@ -101,20 +103,20 @@ async def test_a_decoy_key_counts_at_once_and_stays(world: World) -> None:
     assert world.decoys.verifier("nobody", ScramMechanism.SCRAM_SHA_256) == after
 
 
-async def test_other_secrets_are_not_rotated_here(world: World) -> None:
+async def test_secret_rotation_refuses_names_that_it_does_not_manage(world: World) -> None:
     for name in ("audit-signing", ""):
         with pytest.raises(RivvenError, match="no such secret"):
             await world.rotation.rotate(name)
 
 
-async def test_a_key_that_was_changed_beside_the_broker_is_not_overwritten(world: World) -> None:
+async def test_secret_rotation_does_not_overwrite_a_key_changed_outside_the_broker(world: World) -> None:
     world.secrets.rotate(TOKEN_HASH, lambda: b"x" * 32)
     with pytest.raises(RivvenError, match="restart"):
         await world.rotation.rotate(TOKEN_HASH)
     assert world.secrets.load(TOKEN_HASH) == b"x" * 32
 
 
-async def test_a_power_cut_at_any_step_leaves_the_keys_of_before_or_of_after() -> None:
+async def test_power_cut_during_secret_rotation_leaves_either_the_old_or_the_new_keys() -> None:
     reached = set()
     for seed in range(3):
         for step in range(1, 12):

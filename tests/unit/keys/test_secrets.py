@@ -41,7 +41,7 @@ def never() -> bytes:
 
 @pytest.mark.parametrize("name", PLAIN_FILES)
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_a_secret_is_made_once(name: str, encrypted: bool) -> None:
+def test_broker_secret_is_created_only_once(name: str, encrypted: bool) -> None:
     world = World()
     opened = world.sealed if encrypted else world.plain
     assert opened().load(name) is None
@@ -50,7 +50,7 @@ def test_a_secret_is_made_once(name: str, encrypted: bool) -> None:
     assert world.files.exists(f"/data/{PLAIN_FILES[name]}") is not encrypted
 
 
-def test_sealed_secrets_are_in_no_file() -> None:
+def test_sealed_secrets_appear_in_no_file_as_plaintext() -> None:
     world = World()
     secrets = world.sealed()
     secrets.load_or_create(TOKEN_HASH, lambda: SECRET)
@@ -59,7 +59,7 @@ def test_sealed_secrets_are_in_no_file() -> None:
     assert leaks([SECRET], {"control": b"..." + SECRET})
 
 
-def test_a_private_file_is_taken_over_when_encryption_is_switched_on() -> None:
+def test_plain_secret_file_is_sealed_when_encryption_is_switched_on() -> None:
     world = World()
     for name, path in PLAIN_FILES.items():
         world.plain().load_or_create(name, lambda: SECRET)
@@ -68,7 +68,7 @@ def test_a_private_file_is_taken_over_when_encryption_is_switched_on() -> None:
         assert world.sealed().load(name) == SECRET
 
 
-def test_a_power_cut_at_any_step_of_the_takeover_leaves_the_secret() -> None:
+def test_power_cut_at_any_step_of_sealing_a_plain_secret_file_keeps_the_secret() -> None:
     reached = 0
     for seed in range(4):
         for step in range(1, 16):
@@ -89,7 +89,7 @@ def test_a_power_cut_at_any_step_of_the_takeover_leaves_the_secret() -> None:
     assert reached >= 20, "the power was cut nowhere"
 
 
-def test_an_old_private_file_beside_another_sealed_secret_is_nobody_s_guess() -> None:
+def test_plain_secret_file_that_differs_from_the_sealed_secret_is_refused() -> None:
     world = World()
     world.sealed().load_or_create(TOKEN_HASH, lambda: SECRET)
     world.files.put(PLAIN, b"o" * 32)
@@ -108,7 +108,7 @@ def test_a_private_file_that_holds_no_secret_is_refused_by_name(content: bytes) 
     assert world.files.content(PLAIN) == content
 
 
-def test_a_sealed_secret_opens_with_its_key_and_under_its_name_only() -> None:
+def test_sealed_secret_decrypts_only_with_its_key_and_under_its_name() -> None:
     world = World()
     world.sealed().load_or_create(TOKEN_HASH, lambda: SECRET)
     with pytest.raises(KeyFileRefused, match="token-hash key in the key store does not open"):
@@ -123,7 +123,7 @@ def test_a_sealed_secret_opens_with_its_key_and_under_its_name_only() -> None:
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_a_rotated_secret_is_another_one(encrypted: bool) -> None:
+def test_rotating_a_secret_replaces_its_value(encrypted: bool) -> None:
     world = World()
     opened = world.sealed if encrypted else world.plain
     opened().load_or_create(AUDIT_SIGNING, lambda: SECRET)
@@ -132,7 +132,7 @@ def test_a_rotated_secret_is_another_one(encrypted: bool) -> None:
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_every_public_key_there_ever_was_is_kept(encrypted: bool) -> None:
+def test_all_earlier_public_keys_are_kept_after_a_rotation(encrypted: bool) -> None:
     world = World()
     opened = world.sealed if encrypted else world.plain
     assert opened().public.all(AUDIT_SIGNING) == {}

@@ -11,7 +11,7 @@ from rivven_keys.settings import KmsSettings, VaultAuth, VaultSettings
 @pytest.mark.parametrize(
     "address", ["127.0.0.1:8200", "vault", "ftp://vault", "https://u:p@vault", "https://"]
 )
-def test_an_address_is_a_url(address: str) -> None:
+def test_key_service_address_that_is_not_a_url_is_refused(address: str) -> None:
     with pytest.raises(ValueError, match="must be a URL") as caught:
         VaultSettings(address, VaultAuth())
     assert "u:p" not in str(caught.value)
@@ -19,6 +19,6 @@ def test_an_address_is_a_url(address: str) -> None:
         KmsSettings("alias/a", endpoint_url=address)
 
 
-def test_half_a_login_is_none() -> None:
+def test_kms_access_key_id_without_its_secret_is_refused() -> None:
     with pytest.raises(ValueError, match="access_key_id and secret_access_key go together"):
         KmsSettings("alias/a", access_key_id=SecretReference("env:ID"))

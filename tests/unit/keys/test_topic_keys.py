@@ -16,7 +16,7 @@ from tests.unit.keys.key_world import PATH, TOPIC, World, opens, sealed
 # -- one topic -----------------------------------------------------------------------------------------------
 
 
-async def test_what_was_sealed_opens_in_the_next_life_with_one_call(world: World) -> None:
+async def test_sealed_segments_open_after_a_restart_with_one_provider_call(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         segments = [sealed(keys) for _ in range(5)]
@@ -31,7 +31,7 @@ async def test_what_was_sealed_opens_in_the_next_life_with_one_call(world: World
     assert world.provider.calls == {"unwrap": 2}, "the metadata key and the topic key"
 
 
-async def test_a_start_asks_the_provider_once_for_each_topic(world: World) -> None:
+async def test_start_asks_the_key_provider_once_for_each_topic(world: World) -> None:
     topics = dict.fromkeys([uuid4() for _ in range(100)], "")
     async with world.broker() as keys:
         await keys.prepare(topics)
@@ -47,7 +47,7 @@ async def test_a_start_asks_the_provider_once_for_each_topic(world: World) -> No
     assert world.provider.calls == {"unwrap": 101}, "and once for the metadata key"
 
 
-async def test_every_segment_has_its_own_key_and_incarnation(world: World) -> None:
+async def test_every_sealed_segment_has_its_own_data_key_and_incarnation(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         headers = [keys.create(TOPIC, 3)[0] for _ in range(50)]
@@ -56,7 +56,7 @@ async def test_every_segment_has_its_own_key_and_incarnation(world: World) -> No
         assert {header.topic_key_id for header in headers} == {keys.newest(TOPIC)}
 
 
-async def test_a_header_that_was_moved_or_changed_does_not_open(world: World) -> None:
+async def test_moved_or_changed_segment_header_does_not_decrypt(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: "", uuid4(): ""})
         header, _ = keys.create(TOPIC, 3)
@@ -75,7 +75,7 @@ async def test_a_header_that_was_moved_or_changed_does_not_open(world: World) ->
             keys.sealer(header._replace(topic_id=uuid4()))
 
 
-async def test_without_prepare_nothing_is_sealed_and_a_topic_that_seals_nothing_gets_no_key(
+async def test_unprepared_topic_cannot_seal_and_an_unencrypted_topic_gets_no_key(
     world: World,
 ) -> None:
     async with world.broker() as keys:
@@ -88,7 +88,7 @@ async def test_without_prepare_nothing_is_sealed_and_a_topic_that_seals_nothing_
         assert keys.newest(TOPIC) is None and keys.waiting_topics == 0
 
 
-async def test_a_topic_that_is_not_encrypted_any_more_still_opens(world: World) -> None:
+async def test_sealed_segments_still_decrypt_after_topic_encryption_is_switched_off(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         segment = sealed(keys)
@@ -97,7 +97,7 @@ async def test_a_topic_that_is_not_encrypted_any_more_still_opens(world: World) 
         assert opens(keys, segment)
 
 
-async def test_nothing_of_a_key_stands_in_any_file(world: World) -> None:
+async def test_no_topic_key_appears_in_any_file_as_plaintext(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         await keys.renew(TOPIC)
@@ -113,7 +113,9 @@ async def test_nothing_of_a_key_stands_in_any_file(world: World) -> None:
 # -- the life of a topic -------------------------------------------------------------------------------------
 
 
-async def test_a_new_key_is_used_at_once_and_the_old_one_until_it_is_retired(world: World) -> None:
+async def test_new_topic_key_is_used_at_once_and_the_old_one_decrypts_until_it_is_retired(
+    world: World,
+) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         first, old = keys.newest(TOPIC), sealed(keys)
@@ -145,7 +147,7 @@ async def test_a_topic_has_no_more_keys_than_a_provider_can_wrap(world: World) -
         await keys.renew(TOPIC)
 
 
-async def test_a_forgotten_topic_opens_nothing_even_from_its_file(world: World) -> None:
+async def test_forgotten_topic_keys_decrypt_nothing_even_from_their_file(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         segment = sealed(keys)
@@ -160,7 +162,7 @@ async def test_a_forgotten_topic_opens_nothing_even_from_its_file(world: World) 
         assert keys.kek_ids() == {world.metadata_key.kek_id} and open_topics(keys) == 0
 
 
-async def test_what_was_asked_to_be_rewritten_is_known_after_a_restart(world: World) -> None:
+async def test_reencryption_request_survives_a_restart(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         await keys.set_rewriting(TOPIC, True)
@@ -175,7 +177,7 @@ async def test_what_was_asked_to_be_rewritten_is_known_after_a_restart(world: Wo
             await keys.set_rewriting(uuid4(), True)
 
 
-async def test_a_topic_moves_to_the_key_its_setting_names(world: World) -> None:
+async def test_topic_keys_are_rewrapped_under_the_kek_that_the_topic_setting_names(world: World) -> None:
     made = world.provider.keyring.rotate("payroll")
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
@@ -191,7 +193,7 @@ async def test_a_topic_moves_to_the_key_its_setting_names(world: World) -> None:
 # -- data keys in memory -------------------------------------------------------------------------------------
 
 
-async def test_data_keys_are_bounded_and_live_for_a_while(world: World) -> None:
+async def test_data_key_cache_is_bounded_and_expires_idle_keys(world: World) -> None:
     async with world.broker(data_keys_max=16, data_key_lifetime_s=1_000.0) as keys:
         await keys.prepare({TOPIC: ""})
         segments = [sealed(keys) for _ in range(40)]
@@ -212,7 +214,7 @@ async def test_data_keys_are_bounded_and_live_for_a_while(world: World) -> None:
 # -- names ---------------------------------------------------------------------------------------------------
 
 
-async def test_the_names_that_wrapped_its_keys_are_remembered(world: World) -> None:
+async def test_topic_remembers_the_kek_names_that_formerly_wrapped_its_keys(world: World) -> None:
     async with world.broker() as keys:
         await keys.prepare({TOPIC: ""})
         for name in ("one", "two"):
@@ -225,7 +227,7 @@ async def test_the_names_that_wrapped_its_keys_are_remembered(world: World) -> N
         assert (stored.key_name, set(stored.former_names)) == ("one", {"", "two"})
 
 
-async def test_a_topic_that_had_too_many_names_keeps_the_one_it_has(world: World) -> None:
+async def test_topic_at_the_limit_of_former_kek_names_keeps_its_current_one(world: World) -> None:
     async with world.broker() as keys:
         for number in range(FORMER_NAMES_MAX + 2):
             world.provider.rotate(f"name-{number}")

@@ -78,7 +78,7 @@ class TestScripted(Conformance):
         (503, ["Vault is sealed"], ProviderUnavailable),
     ],
 )
-def test_each_refusal_has_its_meaning_and_repeats_no_words(
+def test_vault_errors_are_classified_without_repeating_the_servers_message(
     server: TransitServer,
     provider: VaultProvider,
     status: int,
@@ -95,7 +95,7 @@ def test_each_refusal_has_its_meaning_and_repeats_no_words(
     assert not leaks([PLAIN, ROOT_TOKEN], texts)
 
 
-def test_a_sealed_server_is_called_so(server: TransitServer, provider: VaultProvider) -> None:
+def test_sealed_vault_server_is_reported_as_sealed(server: TransitServer, provider: VaultProvider) -> None:
     server.fault("/transit/", 503, {"errors": ["Vault is sealed"]})
     with pytest.raises(ProviderUnavailable, match="the server is sealed"):
         provider.current_id("")
@@ -111,7 +111,7 @@ def test_a_sealed_server_is_called_so(server: TransitServer, provider: VaultProv
         {"status": 204},
     ],
 )
-def test_nonsense_is_no_answer(
+def test_malformed_vault_answer_is_rejected(
     server: TransitServer, provider: VaultProvider, fault: dict[str, object]
 ) -> None:
     wrapped = provider.wrap("", PLAIN, CONTEXT)
@@ -127,7 +127,7 @@ def test_nonsense_is_no_answer(
     assert provider.unwrap(wrapped, CONTEXT) == PLAIN
 
 
-def test_a_redirect_is_not_followed(server: TransitServer, provider: VaultProvider) -> None:
+def test_vault_provider_does_not_follow_a_redirect(server: TransitServer, provider: VaultProvider) -> None:
     with TransitServer() as other:
         server.fault("/transit/", 307, headers={"Location": f"{other.url}/v1/transit/keys/rivven"})
         with pytest.raises(ProviderUnavailable, match="answered 307"):
@@ -135,7 +135,7 @@ def test_a_redirect_is_not_followed(server: TransitServer, provider: VaultProvid
         assert not other.requests, "the token goes nowhere else"
 
 
-def test_a_kept_connection_that_was_closed_is_made_anew(
+def test_vault_provider_reconnects_when_a_kept_connection_was_closed(
     server: TransitServer, provider: VaultProvider
 ) -> None:
     provider.current_id("")
@@ -148,7 +148,7 @@ def test_a_kept_connection_that_was_closed_is_made_anew(
 
 
 @pytest.mark.parametrize("name", ["../../sys/seal", "a/b", "a?x", "-a", "a-", "", "ä", "a" * 300, "a\n"])
-def test_a_name_that_is_a_path_reaches_no_server(
+def test_vault_key_name_that_is_a_path_never_reaches_the_server(
     server: TransitServer, provider: VaultProvider, name: str
 ) -> None:
     if not name:
@@ -161,7 +161,7 @@ def test_a_name_that_is_a_path_reaches_no_server(
     assert not server.requests
 
 
-def test_a_mistyped_name_makes_no_key(server: TransitServer, provider: VaultProvider) -> None:
+def test_mistyped_vault_key_name_creates_no_key(server: TransitServer, provider: VaultProvider) -> None:
     with pytest.raises(KeyGone, match="no key rivvne"):
         provider.wrap("rivvne", PLAIN, CONTEXT)
     assert set(server.keys) == {"rivven"} and not server.asked("/encrypt/")
@@ -171,7 +171,7 @@ def test_a_mistyped_name_makes_no_key(server: TransitServer, provider: VaultProv
 
 
 @pytest.mark.parametrize("key", [Key(kind="rsa-2048"), Key(derived=True)])
-def test_a_key_that_binds_no_context_is_refused(
+def test_vault_key_that_binds_no_associated_data_is_refused(
     server: TransitServer, provider: VaultProvider, key: Key
 ) -> None:
     server.keys["rivven"] = key
@@ -180,7 +180,7 @@ def test_a_key_that_binds_no_context_is_refused(
     assert not server.asked("/encrypt/")
 
 
-def test_a_topics_own_key_is_used_by_its_name(server: TransitServer, provider: VaultProvider) -> None:
+def test_vault_provider_uses_a_topics_own_key_by_name(server: TransitServer, provider: VaultProvider) -> None:
     server.keys["payments"] = Key()
     wrapped = provider.wrap("payments", PLAIN, CONTEXT)
     assert wrapped.key_id == "payments:v1" == provider.current_id("payments")
@@ -188,7 +188,7 @@ def test_a_topics_own_key_is_used_by_its_name(server: TransitServer, provider: V
     assert provider.rotate("payments") == "payments:v2" and provider.current_id("") == "rivven:v1"
 
 
-def test_mount_and_namespace_are_kept_to(server: TransitServer) -> None:
+def test_vault_provider_uses_the_configured_mount_and_namespace(server: TransitServer) -> None:
     server.namespace = "team-a"
     with pytest.raises(KeyRefused, match="nothing is mounted there"):
         VaultProvider(config(server.url)).current_id("")
@@ -202,7 +202,7 @@ def test_mount_and_namespace_are_kept_to(server: TransitServer) -> None:
 # -- versions ------------------------------------------------------------------------------------------------
 
 
-def test_a_version_that_may_not_decrypt_is_refused_and_a_trimmed_one_gone(
+def test_vault_key_version_barred_from_decrypting_is_refused_and_a_trimmed_one_is_gone(
     server: TransitServer, provider: VaultProvider
 ) -> None:
     old = provider.wrap("", PLAIN, CONTEXT)
@@ -217,7 +217,9 @@ def test_a_version_that_may_not_decrypt_is_refused_and_a_trimmed_one_gone(
     assert [item.state for item in provider.describe("")] == ["destroyed", "enabled"]
 
 
-def test_versions_are_destroyed_from_the_oldest_on(server: TransitServer, provider: VaultProvider) -> None:
+def test_vault_key_versions_are_destroyed_oldest_first(
+    server: TransitServer, provider: VaultProvider
+) -> None:
     wrapped = [provider.wrap("", PLAIN, CONTEXT)]
     for _ in range(2):
         provider.rotate("")
@@ -234,7 +236,7 @@ def test_versions_are_destroyed_from_the_oldest_on(server: TransitServer, provid
 
 
 @pytest.mark.parametrize("step", ["/config", "/trim"])
-def test_what_may_not_be_trimmed_is_not_called_destroyed(
+def test_vault_key_version_that_may_not_be_trimmed_is_not_reported_destroyed(
     server: TransitServer, provider: VaultProvider, step: str
 ) -> None:
     old = provider.wrap("", PLAIN, CONTEXT)
@@ -247,7 +249,7 @@ def test_what_may_not_be_trimmed_is_not_called_destroyed(
     assert provider.destroy(old.key_id).complete
 
 
-def test_a_trim_that_is_confirmed_and_not_done_is_noticed(
+def test_vault_trim_that_is_confirmed_but_not_done_is_detected(
     server: TransitServer, provider: VaultProvider
 ) -> None:
     provider._settling._patience_s = 0.2  # A short `timeout_secs` would limit each request too.
@@ -257,7 +259,7 @@ def test_a_trim_that_is_confirmed_and_not_done_is_noticed(
         provider.destroy("rivven:v1")
 
 
-def test_a_rotation_is_sent_once(server: TransitServer, provider: VaultProvider) -> None:
+def test_vault_rotation_request_is_sent_only_once(server: TransitServer, provider: VaultProvider) -> None:
     provider._settling._patience_s = 0.2  # A short `timeout_secs` would limit each request too.
     provider.current_id("")
     server.fault("/rotate", close=True)
@@ -270,7 +272,9 @@ def test_a_rotation_is_sent_once(server: TransitServer, provider: VaultProvider)
         provider.rotate("")
 
 
-def test_a_blob_of_another_version_is_a_mismatch(server: TransitServer, provider: VaultProvider) -> None:
+def test_vault_ciphertext_of_another_key_version_is_a_mismatch(
+    server: TransitServer, provider: VaultProvider
+) -> None:
     provider.rotate("")
     wrapped = provider.wrap("", PLAIN, CONTEXT)
     asked = len(server.asked("/decrypt/"))
@@ -279,7 +283,7 @@ def test_a_blob_of_another_version_is_a_mismatch(server: TransitServer, provider
     assert len(server.asked("/decrypt/")) == asked
 
 
-def test_the_factory_opens_nothing(server: TransitServer) -> None:
+def test_creating_the_vault_provider_opens_no_connection(server: TransitServer) -> None:
     section = EncryptionConfig(enabled=True, key_source="vault", vault=config(server.url))
     open_vault(section).close()
     assert not server.requests
@@ -288,7 +292,7 @@ def test_the_factory_opens_nothing(server: TransitServer) -> None:
 # -- servers that ignore, and servers that do not know yet ---------------------------------------------------
 
 
-def test_a_server_that_ignores_the_context_wraps_nothing_new_and_opens_what_it_wrapped(
+def test_vault_that_ignores_the_context_wraps_nothing_new_but_still_unwraps(
     server: TransitServer, provider: VaultProvider, caplog: pytest.LogCaptureFixture
 ) -> None:
     server.ignores_associated_data = True
@@ -305,7 +309,7 @@ def test_a_server_that_ignores_the_context_wraps_nothing_new_and_opens_what_it_w
     again.close()
 
 
-def test_an_updated_server_opens_what_it_wrapped_without_the_context(
+def test_upgraded_vault_unwraps_keys_that_it_wrapped_without_the_context(
     server: TransitServer, provider: VaultProvider, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It no longer opens that with the context, which it had never seen."""
@@ -325,7 +329,7 @@ def test_an_updated_server_opens_what_it_wrapped_without_the_context(
         provider.unwrap(new, {**CONTEXT, "topic": "another"})
 
 
-def test_a_standby_that_is_behind_makes_no_second_version(server: TransitServer) -> None:
+def test_lagging_vault_standby_causes_no_second_key_version(server: TransitServer) -> None:
     provider = VaultProvider(config(server.url))
     provider._settling._patience_s = 0.3  # A short `timeout_secs` would limit each request too.
     before = server.keys["rivven"].described()
@@ -341,7 +345,7 @@ def test_a_standby_that_is_behind_makes_no_second_version(server: TransitServer)
     provider.close()
 
 
-def test_not_found_is_no_destruction_shortly_after_a_change(server: TransitServer) -> None:
+def test_vault_not_found_shortly_after_a_change_is_no_proof_of_destruction(server: TransitServer) -> None:
     """A certificate says that a key is destroyed when its provider calls it gone."""
     clock = HandClock()
     provider = VaultProvider(config(server.url), clock=clock)
@@ -364,7 +368,7 @@ def test_not_found_is_no_destruction_shortly_after_a_change(server: TransitServe
     provider.close()
 
 
-def test_a_version_that_the_server_does_not_know_was_not_destroyed(server: TransitServer) -> None:
+def test_key_version_unknown_to_vault_is_not_reported_destroyed(server: TransitServer) -> None:
     """Somebody else may have rotated the key, or the server was restored from an older copy."""
     clock = HandClock()
     provider = VaultProvider(config(server.url), clock=clock, earlier_changes=True)

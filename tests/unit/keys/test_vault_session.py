@@ -62,7 +62,7 @@ Connect = Callable[..., VaultSession]
 
 
 @pytest.mark.parametrize("method", ["token", "approle", "kubernetes"])
-def test_every_way_to_log_in_works_once_and_for_all(
+def test_every_vault_login_method_works_and_logs_in_at_most_once(
     server: TransitServer, connect: Connect, method: str
 ) -> None:
     session = connect(method)
@@ -71,7 +71,7 @@ def test_every_way_to_log_in_works_once_and_for_all(
 
 
 @pytest.mark.parametrize("method", ["approle", "kubernetes"])
-def test_a_refused_login_is_refused_in_one_line(
+def test_refused_vault_login_gives_a_one_line_error(
     server: TransitServer, connect: Connect, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str
 ) -> None:
     monkeypatch.setenv("TEST_SECRET_ID", "not-the-secret")
@@ -94,7 +94,7 @@ def test_a_refused_login_is_refused_in_one_line(
         ("kubernetes", lambda path: (path / "jwt").write_bytes(b"x" * 70_000), "does not hold a token"),
     ],
 )
-def test_credentials_that_cannot_be_read_are_named(
+def test_unreadable_vault_credentials_are_named_in_the_error(
     server: TransitServer,
     connect: Connect,
     tmp_path: Path,
@@ -108,13 +108,13 @@ def test_credentials_that_cannot_be_read_are_named(
     assert not server.requests
 
 
-def test_the_environments_token_is_not_ours(server: TransitServer, connect: Connect) -> None:
+def test_vault_session_ignores_the_token_in_the_environment(server: TransitServer, connect: Connect) -> None:
     connect("approle").get(KEY)
     sent = {request.headers.get("X-Vault-Token") for request in server.requests}
     assert "a token of somebody else" not in sent
 
 
-def test_an_ended_token_is_replaced_and_a_denial_logs_in_once(
+def test_expired_vault_token_is_replaced_and_a_denial_causes_one_login(
     server: TransitServer, connect: Connect
 ) -> None:
     clock = HandClock()
@@ -135,7 +135,7 @@ def test_an_ended_token_is_replaced_and_a_denial_logs_in_once(
     session.get(KEY)
 
 
-def test_many_threads_log_in_once(server: TransitServer, connect: Connect) -> None:
+def test_concurrent_threads_share_one_vault_login(server: TransitServer, connect: Connect) -> None:
     session = connect("approle")
     for logins in (1, 2):
         server.tokens = {ROOT_TOKEN: server.tokens[ROOT_TOKEN]}
@@ -145,7 +145,7 @@ def test_many_threads_log_in_once(server: TransitServer, connect: Connect) -> No
         assert len(server.asked("/login")) == logins
 
 
-def test_an_outage_of_the_login_is_no_denial(server: TransitServer, connect: Connect) -> None:
+def test_vault_login_outage_is_not_reported_as_a_denial(server: TransitServer, connect: Connect) -> None:
     session = connect("approle", HandClock())
     session.get(KEY)
     server.tokens.clear()
@@ -157,7 +157,9 @@ def test_an_outage_of_the_login_is_no_denial(server: TransitServer, connect: Con
     assert session.get(KEY)["latest_version"] == 1
 
 
-def test_a_new_token_in_the_file_is_taken(server: TransitServer, connect: Connect, tmp_path: Path) -> None:
+def test_vault_session_picks_up_a_new_token_from_its_file(
+    server: TransitServer, connect: Connect, tmp_path: Path
+) -> None:
     clock = HandClock()
     session = connect("token", clock)
     session.get(KEY)
@@ -171,7 +173,9 @@ def test_a_new_token_in_the_file_is_taken(server: TransitServer, connect: Connec
     assert session.get(KEY)["latest_version"] == 1
 
 
-def test_a_token_that_may_not_ask_about_itself_still_works(server: TransitServer, connect: Connect) -> None:
+def test_vault_token_without_lookup_self_permission_still_works(
+    server: TransitServer, connect: Connect
+) -> None:
     server.fault("lookup-self", 403, {"errors": ["permission denied"]})
     assert connect().get(KEY)["latest_version"] == 1
 
@@ -179,7 +183,7 @@ def test_a_token_that_may_not_ask_about_itself_still_works(server: TransitServer
 # -- renewal -------------------------------------------------------------------------------------------------
 
 
-def test_a_token_is_renewed_before_it_ends(server: TransitServer, connect: Connect) -> None:
+def test_vault_token_is_renewed_before_it_expires(server: TransitServer, connect: Connect) -> None:
     server.tokens[ROOT_TOKEN] = Token(lease=3, renewable=True)
     session = connect()
     session.get(KEY)
@@ -190,7 +194,7 @@ def test_a_token_is_renewed_before_it_ends(server: TransitServer, connect: Conne
 
 
 @pytest.mark.parametrize("method", ["approle", "kubernetes"])
-def test_a_login_that_cannot_be_renewed_is_made_anew(
+def test_vault_session_logs_in_again_if_its_token_cannot_be_renewed(
     server: TransitServer, connect: Connect, method: str
 ) -> None:
     server.granted = Token(lease=2, grace=60)
@@ -201,7 +205,7 @@ def test_a_login_that_cannot_be_renewed_is_made_anew(
     assert session.get(KEY)["latest_version"] == 1
 
 
-def test_a_lease_that_shrinks_means_a_new_login(server: TransitServer, connect: Connect) -> None:
+def test_shrinking_vault_lease_causes_a_new_login(server: TransitServer, connect: Connect) -> None:
     server.granted = Token(lease=2, grace=60, renewable=True)
     connect("approle").get(KEY)
     server.fault("renew-self", 200, {"auth": {"lease_duration": 1, "renewable": True}})
@@ -209,7 +213,7 @@ def test_a_lease_that_shrinks_means_a_new_login(server: TransitServer, connect: 
     assert server.asked("renew-self")
 
 
-def test_a_renewal_that_fails_is_tried_again(
+def test_failed_vault_token_renewal_is_retried(
     server: TransitServer, connect: Connect, caplog: pytest.LogCaptureFixture
 ) -> None:
     server.tokens[ROOT_TOKEN] = Token(lease=2, grace=60, renewable=True)
@@ -220,7 +224,7 @@ def test_a_renewal_that_fails_is_tried_again(
     assert not leaks([ROOT_TOKEN], {"log": caplog.text})
 
 
-def test_closing_ends_the_renewal(server: TransitServer, connect: Connect) -> None:
+def test_closing_the_vault_session_stops_token_renewal(server: TransitServer, connect: Connect) -> None:
     server.tokens[ROOT_TOKEN] = Token(lease=2, grace=60, renewable=True)
     session, renewals = connect(), NewThreads("vault-renewal")
     session.get(KEY)
@@ -235,14 +239,14 @@ def test_closing_ends_the_renewal(server: TransitServer, connect: Connect) -> No
     [(3, 2), (3600, 2400), (0.5, 1), (1e9, 86_400)],
     ids=["short", "hour", "tiny", "years"],
 )
-def test_delays_are_two_thirds_within_limits(lease: float, delay: float) -> None:
+def test_vault_renewal_delay_is_two_thirds_of_the_lease_within_limits(lease: float, delay: float) -> None:
     assert renewal_delay(lease) == pytest.approx(delay)
 
 
 # -- the line ------------------------------------------------------------------------------------------------
 
 
-def test_silence_ends_with_the_time_limit(server: TransitServer, connect: Connect) -> None:
+def test_vault_call_without_an_answer_ends_at_the_timeout(server: TransitServer, connect: Connect) -> None:
     session = connect(timeout_secs=1.0)
     session.get(KEY)
     server.fault("transit/", hold=True)
@@ -250,19 +254,19 @@ def test_silence_ends_with_the_time_limit(server: TransitServer, connect: Connec
         session.get(KEY)
 
 
-def test_a_server_that_does_not_speak_tls_is_refused(server: TransitServer, connect: Connect) -> None:
+def test_vault_server_that_does_not_speak_tls_is_refused(server: TransitServer, connect: Connect) -> None:
     session = connect(address=server.url.replace("http:", "https:"))
     with pytest.raises(ProviderUnavailable, match="certificate is not trusted, or it does not speak TLS"):
         session.get(KEY)
 
 
-def test_authorities_that_are_not_there_are_named(connect: Connect, tmp_path: Path) -> None:
+def test_missing_ca_file_for_vault_is_named_in_the_error(connect: Connect, tmp_path: Path) -> None:
     session = connect(address="https://127.0.0.1:1", ca_path=tmp_path / "no-such-file")
     with pytest.raises(KeyRefused, match="no-such-file"):
         session.get(KEY)
 
 
-def test_a_certificate_is_checked_against_the_authorities(connect: Connect, tmp_path: Path) -> None:
+def test_vault_certificate_is_verified_against_the_configured_ca(connect: Connect, tmp_path: Path) -> None:
     pki, other = make_pki(tmp_path / "pki"), make_pki(tmp_path / "other")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pki.certificate, pki.key)
@@ -277,7 +281,7 @@ def test_a_certificate_is_checked_against_the_authorities(connect: Connect, tmp_
 @pytest.mark.parametrize(
     ("suites", "spoken"), [("ECDHE-ECDSA-AES256-GCM-SHA384", True), ("ECDHE-ECDSA-AES256-SHA384", False)]
 )
-def test_tls_is_that_of_every_connection_of_the_broker(
+def test_vault_connections_accept_only_the_brokers_tls_cipher_suites(
     connect: Connect, tmp_path: Path, suites: str, spoken: bool
 ) -> None:
     """Suites without AEAD are refused, which the library itself would take."""
@@ -296,7 +300,7 @@ def test_tls_is_that_of_every_connection_of_the_broker(
                 session.get(KEY)
 
 
-def test_authorities_are_read_anew_for_every_connection(connect: Connect, tmp_path: Path) -> None:
+def test_vault_ca_file_is_read_again_for_every_connection(connect: Connect, tmp_path: Path) -> None:
     pki, other = make_pki(tmp_path / "pki"), make_pki(tmp_path / "other")
     ca = tmp_path / "ca.crt"
     ca.write_bytes(pki.ca.read_bytes())
@@ -316,7 +320,7 @@ def test_authorities_are_read_anew_for_every_connection(connect: Connect, tmp_pa
                     session.get(KEY)
 
 
-def test_nothing_secret_is_said_anywhere(
+def test_vault_session_never_reveals_a_secret(
     server: TransitServer, connect: Connect, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)

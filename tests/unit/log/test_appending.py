@@ -42,7 +42,7 @@ def key_of(files: CrashFiles, name: str) -> bytes | None:
 
 @pytest.mark.parametrize("algorithm", [1, 2])
 @pytest.mark.parametrize("thread_write_bytes", [1, 1 << 20], ids=["thread", "loop"])
-def test_what_was_appended_comes_back_and_its_bytes_are_in_no_file(
+def test_encrypted_append_is_read_back_and_its_plaintext_is_in_no_file(
     algorithm: int, thread_write_bytes: int
 ) -> None:
     keys = StaticSegmentKeys(1, algorithm)
@@ -67,7 +67,7 @@ def test_what_was_appended_comes_back_and_its_bytes_are_in_no_file(
         assert any(MARKER in content for content in contents(b.stop()).values()), "the control finds it"
 
 
-def test_sizes_of_the_log_are_stored_sizes_and_a_full_segment_rolls_by_them() -> None:
+def test_encrypted_log_counts_stored_bytes_for_its_size_and_for_segment_rolls() -> None:
     one = len(batch_of(b"x" * 100)) + FRAME_OVERHEAD_BYTES
     config = replace(SEALED, segment_bytes=SEGMENT_HEADER_BYTES + 2 * one)
     with broker(config=config, keys=StaticSegmentKeys()) as b:
@@ -77,7 +77,7 @@ def test_sizes_of_the_log_are_stored_sizes_and_a_full_segment_rolls_by_them() ->
     assert [len(files.content(f"{DIRECTORY}/{name}")) for name in logs(files)] == [config.segment_bytes] * 2
 
 
-def test_a_batch_larger_than_a_segment_is_taken() -> None:
+def test_encrypted_log_accepts_a_batch_larger_than_a_segment() -> None:
     with broker(config=replace(SEALED, segment_bytes=100), keys=StaticSegmentKeys()) as b:
         b.commit(batch_of(b"x" * 1000), batch_of(b"y" * 1000))
         assert len(b.read_all()) == 2
@@ -95,13 +95,13 @@ def refused(b: Broker) -> str:
     return str(caught.value)
 
 
-def test_without_keys_nothing_is_written() -> None:
+def test_encrypted_append_without_keys_writes_nothing() -> None:
     with broker(config=SEALED) as b:
         assert "no keys" in refused(b)
         assert logs(b.files) == []
 
 
-def test_while_no_key_can_be_had_nothing_is_written_and_afterwards_it_goes_on() -> None:
+def test_encrypted_appends_fail_while_the_key_is_unavailable_and_resume_afterwards() -> None:
     keys = StaticSegmentKeys()
     keys.available = False
     with broker(config=SEALED, keys=keys) as b:
@@ -136,7 +136,7 @@ def test_a_broker_that_lost_its_keys_answers_a_storage_error_and_stays_online() 
         assert len(b.read_all()) == 1
 
 
-def test_nothing_is_added_behind_what_an_older_key_store_cannot_open() -> None:
+def test_append_is_refused_behind_a_segment_that_an_outdated_key_store_cannot_decrypt() -> None:
     """It has an older key of the topic, which the right key store has dropped."""
     keys = StaticSegmentKeys()
     older = keys.renew(TOPIC)
@@ -177,7 +177,7 @@ def test_a_new_topic_key_begins_a_new_segment() -> None:
         assert len(b.read_all()) == 4
 
 
-def test_after_a_restart_a_segment_goes_on_under_its_key() -> None:
+def test_encrypted_segment_continues_under_its_key_after_a_restart() -> None:
     keys = StaticSegmentKeys()
     files = None
     for clean in (True, False, True):
@@ -190,7 +190,7 @@ def test_after_a_restart_a_segment_goes_on_under_its_key() -> None:
         assert len(b.read_all()) == 6
 
 
-def test_switched_on_and_off_the_kinds_are_mixed_and_all_is_read() -> None:
+def test_log_with_encryption_switched_on_and_off_serves_plain_and_sealed_segments() -> None:
     keys = StaticSegmentKeys()
     files, sent = None, []
     for config in (PLAIN, SEALED, SEALED, PLAIN, SEALED):
@@ -213,7 +213,7 @@ def test_switched_on_and_off_the_kinds_are_mixed_and_all_is_read() -> None:
     assert len(kinds) > 6
 
 
-def test_a_key_that_was_used_2_32_times_is_not_used_again() -> None:
+def test_data_key_is_retired_after_2_to_the_32_uses() -> None:
     with broker(config=SEALED, keys=StaticSegmentKeys()) as b:
         b.commit(batch_of(b"1"), batch_of(b"2"))
         active = b.log.usable().active
@@ -226,7 +226,7 @@ def test_a_key_that_was_used_2_32_times_is_not_used_again() -> None:
         assert len(b.read_all()) == 4
 
 
-def test_the_uses_of_an_earlier_process_are_counted_by_the_bytes() -> None:
+def test_data_key_uses_before_a_restart_are_estimated_from_the_segment_size() -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         b.commit(*(batch_of(b"") for _ in range(20)))
@@ -238,7 +238,7 @@ def test_the_uses_of_an_earlier_process_are_counted_by_the_bytes() -> None:
 
 @pytest.mark.parametrize("written", [0, 5, 128, 140, 250])
 @pytest.mark.parametrize("thread_write_bytes", [1, 1 << 20], ids=["thread", "loop"])
-def test_a_write_that_fails_leaves_whole_frames(written: int, thread_write_bytes: int) -> None:
+def test_failed_encrypted_write_leaves_only_complete_frames(written: int, thread_write_bytes: int) -> None:
     keys = StaticSegmentKeys()
     limits = replace(LIMITS, thread_write_bytes=thread_write_bytes)
     with broker(config=SEALED, keys=keys, limits=limits) as b:
@@ -260,7 +260,7 @@ def test_a_write_that_fails_leaves_whole_frames(written: int, thread_write_bytes
         assert b.log.leader_epoch == 0
 
 
-def test_a_short_write_goes_on_with_the_same_sealed_bytes() -> None:
+def test_short_encrypted_write_continues_with_the_same_ciphertext() -> None:
     keys = StaticSegmentKeys()
     for thread_write_bytes in (1, 1 << 20):
         with broker(config=SEALED, keys=keys, limits=LogLimits(thread_write_bytes=thread_write_bytes)) as b:
@@ -272,7 +272,7 @@ def test_a_short_write_goes_on_with_the_same_sealed_bytes() -> None:
             assert len(b.read_all()) == 6
 
 
-def test_large_amounts_are_sealed_and_written_a_megabyte_at_a_time() -> None:
+def test_large_appends_are_encrypted_and_written_a_megabyte_at_a_time() -> None:
     with broker(config=SEALED, keys=StaticSegmentKeys()) as b:
         sent = [batch_of(b"%d" % number * 300_000) for number in range(6)]
         for batch in sent:
@@ -282,7 +282,7 @@ def test_large_amounts_are_sealed_and_written_a_megabyte_at_a_time() -> None:
         assert b.log.written_end == 6
 
 
-def test_headers_stay_readable_and_nothing_else() -> None:
+def test_encrypted_segment_leaves_only_batch_headers_readable_without_their_crc() -> None:
     with broker(config=SEALED, keys=StaticSegmentKeys()) as b:
         batch = batch_of(MARKER, producer_id=77)
         b.commit(batch)
@@ -299,7 +299,7 @@ SEALED_BYTES = len(batch_of(SEALED_BATCH)) + FRAME_OVERHEAD_BYTES
 
 @pytest.mark.parametrize("room", [0, 2, 100])
 @pytest.mark.parametrize("fails", [False, True])
-def test_what_waits_for_the_thread_is_sealed_as_far_as_there_is_room(
+def test_queued_appends_are_encrypted_ahead_of_the_writer_thread_up_to_a_memory_limit(
     room: int, fails: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(write_queue, "SEALED_AHEAD_BYTES_MAX", room * SEALED_BYTES)

@@ -53,7 +53,7 @@ class _Setup:
             self.committer.mark_dirty(self.members[number])
 
 
-def test_all_that_is_dirty_shares_one_round() -> None:
+def test_all_dirty_logs_share_one_commit_round() -> None:
     s = _Setup(3)
     s.write(0, 1, 2, 0)
     s.threads.run_until_idle()
@@ -61,7 +61,7 @@ def test_all_that_is_dirty_shares_one_round() -> None:
     assert [member.ended for member in s.members] == [["synced"]] * 3
 
 
-def test_what_becomes_dirty_during_a_round_is_in_the_next() -> None:
+def test_log_that_becomes_dirty_during_a_commit_round_is_synced_in_the_next() -> None:
     s = _Setup(2)
     s.write(0)
     s.threads.step()
@@ -72,7 +72,7 @@ def test_what_becomes_dirty_during_a_round_is_in_the_next() -> None:
     assert s.members[0].ended == ["synced", "synced"]
 
 
-def test_many_files_are_synced_by_one_call() -> None:
+def test_committer_syncs_many_files_with_one_call() -> None:
     s = _Setup(SYNCFS_FROM)
     s.write(*range(SYNCFS_FROM))
     before = s.files.operations
@@ -87,7 +87,7 @@ def test_many_files_are_synced_by_one_call() -> None:
     assert s.files.operations == before + SYNCFS_FROM, "one by one where syncfs reports no errors"
 
 
-def test_a_failed_sync_fails_the_directory_once_and_nothing_is_tried_again() -> None:
+def test_failed_sync_fails_the_log_directory_once_and_is_not_retried() -> None:
     s = _Setup(3)
     s.write(0, 1)
     s.threads.step()
@@ -103,7 +103,7 @@ def test_a_failed_sync_fails_the_directory_once_and_nothing_is_tried_again() -> 
     assert len(s.failures) == 1
 
 
-def test_a_failure_found_elsewhere_fails_the_running_round_too() -> None:
+def test_failure_outside_the_committer_also_fails_the_running_commit_round() -> None:
     s = _Setup(1)
     s.write(0)
     s.threads.step()
@@ -112,7 +112,7 @@ def test_a_failure_found_elsewhere_fails_the_running_round_too() -> None:
     assert s.members[0].ended == ["failed 5"]
 
 
-def test_jobs_run_before_files_are_synced() -> None:
+def test_committer_runs_its_jobs_before_it_syncs_files() -> None:
     s = _Setup(1)
     order: list[str] = []
 
@@ -126,7 +126,7 @@ def test_jobs_run_before_files_are_synced() -> None:
     assert order == ["job"]
 
 
-def test_callbacks_after_a_round_come_before_the_next_begins() -> None:
+def test_callbacks_of_a_commit_round_run_before_the_next_round_begins() -> None:
     s = _Setup(1)
     s.write(0)
     s.threads.step()
@@ -137,7 +137,9 @@ def test_callbacks_after_a_round_come_before_the_next_begins() -> None:
     assert seen == [False] and s.rounds == [1, 1]
 
 
-def test_one_member_that_raises_does_not_keep_the_others_waiting(caplog: pytest.LogCaptureFixture) -> None:
+def test_exception_from_one_member_of_a_commit_round_does_not_block_the_others(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     s = _Setup(1)
 
     class Broken(_Member):
@@ -151,7 +153,7 @@ def test_one_member_that_raises_does_not_keep_the_others_waiting(caplog: pytest.
     assert "a listener's bug" in caplog.text
 
 
-def test_without_a_descriptor_a_round_waits_and_its_jobs_run_again() -> None:
+def test_commit_round_without_a_file_descriptor_waits_and_reruns_its_jobs() -> None:
     """Nothing was synced when opening failed, so nothing is lost by trying again."""
     s = _Setup(1)
     member = s.members[0]
@@ -174,7 +176,9 @@ def test_without_a_descriptor_a_round_waits_and_its_jobs_run_again() -> None:
 @pytest.mark.parametrize(
     ("refusal", "ended"), [(None, "synced"), (errno.ENOSYS, "synced"), (errno.EIO, "failed 5")]
 )
-def test_the_write_back_of_all_files_starts_before_the_first_sync(tmp_path, monkeypatch, refusal, ended):
+def test_committer_starts_write_back_of_all_files_before_the_first_sync(
+    tmp_path, monkeypatch, refusal, ended
+):
     calls, start = [], files_module._SYNC_FILE_RANGE
 
     def started(*arguments):

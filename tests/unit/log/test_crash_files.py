@@ -33,14 +33,14 @@ def _content(files: CrashFiles) -> bytes | None:
     return files.content("/f") if files.exists("/f") else None
 
 
-def test_a_file_whose_name_is_not_synced_may_be_gone() -> None:
+def test_fake_disk_crash_may_lose_a_file_whose_name_was_not_synced() -> None:
     def prepare(files: CrashFiles) -> None:
         _synced(files, "/f", b"x")
 
     assert _after_crashes(prepare, _content) == {None, b"x"}
 
 
-def test_synced_content_under_a_synced_name_stays() -> None:
+def test_fake_disk_crash_keeps_synced_content_under_a_synced_name() -> None:
     def prepare(files: CrashFiles) -> None:
         _synced(files, "/f", b"x")
         files.sync_directory("/")
@@ -48,7 +48,7 @@ def test_synced_content_under_a_synced_name_stays() -> None:
     assert _after_crashes(prepare, _content) == {b"x"}
 
 
-def test_unsynced_pages_are_lost_one_by_one() -> None:
+def test_fake_disk_crash_loses_unsynced_pages_individually() -> None:
     page = b"1" * 4096
 
     def prepare(files: CrashFiles) -> None:
@@ -60,7 +60,7 @@ def test_unsynced_pages_are_lost_one_by_one() -> None:
     assert seen == {(b"1", b"1"), (b"1", b"2"), (b"2", b"1"), (b"2", b"2")}
 
 
-def test_an_older_version_of_a_page_may_come_back() -> None:
+def test_fake_disk_crash_may_restore_an_older_version_of_a_page() -> None:
     def prepare(files: CrashFiles) -> None:
         file = files.open("/f", "new")
         file.sync()
@@ -71,7 +71,7 @@ def test_an_older_version_of_a_page_may_come_back() -> None:
     assert {b"", b"\0", b"a", b"b"} <= _after_crashes(prepare, _content)
 
 
-def test_a_rename_is_kept_or_not_but_never_half() -> None:
+def test_fake_disk_crash_keeps_or_undoes_a_rename_atomically() -> None:
     def prepare(files: CrashFiles) -> None:
         files.put("/f", b"old")
         _synced(files, "/g", b"new")
@@ -84,7 +84,7 @@ def test_a_rename_is_kept_or_not_but_never_half() -> None:
     }
 
 
-def test_a_removal_may_be_undone() -> None:
+def test_fake_disk_crash_may_undo_a_file_removal() -> None:
     def prepare(files: CrashFiles) -> None:
         files.put("/f", b"x")
         files.remove("/f")
@@ -92,7 +92,7 @@ def test_a_removal_may_be_undone() -> None:
     assert _after_crashes(prepare, _content) == {None, b"x"}
 
 
-def test_a_failed_sync_drops_the_pages_and_the_next_one_succeeds() -> None:
+def test_fake_disk_drops_pages_on_a_failed_sync_and_lets_the_next_sync_succeed() -> None:
     files = CrashFiles()
     file = files.open("/f", "new")
     files.sync_directory("/")
@@ -106,7 +106,7 @@ def test_a_failed_sync_drops_the_pages_and_the_next_one_succeeds() -> None:
     assert b"x" not in files.content("/f"), "but not on the disk"
 
 
-def test_a_killed_process_loses_nothing_but_its_handles_and_locks() -> None:
+def test_fake_disk_loses_only_handles_and_locks_when_the_process_is_killed() -> None:
     files = CrashFiles()
     file = files.open("/f", "new")
     file.write((b"x",), 0)
@@ -118,7 +118,7 @@ def test_a_killed_process_loses_nothing_but_its_handles_and_locks() -> None:
         file.read(1, 0)
 
 
-def test_the_disk_can_be_full() -> None:
+def test_fake_disk_refuses_writes_when_it_is_full() -> None:
     files = CrashFiles(capacity_bytes=10)
     file = files.open("/f", "new")
     assert file.write((b"x" * 6,), 0) == 6
@@ -131,7 +131,7 @@ def test_the_disk_can_be_full() -> None:
     assert files.free_bytes("/") == 10
 
 
-def test_the_power_goes_at_any_operation_and_stays_away() -> None:
+def test_fake_disk_can_lose_power_at_any_operation_and_stays_off() -> None:
     for number in range(1, 5):
         files = CrashFiles()
         files.cut_power_at = number
@@ -146,7 +146,7 @@ def test_the_power_goes_at_any_operation_and_stays_away() -> None:
         files.make_directory("/d")
 
 
-def test_faults_choose_path_and_turn() -> None:
+def test_fake_disk_fault_hits_only_the_chosen_path_and_call() -> None:
     files = CrashFiles()
     files.faults.append(Fault("write", errno.EIO, path="b", skip=1, written=2))
     a, b = files.open("/a", "new"), files.open("/b", "new")

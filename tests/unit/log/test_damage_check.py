@@ -46,7 +46,9 @@ def check(b: Broker) -> LogChecker:
 @pytest.mark.parametrize(("config", "keys"), KINDS, ids=["plain", "sealed"])
 @pytest.mark.parametrize("used", [True, False])
 @pytest.mark.usefixtures("small_log_bytes")
-def test_a_flipped_bit_takes_the_partition_offline(config: TopicConfig, keys: Any, used: bool) -> None:
+def test_damage_check_takes_a_partition_with_a_flipped_bit_offline(
+    config: TopicConfig, keys: Any, used: bool
+) -> None:
     for number in range(4):
         with broker(config=config, keys=keys) as b:
             b.commit(*(batch_of(b"x" * 50) for _ in range(20)))
@@ -74,7 +76,7 @@ def test_a_flipped_bit_takes_the_partition_offline(config: TopicConfig, keys: An
             assert b.log.online, "what is given up is not found again"
 
 
-def test_only_a_log_that_is_not_small_needs_a_worker_process(small_log_bytes, monkeypatch) -> None:
+def test_damage_check_uses_a_worker_process_only_for_large_logs(small_log_bytes, monkeypatch) -> None:
     with broker() as b:
         checker, jobs = checker_of(b.log, b.files), []
         run = checker._workers.run
@@ -85,7 +87,7 @@ def test_only_a_log_that_is_not_small_needs_a_worker_process(small_log_bytes, mo
             assert bool(jobs) is (b.log.size_bytes > small_log_bytes)
 
 
-def test_a_log_that_goes_meanwhile_is_no_damage() -> None:
+def test_damage_check_reports_nothing_for_a_deleted_partition() -> None:
     with broker(config=PLAIN) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(20)))
         b.run(b.directory.delete_partition(*b.log.key))
@@ -146,7 +148,9 @@ def offline_reason(files: CrashFiles) -> str:
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("epochs", [(0,) * 8, RISING], ids=["no epoch file", "rising"])
 @pytest.mark.parametrize("field_end", [OFFSET_END, EPOCH_END], ids=["offset", "epoch"])
-def test_a_bit_outside_the_crc_costs_its_batch(field_end: int, epochs: Sequence[int], clean: bool) -> None:
+def test_flipped_bit_outside_the_batch_crc_is_found_and_repair_loses_only_that_batch(
+    field_end: int, epochs: Sequence[int], clean: bool
+) -> None:
     for number in sample(range(8)):
         for bit in (0, 2, 31):
             files = written(epochs, clean=clean)
@@ -163,7 +167,9 @@ def test_a_bit_outside_the_crc_costs_its_batch(field_end: int, epochs: Sequence[
     ("number", "bit", "lost"), [(0, 20, {2}), (2, 4, {8}), (7, 20, {23}), (0, 2, {2, 5}), (4, 3, {14})]
 )
 @pytest.mark.parametrize("clean", [True, False])
-def test_a_flipped_offset_among_gaps(number: int, bit: int, lost: set[int], clean: bool) -> None:
+def test_flipped_offset_in_a_log_with_gaps_is_detected_and_repaired(
+    number: int, bit: int, lost: set[int], clean: bool
+) -> None:
     files = written(RISING, gap=2, clean=clean)
     offsets = range(2, 24, 3)
     path, _ = flip(files, number, OFFSET_END, bit)
@@ -175,7 +181,9 @@ def test_a_flipped_offset_among_gaps(number: int, bit: int, lost: set[int], clea
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("checkpoint", [True, False])
 @pytest.mark.parametrize("epochs", [RISING, (0, 2, 2), (7, 7)])
-def test_a_lost_epoch_file_is_no_damage(epochs: Sequence[int], checkpoint: bool, clean: bool) -> None:
+def test_lost_leader_epoch_file_is_rebuilt_and_not_reported_as_damage(
+    epochs: Sequence[int], checkpoint: bool, clean: bool
+) -> None:
     files = written(epochs, clean=clean)
     files.remove(f"{DIRECTORY}/{EPOCHS_NAME}")
     if not checkpoint:
@@ -186,7 +194,7 @@ def test_a_lost_epoch_file_is_no_damage(epochs: Sequence[int], checkpoint: bool,
 
 
 @pytest.mark.parametrize("checkpoint", [True, False])
-def test_a_lost_epoch_file_one_batch_after_a_cut(checkpoint: bool) -> None:
+def test_leader_epoch_file_lost_one_batch_after_a_recovery_cut_is_not_damage(checkpoint: bool) -> None:
     files = written((0, 0), clean=False)
     files.put(segments(files)[0], files.content(segments(files)[0]) + b"torn")
     with broker(files=files, config=PLAIN) as b:
@@ -199,7 +207,7 @@ def test_a_lost_epoch_file_one_batch_after_a_cut(checkpoint: bool) -> None:
 
 
 @pytest.mark.parametrize("number", range(8))
-def test_a_flipped_epoch_does_not_enter_a_rebuilt_file(number: int) -> None:
+def test_flipped_leader_epoch_of_a_batch_does_not_enter_the_rebuilt_epoch_file(number: int) -> None:
     files = written(RISING)
     files.remove(f"{DIRECTORY}/{EPOCHS_NAME}")
     path, position = flip(files, number, EPOCH_END, 9)
@@ -207,14 +215,14 @@ def test_a_flipped_epoch_does_not_enter_a_rebuilt_file(number: int) -> None:
     assert [loss.part.first_offset for loss in repaired(files)] == [number]
 
 
-def test_epochs_that_an_earlier_version_forgot_are_no_damage() -> None:
+def test_leader_epochs_that_an_earlier_version_forgot_are_not_reported_as_damage() -> None:
     files = written((0,) * 8)
     for number in (PER_SEGMENT - 1, PER_SEGMENT):
         flip(files, number, EPOCH_END, 0)
     assert sound(files) == list(range(8))
 
 
-def test_a_truncation_during_the_check_is_no_damage() -> None:
+def test_truncation_during_the_damage_check_is_not_reported_as_damage() -> None:
     with broker(config=PLAIN) as b:
         follow(b, RISING, gap=2)
         b.log.high_watermark = lambda: 0
@@ -229,7 +237,7 @@ def test_a_truncation_during_the_check_is_no_damage() -> None:
     assert sound(files) == [2, 5, 8, 11, 12, 13]
 
 
-def test_what_is_given_up_stays_so_below_the_log_start() -> None:
+def test_repaired_range_below_the_log_start_is_not_reported_as_damage_again() -> None:
     files = written(RISING)
     flip(files, 3, SIZE, 0)
     repaired(files)
@@ -240,7 +248,9 @@ def test_what_is_given_up_stays_so_below_the_log_start() -> None:
     assert sound(files) == [5, 6, 7]
 
 
-def test_gaps_stay_noted_when_an_exchange_of_segments_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_offset_gaps_stay_in_the_partition_notes_when_a_segment_swap_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "full")
 
@@ -254,7 +264,7 @@ def test_gaps_stay_noted_when_an_exchange_of_segments_fails(monkeypatch: pytest.
     assert len(sound(b.files)) == 8
 
 
-def test_a_damaged_header_of_a_sealed_segment_is_named() -> None:
+def test_damaged_header_of_a_sealed_segment_is_reported() -> None:
     config, keys = KINDS[1]
     with broker(config=config, keys=keys) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(20)))
@@ -266,7 +276,7 @@ def test_a_damaged_header_of_a_sealed_segment_is_named() -> None:
 
 
 @pytest.mark.parametrize("start", [1, 3], ids=["in a gap", "in a batch"])
-def test_a_log_start_is_not_taken_for_the_end_of_a_batch(start: int) -> None:
+def test_log_start_inside_a_batch_is_not_mistaken_for_the_end_of_a_batch(start: int) -> None:
     with broker(config=PLAIN) as b:
         batch = batch_of(b"a", b"b", b"c")
         patch_offset_and_epoch(batch, 2, 0)

@@ -22,7 +22,7 @@ class _Step:
 
 
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE])
-def test_a_step_is_done_again_until_there_is_a_descriptor(code: int) -> None:
+def test_file_operation_is_retried_until_a_descriptor_is_available(code: int) -> None:
     pauses: list[float] = []
     step = _Step(code, code, code)
     assert with_retries(step, pauses.append) == "done"
@@ -31,7 +31,7 @@ def test_a_step_is_done_again_until_there_is_a_descriptor(code: int) -> None:
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.ENOENT])
-def test_every_other_failure_is_raised_at_once(code: int) -> None:
+def test_errors_other_than_a_descriptor_shortage_are_raised_without_a_retry(code: int) -> None:
     pauses: list[float] = []
     step = _Step(errno.EMFILE, code)
     with pytest.raises(OSError) as raised:
@@ -40,7 +40,7 @@ def test_every_other_failure_is_raised_at_once(code: int) -> None:
     assert (step.calls, len(pauses)) == (2, 1)
 
 
-def test_waiting_is_bounded() -> None:
+def test_wait_for_a_file_descriptor_is_bounded() -> None:
     step = _Step(*[errno.EMFILE] * (TRIES_MAX + 1))
     with pytest.raises(OSError) as raised:
         with_retries(step, lambda _seconds: None)
@@ -48,7 +48,7 @@ def test_waiting_is_bounded() -> None:
     assert step.calls == TRIES_MAX + 1
 
 
-def test_what_is_a_shortage() -> None:
+def test_only_emfile_and_enfile_count_as_a_descriptor_shortage() -> None:
     assert is_shortage(OSError(errno.EMFILE, "")) and is_shortage(OSError(errno.ENFILE, ""))
     assert not is_shortage(OSError(errno.EIO, ""))
     assert not is_shortage(ValueError())

@@ -37,7 +37,7 @@ def _open(files: CrashFiles, **kwargs: object) -> LogDirectory:
     return LogDirectory.open(ROOT, files, StepThreads(), ManualClock(NOW), **arguments)  # type: ignore[arg-type]
 
 
-def test_the_first_start_writes_an_identity_and_later_ones_keep_it() -> None:
+def test_first_start_writes_the_data_directory_identity_and_later_starts_keep_it() -> None:
     files = CrashFiles()
     first = _open(files).identity
     files.restart()
@@ -49,7 +49,7 @@ def test_the_first_start_writes_an_identity_and_later_ones_keep_it() -> None:
     assert fields["format"] == 1 and fields["node_id"] == 1
 
 
-def test_a_given_cluster_id_is_kept_and_checked() -> None:
+def test_data_directory_stores_a_given_cluster_id_and_refuses_a_different_one() -> None:
     files = CrashFiles()
     assert _open(files, cluster_id="AAAAAAAAAAAAAAAAAAAAAA").identity.cluster_id == "A" * 22
     files.restart()
@@ -57,7 +57,7 @@ def test_a_given_cluster_id_is_kept_and_checked() -> None:
         _open(files, cluster_id="BBBBBBBBBBBBBBBBBBBBBB")
 
 
-def test_another_nodes_directory_is_refused() -> None:
+def test_data_directory_of_another_node_is_refused() -> None:
     files = CrashFiles()
     _open(files)
     files.restart()
@@ -66,7 +66,7 @@ def test_another_nodes_directory_is_refused() -> None:
     assert _open(files).online, "the refused start gave the lock back"
 
 
-def test_a_second_process_is_refused() -> None:
+def test_data_directory_refuses_a_second_process() -> None:
     files = CrashFiles()
     _open(files)
     with pytest.raises(DirectoryLocked) as refused:
@@ -74,7 +74,7 @@ def test_a_second_process_is_refused() -> None:
     assert "in use" in refused.value.message and refused.value.hint
 
 
-def test_a_newer_format_is_refused() -> None:
+def test_data_directory_of_a_newer_format_is_refused() -> None:
     files = CrashFiles()
     _open(files)
     files.restart()
@@ -85,7 +85,7 @@ def test_a_newer_format_is_refused() -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", b"{}", b'{"format": "1"}', b'{"format": 1}'])
-def test_a_damaged_identity_is_refused(content: bytes) -> None:
+def test_data_directory_with_a_damaged_identity_file_is_refused(content: bytes) -> None:
     files = CrashFiles()
     _open(files)
     files.restart()
@@ -94,7 +94,7 @@ def test_a_damaged_identity_is_refused(content: bytes) -> None:
         _open(files)
 
 
-def test_wrong_permissions_are_refused_with_a_hint() -> None:
+def test_data_directory_with_wrong_permissions_is_refused_with_a_hint() -> None:
     files = CrashFiles()
     files.faults.append(Fault("make_directory", errno.EACCES))
     with pytest.raises(DirectoryNotPermitted) as refused:
@@ -102,7 +102,7 @@ def test_wrong_permissions_are_refused_with_a_hint() -> None:
     assert "\n" not in refused.value.message and "chown" in refused.value.hint
 
 
-def test_a_damaged_checkpoint_is_refused_and_a_newer_one_named_as_such() -> None:
+def test_damaged_log_checkpoint_is_refused_and_a_newer_version_is_reported_as_newer() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         files = b.stop()
@@ -115,7 +115,7 @@ def test_a_damaged_checkpoint_is_refused_and_a_newer_one_named_as_such() -> None
     assert _open(files).was_clean
 
 
-def test_the_mark_of_a_clean_stop_is_gone_once_the_directory_is_open() -> None:
+def test_clean_stop_mark_is_removed_when_the_data_directory_opens() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         files = b.stop()
@@ -124,7 +124,7 @@ def test_the_mark_of_a_clean_stop_is_gone_once_the_directory_is_open() -> None:
     assert not _open(files).was_clean
 
 
-def test_a_checkpoint_lags_but_never_exceeds_what_is_durable() -> None:
+def test_log_checkpoint_may_lag_but_never_exceeds_the_durable_offset() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
         b.append(batch_of(b"b"))
@@ -136,7 +136,7 @@ def test_a_checkpoint_lags_but_never_exceeds_what_is_durable() -> None:
         assert table.get((TOPIC, 0)) == b.log.checkpoint_entry
 
 
-def test_new_partitions_are_durable_when_they_are_there() -> None:
+def test_new_partitions_are_durable_once_their_creation_returns() -> None:
     with broker() as b:
         before = b.files.operations
         logs = b.run(b.directory.open_partitions(TOPIC, range(20), b.config))
@@ -147,14 +147,14 @@ def test_new_partitions_are_durable_when_they_are_there() -> None:
     assert len(files.list(f"{ROOT}/partitions")) == 20
 
 
-def test_opening_twice_is_the_same_log() -> None:
+def test_opening_a_partition_twice_returns_the_same_log() -> None:
     with broker() as b:
         assert b.open(0) is b.open(0)
         assert b.directory.get(TOPIC, 0) is b.open(0)
         assert len(b.directory) == 1
 
 
-def test_a_partition_that_cannot_be_created_is_an_error() -> None:
+def test_failure_to_create_a_partition_directory_raises_an_error() -> None:
     with broker() as b:
         b.files.faults.append(Fault("make_directory", errno.ENOSPC))
         with pytest.raises(StorageFailed):
@@ -162,7 +162,7 @@ def test_a_partition_that_cannot_be_created_is_an_error() -> None:
         assert b.open(0).online
 
 
-def test_deleting_takes_the_directory_out_of_sight_durably() -> None:
+def test_deleting_a_partition_hides_its_directory_durably() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         heard: list[bool] = []
@@ -181,7 +181,7 @@ def test_deleting_takes_the_directory_out_of_sight_durably() -> None:
         assert b.log.log_end_offset == 0, "a new one starts empty"
 
 
-def test_deleting_with_appends_in_flight_fails_nobody_else() -> None:
+def test_deleting_a_partition_with_appends_in_flight_fails_no_other_partition() -> None:
     with broker(config=TopicConfig(segment_bytes=150)) as b:
         other = b.open(1)
         for _ in range(4):
@@ -198,7 +198,7 @@ def test_deleting_with_appends_in_flight_fails_nobody_else() -> None:
     "flushing", [{}, {"flush_messages": 1 << 40, "flush_ms": 60_000}], ids=["strict", "relaxed"]
 )
 @pytest.mark.parametrize("at_once", [True, False], ids=["writing", "at rest"])
-def test_nothing_of_a_deleted_partition_stays_open(flushing: dict[str, int], at_once: bool) -> None:
+def test_deleted_partition_leaves_no_file_open(flushing: dict[str, int], at_once: bool) -> None:
     """An open file keeps its space on the disk: deleting topics would free none until the broker stops."""
     config = TopicConfig(segment_bytes=150, **flushing)
     limits = replace(LIMITS, thread_write_bytes=300)  # three batches go to the writer thread
@@ -222,7 +222,7 @@ def test_nothing_of_a_deleted_partition_stays_open(flushing: dict[str, int], at_
         assert b.files.open_files == before
 
 
-def test_who_still_reads_a_deleted_partition_leaves_nothing_open() -> None:
+def test_read_in_flight_on_a_deleted_partition_fails_and_leaves_no_file_open() -> None:
     with broker(config=TopicConfig(segment_bytes=150)) as b:
         b.commit(*[batch_of(b"x" * 100) for _ in range(3)])
         files = b.stop()
@@ -244,7 +244,7 @@ async def _result(task: asyncio.Task[ReadResult]) -> ReadResult:
     return await task
 
 
-def test_an_interrupted_deletion_is_completed_at_the_next_start() -> None:
+def test_interrupted_partition_deletion_is_completed_at_the_next_start() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         b.stop()
@@ -256,7 +256,7 @@ def test_an_interrupted_deletion_is_completed_at_the_next_start() -> None:
 
 
 @pytest.mark.parametrize("known", [True, False])
-def test_a_deletion_that_got_as_far_as_the_name_is_told_at_the_next_start(known: bool) -> None:
+def test_partition_deletion_interrupted_after_the_rename_is_reported_at_the_next_start(known: bool) -> None:
     """Its keys may be there still: who destroys them has to hear of it."""
     with broker() as b:
         b.commit(batch_of(b"x"))
@@ -267,7 +267,7 @@ def test_a_deletion_that_got_as_far_as_the_name_is_told_at_the_next_start(known:
         assert b.run(b.directory.retain_only({TOPIC} if known else {OTHER})) == [f"{TOPIC}-0"] * (not known)
 
 
-def test_only_known_topics_are_retained_when_asked() -> None:
+def test_retain_only_deletes_the_partitions_of_unknown_topics() -> None:
     with broker() as b:
         b.open(0)
         b.open(3, OTHER)
@@ -280,7 +280,7 @@ def test_only_known_topics_are_retained_when_asked() -> None:
         assert set(files.list(f"{ROOT}/partitions")) == {f"{TOPIC}-0", "lost+found"}
 
 
-def test_a_topic_deleted_right_before_a_crash_leaves_the_checkpoint_too() -> None:
+def test_topic_deleted_right_before_a_crash_is_dropped_from_the_log_checkpoint() -> None:
     """What verifies the directory afterwards would else miss the partition for ever."""
     with broker() as b:
         b.commit(batch_of(b"x"))
@@ -296,7 +296,7 @@ def test_a_topic_deleted_right_before_a_crash_leaves_the_checkpoint_too() -> Non
         assert not verify(files, ROOT).damaged
 
 
-def test_stop_without_the_partitions_does_not_mark_a_crash_as_recovered() -> None:
+def test_stop_with_partitions_missing_does_not_mark_a_crash_as_recovered() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         files = b.stop()
@@ -312,7 +312,7 @@ def test_stop_without_the_partitions_does_not_mark_a_crash_as_recovered() -> Non
         assert len(b.read_all()) == 2
 
 
-def test_a_clean_stop_waits_for_what_is_in_flight() -> None:
+def test_clean_stop_of_the_log_directory_waits_for_writes_in_flight() -> None:
     with broker() as b:
         b.append(batch_of(b"a"))
         b.append(batch_of(b"x" * 300_000))
@@ -321,7 +321,7 @@ def test_a_clean_stop_waits_for_what_is_in_flight() -> None:
         assert b.directory.was_clean and len(b.read_all()) == 2
 
 
-def test_a_stop_that_cannot_save_everything_is_not_clean() -> None:
+def test_log_directory_stop_that_cannot_save_everything_is_not_marked_clean() -> None:
     with broker() as b:
         b.commit(batch_of(b"a", producer_id=1))
         b.files.faults.append(Fault("open", errno.ENOSPC, ".snapshot"))
@@ -330,7 +330,7 @@ def test_a_stop_that_cannot_save_everything_is_not_clean() -> None:
         assert not b.directory.was_clean and len(b.read_all()) == 1
 
 
-def test_after_a_failure_a_stop_is_not_clean() -> None:
+def test_stop_after_a_log_directory_failure_is_not_marked_clean() -> None:
     with broker() as b:
         b.append(batch_of(b"a"))
         b.files.faults.append(Fault("sync"))
@@ -340,7 +340,7 @@ def test_after_a_failure_a_stop_is_not_clean() -> None:
         assert not b.directory.was_clean
 
 
-def test_the_oldest_timestamp_survives_so_that_retention_need_not_open_idle_logs() -> None:
+def test_oldest_timestamp_survives_a_restart_so_that_retention_need_not_open_idle_logs() -> None:
     config = TopicConfig(retention_ms=1000)
     with broker(config=config) as b:
         b.commit(batch_of(b"x"))
@@ -352,7 +352,7 @@ def test_the_oldest_timestamp_survives_so_that_retention_need_not_open_idle_logs
         assert b.run(delete_expired(b.log, now + 1001)) > 0
 
 
-def test_a_closed_directory_gives_its_lock_back() -> None:
+def test_closed_data_directory_releases_its_lock() -> None:
     b = Broker(limits=LogLimits(reserve_bytes=1))
     b.open(0)
     b.run(b.directory.close())
@@ -362,7 +362,7 @@ def test_a_closed_directory_gives_its_lock_back() -> None:
     assert LIMITS.reserve_bytes == 0
 
 
-def test_a_saved_recovery_point_is_the_one_in_the_file() -> None:
+def test_saved_recovery_point_matches_the_checkpoint_file() -> None:
     """The log becomes durable in the very round in which the checkpoint says where it was before."""
     with broker() as b:
         b.commit(batch_of(b"a"))
@@ -374,7 +374,7 @@ def test_a_saved_recovery_point_is_the_one_in_the_file() -> None:
         assert b.log.usable().saved_recovery_point == entry.recovery_point == 1
 
 
-async def test_a_stop_before_the_recovery_is_not_clean() -> None:
+async def test_stop_before_log_recovery_is_not_marked_clean() -> None:
     """An offline tool, or a start that fails early, closes the directory without opening its partitions."""
     files, threads = CrashFiles(), LoopThreads(asyncio.get_running_loop())
 

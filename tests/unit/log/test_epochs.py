@@ -8,7 +8,7 @@ from rivven.log.framed_file import encode
 EPOCHS = ((0, 0), (2, 10), (5, 30))
 
 
-def test_a_new_log_is_in_epoch_zero() -> None:
+def test_new_log_is_in_leader_epoch_zero() -> None:
     epochs = LeaderEpochs()
     assert epochs.current == 0 and epochs.entries == [(0, 0)]
 
@@ -25,26 +25,28 @@ def test_a_new_log_is_in_epoch_zero() -> None:
         (-1, (-1, -1)),
     ],
 )
-def test_end_offsets(asked: int, answer: tuple[int, int]) -> None:
+def test_leader_epoch_lookup_returns_the_end_offset_of_the_requested_epoch(
+    asked: int, answer: tuple[int, int]
+) -> None:
     assert LeaderEpochs(EPOCHS).end_offset(asked, 99) == answer
 
 
-def test_an_epoch_before_the_first_known_ends_where_that_begins() -> None:
+def test_leader_epoch_before_the_first_known_one_ends_where_that_one_begins() -> None:
     assert LeaderEpochs([(3, 50), (4, 60)]).end_offset(1, 99) == (1, 50)
 
 
-def test_the_epoch_of_an_offset() -> None:
+def test_each_offset_maps_to_the_leader_epoch_that_covers_it() -> None:
     epochs = LeaderEpochs(EPOCHS)
     assert [epochs.epoch_for(offset) for offset in (0, 9, 10, 29, 30, 1000)] == [0, 0, 2, 2, 5, 5]
 
 
-def test_an_epoch_that_wrote_nothing_gives_way() -> None:
+def test_leader_epoch_without_records_is_replaced_by_the_next_one() -> None:
     epochs = LeaderEpochs(EPOCHS)
     epochs.assign(6, 30)
     assert epochs.entries == [(0, 0), (2, 10), (6, 30)]
 
 
-def test_epochs_never_go_back() -> None:
+def test_leader_epochs_never_decrease() -> None:
     epochs = LeaderEpochs(EPOCHS)
     epochs.assign(5, 40)
     assert epochs.entries == list(EPOCHS)
@@ -52,7 +54,7 @@ def test_epochs_never_go_back() -> None:
         epochs.assign(4, 40)
 
 
-def test_cutting_the_start_keeps_the_epoch_that_covers_it() -> None:
+def test_advancing_the_log_start_keeps_the_leader_epoch_that_covers_it() -> None:
     epochs = LeaderEpochs(EPOCHS)
     epochs.cut_start(15)
     assert epochs.entries == [(2, 15), (5, 30)]
@@ -60,7 +62,7 @@ def test_cutting_the_start_keeps_the_epoch_that_covers_it() -> None:
     assert epochs.entries == [(5, 30)]
 
 
-def test_cutting_the_end_forgets_what_begins_there() -> None:
+def test_truncating_the_log_end_drops_leader_epochs_that_begin_there() -> None:
     epochs = LeaderEpochs(EPOCHS)
     epochs.cut_end(30)
     assert epochs.entries == [(0, 0), (2, 10)]
@@ -68,7 +70,7 @@ def test_cutting_the_end_forgets_what_begins_there() -> None:
     assert epochs.entries == [(0, 0)]
 
 
-def test_the_format_is_stable_and_read_back() -> None:
+def test_leader_epoch_file_format_is_stable_and_is_read_back() -> None:
     payload = LeaderEpochs(EPOCHS).encode()
     assert encode(b"RVLE", 1, payload).hex() == (
         "52564c45" "0001" "0000" "00000024"

@@ -29,7 +29,7 @@ def fail_lookups(monkeypatch: pytest.MonkeyPatch, folder: Path, code: int) -> No
 
 
 @both
-def test_absent_name_does_not_exist(files: KeyFileSystem, tmp_path: Path) -> None:
+def test_exists_is_false_for_an_absent_file(files: KeyFileSystem, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     (tmp_path / "link").symlink_to(tmp_path)
     assert files.exists(f"{tmp_path}/file")
@@ -40,7 +40,7 @@ def test_absent_name_does_not_exist(files: KeyFileSystem, tmp_path: Path) -> Non
 
 @both
 @pytest.mark.parametrize("code", [errno.EACCES, errno.EIO, errno.ESTALE])
-def test_failed_lookup_raises(
+def test_exists_raises_when_the_file_lookup_fails(
     files: KeyFileSystem, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     fail_lookups(monkeypatch, tmp_path, code)
@@ -49,7 +49,7 @@ def test_failed_lookup_raises(
 
 
 @both
-def test_name_behind_dangling_link_raises(files: KeyFileSystem, tmp_path: Path) -> None:
+def test_exists_raises_for_a_path_behind_a_dangling_link(files: KeyFileSystem, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(tmp_path / "volume/folder")
     assert files.exists(f"{tmp_path}/link")
     with pytest.raises(OSError, match="may not be mounted") as raised:
@@ -57,7 +57,7 @@ def test_name_behind_dangling_link_raises(files: KeyFileSystem, tmp_path: Path) 
     assert not isinstance(raised.value, FileNotFoundError)
 
 
-def test_key_that_cannot_be_seen_is_not_reported_as_removed(
+def test_key_file_that_cannot_be_looked_up_is_not_reported_as_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "topic.keys").touch(mode=0o600)

@@ -38,7 +38,9 @@ def no_space(*_: object) -> None:
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.EDQUOT])
 @pytest.mark.parametrize("operation", CALLS)
-def test_no_caller_can_swallow_one(operation: str, code: int) -> None:
+def test_failed_sync_takes_the_directory_offline_even_if_the_caller_swallows_the_error(
+    operation: str, code: int
+) -> None:
     with broker() as b:
         b.commit(batch_of(b"stored"))
         b.append(batch_of(b"its pages may be lost"))
@@ -49,7 +51,7 @@ def test_no_caller_can_swallow_one(operation: str, code: int) -> None:
         assert not b.directory.online and b.log.durable_end == 1
 
 
-def test_a_round_after_the_failure_notes_no_durable_end() -> None:
+def test_commit_round_after_a_failed_sync_records_no_durable_end() -> None:
     with broker() as b:
         b.commit(batch_of(b"stored"))
         noted = b.files.content(f"{ROOT}/{ENDS_NAME}")
@@ -63,7 +65,7 @@ def test_a_round_after_the_failure_notes_no_durable_end() -> None:
         assert b.files.content(f"{ROOT}/{ENDS_NAME}") == noted
 
 
-def test_the_saver_of_epochs_does_not_take_it_for_a_full_disk() -> None:
+def test_enospc_from_the_sync_of_leader_epochs_takes_the_directory_offline() -> None:
     with broker() as b:
         b.directory.become_replicated()
         for log in [b.open(number) for number in range(SYNCFS_FROM)]:
@@ -75,7 +77,7 @@ def test_the_saver_of_epochs_does_not_take_it_for_a_full_disk() -> None:
         assert not b.directory.online
 
 
-def test_the_periodic_sync_of_durable_ends_counts() -> None:
+def test_failed_periodic_sync_of_durable_ends_takes_the_directory_offline() -> None:
     with broker() as b:
         b.commit(batch_of(b"stored"))
         b.files.faults.append(Fault("sync", path=ENDS_NAME))
@@ -83,7 +85,7 @@ def test_the_periodic_sync_of_durable_ends_counts() -> None:
         assert not b.directory.online
 
 
-def test_a_directory_that_cannot_be_opened_is_no_failed_sync() -> None:
+def test_sync_of_a_missing_directory_does_not_take_the_log_directory_offline() -> None:
     with broker() as b:
         with pytest.raises(FileNotFoundError):
             b.directory.files.sync_directory(f"{ROOT}/deleted")
@@ -92,7 +94,7 @@ def test_a_directory_that_cannot_be_opened_is_no_failed_sync() -> None:
 
 
 @pytest.mark.parametrize("caller", ["reserve", "audit", "keys", "audit on another disk"])
-async def test_callers_beside_the_log_count(
+async def test_failed_sync_outside_the_log_takes_storage_offline_only_on_the_same_disk(
     caller: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     listeners = [{"name": "clients", "bind": "127.0.0.1:1", "protocol": "PLAINTEXT"}]
@@ -118,7 +120,9 @@ async def test_callers_beside_the_log_count(
         await storage.close()
 
 
-async def test_a_worker_process_reports_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worker_process_reports_a_failed_sync_to_the_broker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The worker's side runs in this process, where its sync can be made to fail."""
 
     async def ask(request: bytes) -> object:

@@ -14,7 +14,7 @@ def _refs(files: CrashFiles, count: int) -> list[FileRef]:
     return [FileRef(f"/{number}") for number in range(count)]
 
 
-def test_only_so_many_stay_open() -> None:
+def test_file_cache_keeps_no_more_files_open_than_its_limit() -> None:
     files = CrashFiles()
     cache = FileCache(files, 3)
     for ref in _refs(files, 10):
@@ -22,7 +22,7 @@ def test_only_so_many_stay_open() -> None:
     assert len(cache) == files.open_files == 3
 
 
-def test_the_least_recently_used_is_closed() -> None:
+def test_file_cache_closes_the_least_recently_used_file() -> None:
     files = CrashFiles()
     cache = FileCache(files, 2)
     first, second, third = _refs(files, 3)
@@ -36,7 +36,7 @@ def test_the_least_recently_used_is_closed() -> None:
         cache.get(second)
 
 
-def test_a_file_in_use_outlives_its_place_in_the_cache() -> None:
+def test_file_in_use_stays_open_after_eviction_from_the_file_cache() -> None:
     files = CrashFiles()
     cache = FileCache(files, 1)
     first, second = _refs(files, 2)
@@ -47,7 +47,7 @@ def test_a_file_in_use_outlives_its_place_in_the_cache() -> None:
     assert files.open_files == 1
 
 
-def test_what_is_dropped_is_not_kept_again() -> None:
+def test_file_dropped_from_the_file_cache_is_not_cached_again() -> None:
     """Not for one who was opening it meanwhile either."""
     files = CrashFiles()
     cache = FileCache(files, 10)
@@ -60,7 +60,7 @@ def test_what_is_dropped_is_not_kept_again() -> None:
 
 
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE])
-def test_running_out_of_descriptors_closes_cached_ones_and_tries_again(code: int) -> None:
+def test_file_cache_closes_files_and_retries_when_descriptors_run_out(code: int) -> None:
     files = CrashFiles()
     cache = FileCache(files, 100)
     refs = _refs(files, 9)
@@ -71,7 +71,7 @@ def test_running_out_of_descriptors_closes_cached_ones_and_tries_again(code: int
     assert len(cache) == 3
 
 
-def test_trying_again_is_bounded() -> None:
+def test_file_cache_retries_a_descriptor_shortage_a_bounded_number_of_times() -> None:
     files = CrashFiles()
     cache = FileCache(files, 100)
     (ref,) = _refs(files, 1)
@@ -82,7 +82,7 @@ def test_trying_again_is_bounded() -> None:
     assert files.faults[0].times == 100 - 9
 
 
-def test_two_names_of_one_path_are_two_entries() -> None:
+def test_file_cache_keeps_separate_entries_for_two_references_to_one_path() -> None:
     """A segment that replaces another has the same path: the old handle must not serve it."""
     files = CrashFiles()
     cache = FileCache(files, 10)

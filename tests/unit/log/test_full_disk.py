@@ -38,7 +38,7 @@ def _segments(b: Broker) -> list[str]:
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
 @pytest.mark.parametrize("operation", ["write", "create"])
-def test_a_checkpoint_without_room_is_written_later(code: int, operation: str) -> None:
+def test_log_checkpoint_on_a_full_disk_is_written_later(code: int, operation: str) -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         _full(b, code, operation)
@@ -52,7 +52,9 @@ def test_a_checkpoint_without_room_is_written_later(code: int, operation: str) -
 
 
 @pytest.mark.parametrize(("code", "operation"), [(errno.EIO, "write"), (errno.ENOSPC, "sync")])
-def test_another_failure_of_the_checkpoint_is_final(code: int, operation: str) -> None:
+def test_log_checkpoint_failure_other_than_a_full_disk_takes_the_directory_offline(
+    code: int, operation: str
+) -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         _full(b, code, operation)
@@ -60,7 +62,7 @@ def test_another_failure_of_the_checkpoint_is_final(code: int, operation: str) -
         assert not b.directory.online
 
 
-def test_records_whose_deletion_is_not_saved_stay_on_the_disk() -> None:
+def test_deleted_records_stay_on_disk_until_the_new_log_start_is_saved() -> None:
     """A file that went before the checkpoint says so would look like a loss after a crash."""
     with broker(config=CONFIG) as b:
         batches = _filled(b)
@@ -79,7 +81,7 @@ def test_records_whose_deletion_is_not_saved_stay_on_the_disk() -> None:
         assert [bytes(batch) for batch in b.read_all()] == batches
 
 
-def test_they_go_once_there_is_room() -> None:
+def test_deleted_records_leave_the_disk_once_there_is_space_for_the_checkpoint() -> None:
     with broker(config=CONFIG) as b:
         batches = _filled(b)
         before = _segments(b)
@@ -97,7 +99,7 @@ def test_they_go_once_there_is_room() -> None:
 
 
 @pytest.mark.parametrize(("code", "online"), [(errno.ENOSPC, True), (errno.EDQUOT, True), (errno.EIO, False)])
-def test_a_swap_without_room_for_its_name_is_given_up(code: int, online: bool) -> None:
+def test_segment_swap_whose_rename_hits_a_full_disk_is_abandoned(code: int, online: bool) -> None:
     """Until it is renamed the new segment counts for nothing; any other failure leaves that open."""
     with broker(config=COMPACTED) as b:
         _filled(b)

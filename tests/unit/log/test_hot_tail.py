@@ -63,7 +63,7 @@ def cached(b):
     return len(b.log.hot_tail or ())
 
 
-def test_batches_from_the_one_that_has_the_offset():
+def test_tail_cache_returns_batches_from_the_one_that_contains_the_offset():
     tail = tail_of()
     batches = filled(tail, 4)
     for offset in range(8):
@@ -73,7 +73,7 @@ def test_batches_from_the_one_that_has_the_offset():
     assert tail.read(8, ALL, 8, True) is None
 
 
-def test_limits_are_those_of_a_read():
+def test_tail_cache_applies_the_byte_and_offset_limits_of_a_read():
     tail = tail_of()
     batches = filled(tail, 4)
     size = len(batches[0])
@@ -87,14 +87,14 @@ def test_limits_are_those_of_a_read():
     assert tail.bytes_between(8, 10) is None
 
 
-def test_a_small_batch_is_copied_and_pins_no_request():
+def test_tail_cache_copies_a_small_batch_and_pins_no_request_buffer():
     tail, request = tail_of(), bytearray(batch_at(0))
     tail.add(memoryview(request), 2)
     request.clear()  # This fails while there is a view.
     assert data(tail.read(0, ALL, 2, True)) == batch_at(0)
 
 
-def test_a_large_plain_batch_is_not_cached_and_a_large_decrypted_one_is_not_copied():
+def test_tail_cache_skips_a_large_plain_batch_and_does_not_copy_a_large_decrypted_one():
     tail, large = tail_of(), batch_at(4, SPAN_BYTES_PER_BATCH)
     filled(tail, 2)
     tail.add(large, 6)
@@ -104,7 +104,7 @@ def test_a_large_plain_batch_is_not_cached_and_a_large_decrypted_one_is_not_copi
     assert [*map(id, tail.read(4, ALL, 6, True).buffers)] == [*map(id, parts)]
 
 
-def test_a_gap_forgets_what_was_before_it():
+def test_tail_cache_drops_the_batches_before_an_offset_gap():
     memory = HotMemory(ALL, StepThreads())
     tail = tail_of(memory)
     filled(tail, 2)
@@ -114,7 +114,7 @@ def test_a_gap_forgets_what_was_before_it():
     assert (len(tail), memory.used_bytes) == (0, 0)
 
 
-def test_a_topic_displaces_only_its_own_batches_and_leaves_room():
+def test_topic_evicts_only_its_own_batches_from_the_tail_cache_and_leaves_room_for_others():
     memory = HotMemory(200_000, StepThreads())
     small, busy, late = (tail_of(memory, topic) for topic in ("small", "busy", "late"))
     filled(small, 3)
@@ -125,7 +125,7 @@ def test_a_topic_displaces_only_its_own_batches_and_leaves_room():
     assert (len(small), len(late)) == (3, 5) and memory.used_bytes <= 200_000
 
 
-def test_a_tenant_gains_nothing_by_many_topics():
+def test_tenant_gets_no_more_tail_cache_by_using_many_topics():
     memory = HotMemory(200_000, StepThreads())
     for number in range(20):
         filled(tail_of(memory, f"@acme/prod.1/t{number}"), 20, size=1000)
@@ -135,14 +135,14 @@ def test_a_tenant_gains_nothing_by_many_topics():
     assert len(other) == 5
 
 
-def test_a_batch_larger_than_the_memory_is_not_kept():
+def test_tail_cache_does_not_keep_a_batch_larger_than_its_memory():
     memory = HotMemory(1000, StepThreads())
     tail = tail_of(memory)
     filled(tail, 3, size=2000)
     assert (len(tail), memory.used_bytes) == (0, 0)
 
 
-def test_it_counts_against_the_budget_of_responses():
+def test_tail_cache_counts_against_the_response_memory_budget():
     memory = HotMemory(1 << 24, StepThreads())
     budget = memory.budget = MemoryBudget(400_000)
     tail = tail_of(memory)
@@ -154,7 +154,7 @@ def test_it_counts_against_the_budget_of_responses():
     assert budget.cached_bytes < 10_000, "responses come first"
 
 
-def test_a_plain_log_is_cached_only_while_somebody_reads_its_end():
+def test_plain_log_uses_the_tail_cache_only_while_a_consumer_reads_its_end():
     with broker() as b:
         b.commit(batch_of(b"1"), batch_of(b"2"))
         b.log.reader.read(0, 1, 2, at_least_one=True)
@@ -171,7 +171,7 @@ def test_a_plain_log_is_cached_only_while_somebody_reads_its_end():
             assert cached(b) == count
 
 
-def test_an_encrypted_log_is_cached_without_a_reader_until_it_is_idle():
+def test_encrypted_log_is_cached_without_a_reader_until_it_is_idle():
     with broker(config=SEALED, keys=StaticSegmentKeys()) as b:
         batches = batch_of(b"1"), batch_of(b"2" * 70_000)
         b.commit(*batches)
@@ -186,7 +186,7 @@ def test_an_encrypted_log_is_cached_without_a_reader_until_it_is_idle():
 
 @BOTH
 @pytest.mark.parametrize("end", ["delete", "soft delete", "offline", "delete records", "truncate", "close"])
-def test_nothing_is_held_of_what_leaves_the_log(config, end):
+def test_tail_cache_is_emptied_when_its_log_is_deleted_truncated_or_closed(config, end):
     with broker(config=config, keys=StaticSegmentKeys()) as b:
         log = b.log
         partition = Partition("t", TOPIC, 0, log)
@@ -215,7 +215,7 @@ def test_nothing_is_held_of_what_leaves_the_log(config, end):
 
 
 @BOTH
-def test_a_size_of_zero_turns_it_off(config):
+def test_tail_cache_size_of_zero_disables_the_cache(config):
     with broker(config=config, keys=StaticSegmentKeys(), limits=replace(LIMITS, hot_tail_bytes=0)) as b:
         follow(b)
         follow(b)
@@ -224,7 +224,7 @@ def test_a_size_of_zero_turns_it_off(config):
 
 @BOTH
 @pytest.mark.parametrize("seed", range(examples(3)))
-def test_the_cache_and_the_disk_give_the_same_answers(config, seed):
+def test_tail_cache_and_disk_return_the_same_read_results(config, seed):
     chance, hits = random.Random(seed), 0
     limits = replace(LIMITS, hot_tail_bytes=100_000, thread_write_bytes=3000)
     with broker(config=config, keys=StaticSegmentKeys(), limits=limits) as b:

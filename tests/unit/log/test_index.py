@@ -13,20 +13,20 @@ def _index() -> SegmentIndex:
     return index
 
 
-def test_the_files_are_kafkas() -> None:
+def test_index_files_have_kafkas_binary_format() -> None:
     """`.index`: relative offset u32, position u32. `.timeindex`: timestamp i64, relative offset u32."""
     index = _index()
     assert index.encode_offsets().hex() == "00000009000001f400000013000003e80000001d000005dc"
     assert index.encode_times().hex() == "00000000000003e8000000090000000000000bb80000001d"
 
 
-def test_what_was_written_is_read() -> None:
+def test_segment_index_is_read_back_as_written() -> None:
     index = SegmentIndex.decode(_index().encode_offsets(), _index().encode_times(), 2000)
     assert index is not None
     assert index.entries == _index().entries and index.time_entries == _index().time_entries
 
 
-def test_the_batch_of_an_offset_is_at_or_after_the_position() -> None:
+def test_index_lookup_returns_the_last_entry_at_or_before_the_offset() -> None:
     index = _index()
     found = {offset: index.entry_before(offset) for offset in (0, 8, 9, 10, 28, 29, 100)}
     assert found == {
@@ -40,7 +40,7 @@ def test_the_batch_of_an_offset_is_at_or_after_the_position() -> None:
     }
 
 
-def test_nothing_up_to_a_time_entry_is_later() -> None:
+def test_time_index_lookup_returns_the_last_entry_before_the_timestamp() -> None:
     index = _index()
     assert index.time_before(1000) is None
     assert index.time_before(1001) == (1000, 9)
@@ -50,14 +50,14 @@ def test_nothing_up_to_a_time_entry_is_later() -> None:
     assert index.last_time() == (3000, 29)
 
 
-def test_cutting_forgets_what_lies_behind() -> None:
+def test_truncating_an_index_drops_the_entries_after_the_cut() -> None:
     index = _index()
     index.cut(1500, 25)
     assert index.entries == [(9, 500), (19, 1000)]
     assert index.time_entries == [(1000, 9)]
 
 
-def test_what_cannot_be_an_index_is_refused() -> None:
+def test_malformed_segment_index_is_refused() -> None:
     good, times = _index().encode_offsets(), _index().encode_times()
     assert SegmentIndex.decode(good[:-1], times, 2000) is None
     assert SegmentIndex.decode(good, times[:-1], 2000) is None
@@ -67,7 +67,7 @@ def test_what_cannot_be_an_index_is_refused() -> None:
     assert SegmentIndex.decode(bytes(16), b"", 2000) is None
 
 
-def test_encoding_and_decoding_run_no_python_line_for_each_entry() -> None:
+def test_index_encoding_and_decoding_run_no_python_line_per_entry() -> None:
     """The event loop does both for the active segment, which may have a quarter of a million entries."""
     index, lines = SegmentIndex(), []
     for number in range(1_000):

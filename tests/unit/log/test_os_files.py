@@ -23,7 +23,7 @@ from tests.unit.descriptors import DIRECTORY, open_files
 from tests.unit.log.harness import batch_of
 
 
-def test_files_are_private(tmp_path: Path) -> None:
+def test_log_files_are_created_with_owner_only_permissions(tmp_path: Path) -> None:
     files = OsFiles()
     files.make_directory(f"{tmp_path}/d")
     files.open(f"{tmp_path}/d/f", "new")
@@ -31,7 +31,7 @@ def test_files_are_private(tmp_path: Path) -> None:
     assert stat.S_IMODE(os.stat(tmp_path / "d/f").st_mode) == 0o600
 
 
-def test_positioned_reads_and_writes(tmp_path: Path) -> None:
+def test_os_files_read_and_write_at_given_positions(tmp_path: Path) -> None:
     file = OsFiles().open(f"{tmp_path}/f", "create")
     assert file.write((b"abc", memoryview(b"def")), 2) == 6
     assert file.write((b"XY",), 0) == 2
@@ -48,14 +48,14 @@ def test_positioned_reads_and_writes(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not DIRECTORY.exists(), reason="looks for descriptors in /proc (Linux)")
-def test_a_file_is_closed_with_its_last_reference(tmp_path: Path) -> None:
+def test_os_file_is_closed_when_its_last_reference_is_dropped(tmp_path: Path) -> None:
     file = OsFiles().open(f"{tmp_path}/f", "create")
     assert f"{tmp_path}/f" in open_files()
     del file
     assert f"{tmp_path}/f" not in open_files()
 
 
-def test_large_writes_arrive_whole_however_many_calls_they_take(tmp_path: Path) -> None:
+def test_large_file_writes_complete_however_many_system_calls_they_take(tmp_path: Path) -> None:
     file = OsFiles().open(f"{tmp_path}/f", "create")
     sizes = [10, 3_000_000, 1, 0, 1 << 20, 700_000, 700_000]
     parts = [bytes([number]) * size for number, size in enumerate(sizes)]
@@ -65,7 +65,7 @@ def test_large_writes_arrive_whole_however_many_calls_they_take(tmp_path: Path) 
     assert file.read(3_000_000, 0) == parts[1]
 
 
-def test_a_large_write_that_fails_on_the_way_is_a_short_one(
+def test_large_file_write_that_fails_midway_is_reported_as_a_short_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = OsFiles().open(f"{tmp_path}/f", "create")
@@ -85,7 +85,7 @@ def test_a_large_write_that_fails_on_the_way_is_a_short_one(
 
 
 @pytest.mark.parametrize("mode", ["read", "write"])
-def test_missing_files_are_not_created(tmp_path: Path, mode: str) -> None:
+def test_opening_a_missing_file_does_not_create_it(tmp_path: Path, mode: str) -> None:
     with pytest.raises(FileNotFoundError):
         OsFiles().open(f"{tmp_path}/f", mode)  # type: ignore[arg-type]
     OsFiles().open(f"{tmp_path}/f", "new")
@@ -93,7 +93,7 @@ def test_missing_files_are_not_created(tmp_path: Path, mode: str) -> None:
         OsFiles().open(f"{tmp_path}/f", "new")
 
 
-def test_names(tmp_path: Path) -> None:
+def test_os_files_rename_list_and_remove_files_and_directories(tmp_path: Path) -> None:
     files = OsFiles()
     files.open(f"{tmp_path}/a", "new").write((b"12",), 0)
     files.rename(f"{tmp_path}/a", f"{tmp_path}/b")
@@ -108,7 +108,7 @@ def test_names(tmp_path: Path) -> None:
     assert files.list(str(tmp_path)) == []
 
 
-def test_a_lock_keeps_others_out_until_it_is_released(tmp_path: Path) -> None:
+def test_file_lock_excludes_others_until_it_is_released(tmp_path: Path) -> None:
     files = OsFiles()
     lock = files.lock(f"{tmp_path}/lock")
     assert lock is not None
@@ -120,7 +120,7 @@ def test_a_lock_keeps_others_out_until_it_is_released(tmp_path: Path) -> None:
     again.release()
 
 
-def test_a_worker_runs_jobs_in_order_off_this_thread_and_survives_one_that_fails(
+def test_worker_thread_runs_jobs_in_order_and_survives_a_failing_job(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     worker = ThreadWorker("test")
@@ -145,7 +145,7 @@ async def _open(path: Path) -> LogDirectory:
     return LogDirectory.open(str(path), OsFiles(), threads, SystemClock(), node_id=1)
 
 
-async def test_a_log_on_a_real_disk(tmp_path: Path) -> None:
+async def test_log_on_a_real_disk_appends_reads_and_deletes_partitions(tmp_path: Path) -> None:
     path = tmp_path / "parent" / "data"
     topic = uuid4()
     config = TopicConfig(segment_bytes=5000)

@@ -18,7 +18,7 @@ from rivven.workers.threads import times_blocked
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
 
 
-def test_offsets_and_epoch_are_stamped_and_the_crc_still_matches() -> None:
+def test_append_stamps_offsets_and_leader_epoch_and_the_crc_still_matches() -> None:
     with broker() as b:
         first, second = b.commit(batch_of(b"a", b"b"), batch_of(b"c"))
         assert (first.base_offset, first.last_offset, second.base_offset) == (0, 1, 2)
@@ -29,7 +29,7 @@ def test_offsets_and_epoch_are_stamped_and_the_crc_still_matches() -> None:
             assert crc_matches(data, 0, header)
 
 
-def test_nothing_is_acknowledgeable_before_a_round_ended() -> None:
+def test_append_is_not_acknowledgeable_before_its_commit_round_ends() -> None:
     with broker() as b:
         moved: list[int] = []
         b.log.progress_listener = lambda log: moved.append(log.acknowledgeable_end)
@@ -40,7 +40,7 @@ def test_nothing_is_acknowledgeable_before_a_round_ended() -> None:
         assert b.log.durable_end == 1 and moved == [1]
 
 
-def test_appends_of_one_turn_share_a_round() -> None:
+def test_appends_of_one_event_loop_turn_share_a_commit_round() -> None:
     with broker() as b:
         moved: list[int] = []
         b.log.progress_listener = lambda log: moved.append(log.acknowledgeable_end)
@@ -50,7 +50,7 @@ def test_appends_of_one_turn_share_a_round() -> None:
         assert moved == [10]
 
 
-def test_small_appends_during_a_round_wait_for_its_end_and_share_the_next() -> None:
+def test_small_appends_during_a_commit_round_wait_for_its_end_and_share_the_next() -> None:
     with broker() as b:
         b.append(batch_of(b"a"))
         b.threads.step()  # the round begins: the sync is now running on its thread
@@ -77,7 +77,7 @@ def test_large_appends_are_written_by_the_writer_thread_in_order() -> None:
         assert [len(data) > large for data in b.read_all()] == [True, False]
 
 
-def test_relaxed_flushing_acknowledges_what_is_written_and_syncs_after_n_messages() -> None:
+def test_relaxed_flushing_acknowledges_written_records_and_syncs_after_n_messages() -> None:
     with broker(config=TopicConfig(flush_messages=3)) as b:
         moved: list[int] = []
         b.log.progress_listener = lambda log: moved.append(log.acknowledgeable_end)
@@ -89,7 +89,7 @@ def test_relaxed_flushing_acknowledges_what_is_written_and_syncs_after_n_message
         assert b.log.durable_end == 3
 
 
-def test_flush_ms_syncs_after_the_time() -> None:
+def test_flush_ms_syncs_the_log_after_the_configured_time() -> None:
     with broker(config=TopicConfig(flush_messages=100, flush_ms=2000)) as b:
         b.append(batch_of(b"a"))
         b.threads.advance(1.9)
@@ -98,7 +98,7 @@ def test_flush_ms_syncs_after_the_time() -> None:
         assert b.log.durable_end == 1
 
 
-def test_making_flushing_strict_syncs_what_was_not() -> None:
+def test_switching_to_strict_flushing_syncs_unsynced_records() -> None:
     with broker(config=TopicConfig(flush_messages=100)) as b:
         b.append(batch_of(b"a"))
         b.log.update_config(TopicConfig())
@@ -117,7 +117,7 @@ def test_log_append_time_is_stamped_and_reported() -> None:
         assert crc_matches(b.read_all()[0], 0, header)
 
 
-def test_a_duplicate_has_the_place_of_its_original() -> None:
+def test_duplicate_batch_gets_the_offset_of_its_original() -> None:
     with broker() as b:
         original = b.append(batch_of(b"a", producer_id=9, sequence=0))
         b.append(batch_of(b"other"))
@@ -135,7 +135,7 @@ def test_a_duplicate_has_the_place_of_its_original() -> None:
         (1, 1, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
     ],
 )
-def test_a_gap_in_sequences_is_refused_and_nothing_is_appended(
+def test_gap_in_producer_sequences_is_refused_and_nothing_is_appended(
     epoch: int, sequence: int, code: ErrorCode
 ) -> None:
     with broker() as b:
@@ -146,7 +146,7 @@ def test_a_gap_in_sequences_is_refused_and_nothing_is_appended(
         assert b.log.log_end_offset == 1
 
 
-def test_a_fenced_epoch_is_refused() -> None:
+def test_append_with_a_fenced_producer_epoch_is_refused() -> None:
     with broker() as b:
         b.commit(batch_of(b"a", producer_id=9, epoch=3))
         with pytest.raises(RivvenError) as refused:
@@ -154,7 +154,7 @@ def test_a_fenced_epoch_is_refused() -> None:
         assert refused.value.code == ErrorCode.INVALID_PRODUCER_EPOCH
 
 
-def test_a_segment_that_is_full_is_followed_by_another_and_all_can_be_read() -> None:
+def test_full_segment_rolls_and_all_records_stay_readable() -> None:
     with broker(config=TopicConfig(segment_bytes=300, index_interval_bytes=0)) as b:
         for number in range(20):
             b.commit(batch_of(b"%d" % number * 20))
@@ -167,7 +167,7 @@ def test_a_segment_that_is_full_is_followed_by_another_and_all_can_be_read() -> 
         assert {f"{sealed}.index", f"{sealed}.timeindex"} <= set(b.files.list(DIRECTORY))
 
 
-def test_a_roll_is_durable_only_with_the_directory() -> None:
+def test_segment_roll_is_durable_only_after_the_directory_is_synced() -> None:
     with broker(config=TopicConfig(segment_bytes=100)) as b:
         b.commit(batch_of(b"a" * 50))
         directory_syncs = b.log.usable()
@@ -181,7 +181,7 @@ def test_a_roll_is_durable_only_with_the_directory() -> None:
 @pytest.mark.parametrize(
     "changed", [{"segment_bytes": 100}, {"segment_ms": 1}, {"encryption_enabled": True}], ids=str
 )
-def test_new_settings_roll_a_segment_that_had_room(changed) -> None:
+def test_changed_topic_settings_roll_a_segment_that_had_room(changed) -> None:
     with broker(keys=StaticSegmentKeys()) as b:
         b.commit(*(batch_of(b"a") for _ in range(3)))
         b.clock.ms += 1
@@ -224,7 +224,7 @@ def test_a_batch_larger_than_a_segment_gets_one_of_its_own() -> None:
         assert [segment.base_offset for segment in b.log.usable().segments] == [0, 1]
 
 
-def test_relative_offsets_never_exceed_what_an_index_holds() -> None:
+def test_segment_rolls_before_relative_offsets_exceed_what_its_index_holds() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
         batch = batch_of(b"b")
@@ -233,7 +233,7 @@ def test_relative_offsets_never_exceed_what_an_index_holds() -> None:
         assert [segment.base_offset for segment in b.log.usable().segments] == [0, 1]
 
 
-def test_reads_return_whole_batches_within_the_bounds() -> None:
+def test_log_reads_return_complete_batches_within_their_limits() -> None:
     with broker() as b:
         b.commit(*(batch_of(b"a", b"b") for _ in range(5)))
         size = len(batch_of(b"a", b"b"))
@@ -262,7 +262,7 @@ def test_reading_outside_the_log_is_out_of_range(offset: int) -> None:
             b.log.reader.read(offset, 100, 2, at_least_one=True)
 
 
-def test_available_bytes_are_counted_by_position() -> None:
+def test_bytes_available_to_a_fetch_are_counted_by_file_position() -> None:
     with broker(config=TopicConfig(segment_bytes=400, index_interval_bytes=0)) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(10)))
         total = b.log.size_bytes
@@ -274,7 +274,7 @@ def test_available_bytes_are_counted_by_position() -> None:
         assert b.log.reader.bytes_available(10, b.log.acknowledgeable_end, 1 << 30) == 0
 
 
-def test_lookup_by_time_finds_the_record_not_the_batch() -> None:
+def test_offset_lookup_by_time_finds_the_record_not_the_batch() -> None:
     with broker(config=TopicConfig(segment_bytes=400, index_interval_bytes=100)) as b:
         for number in range(10):
             b.commit(batch_of(b"a", b"b", b"c", timestamp=NOW + 10 * number))
@@ -288,7 +288,7 @@ def test_lookup_by_time_finds_the_record_not_the_batch() -> None:
         assert b.run(log.reader.max_timestamp(27)) == (26, NOW + 82, 0)
 
 
-def test_lookup_by_time_with_times_out_of_order() -> None:
+def test_offset_lookup_by_time_handles_timestamps_out_of_order() -> None:
     with broker(config=TopicConfig(segment_bytes=300, index_interval_bytes=0)) as b:
         for timestamp in (50, 10, 70, 20, 60, 30):
             b.commit(batch_of(b"x" * 30, timestamp=NOW + timestamp))
@@ -298,7 +298,7 @@ def test_lookup_by_time_with_times_out_of_order() -> None:
 
 
 @pytest.mark.parametrize("segment_bytes", [300, 1 << 20])
-def test_lookup_by_time_passes_over_batches_that_have_lost_their_records(segment_bytes: int) -> None:
+def test_offset_lookup_by_time_skips_emptied_batches(segment_bytes: int) -> None:
     with broker(config=TopicConfig(segment_bytes=segment_bytes)) as b:
         empty = SKIPPED_BATCHES_MAX + 1
         for offset, timestamp in enumerate((10, *[90] * empty, 20, 99)):
@@ -314,7 +314,7 @@ def test_lookup_by_time_passes_over_batches_that_have_lost_their_records(segment
         assert b.run(b.log.reader.max_timestamp(empty + 1)) == (0, NOW + 10, 0)
 
 
-def test_lookup_by_time_ignores_what_lies_before_the_log_start() -> None:
+def test_offset_lookup_by_time_ignores_records_before_the_log_start() -> None:
     with broker() as b:
         b.commit(batch_of(b"a", b"b", b"c"), batch_of(b"d", timestamp=NOW - 1))
         b.run(delete_records_before(b.log, 2))
@@ -323,7 +323,7 @@ def test_lookup_by_time_ignores_what_lies_before_the_log_start() -> None:
         assert b.run(b.log.reader.offset_for_timestamp(0, 4)) == (3, NOW - 1, 0)
 
 
-def test_unreadable_records_are_skipped_by_lookups() -> None:
+def test_offset_lookups_skip_unreadable_records() -> None:
     with broker() as b:
         bad = bytearray(batch_of(b"abc"))
         bad[61:] = b"\xff" * (len(bad) - 61)
@@ -332,7 +332,7 @@ def test_unreadable_records_are_skipped_by_lookups() -> None:
         assert b.run(b.log.reader.offset_for_timestamp(NOW, 2)) == (1, NOW + 1, 0)
 
 
-def test_deleting_records_moves_the_start_durably_and_removes_whole_segments() -> None:
+def test_deleting_records_moves_the_log_start_durably_and_removes_entire_segments() -> None:
     with broker(config=TopicConfig(segment_bytes=200, file_delete_delay_ms=1000)) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(6)))
         before = len(b.log.usable().segments)
@@ -353,7 +353,7 @@ def test_deleting_records_moves_the_start_durably_and_removes_whole_segments() -
             b.run(delete_records_before(b.log, 7))
 
 
-def test_deleting_all_records_gives_their_room_back_also_in_the_active_segment() -> None:
+def test_deleting_all_records_frees_the_disk_space_of_the_active_segment_too() -> None:
     with broker(config=TopicConfig(file_delete_delay_ms=0)) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(3)))
         assert b.run(delete_records_before(b.log, 3)) == 3
@@ -386,7 +386,7 @@ def test_retention_by_size_keeps_at_least_the_limit_and_the_active_segment() -> 
         assert b.log.size_bytes > 0
 
 
-def test_records_that_may_still_be_cut_off_push_nothing_out() -> None:
+def test_retention_by_size_does_not_count_records_above_the_high_watermark() -> None:
     with broker(config=TopicConfig(segment_bytes=200, retention_ms=-1, retention_bytes=300)) as b:
         b.commit(*(batch_of(b"x" * 50) for _ in range(10)))
         b.log.high_watermark = lambda: 5
@@ -401,7 +401,7 @@ def test_retention_leaves_a_compacted_log_alone() -> None:
         assert b.run(delete_expired(b.log, NOW + 10**9)) == 0
 
 
-def test_producers_are_forgotten_after_their_time() -> None:
+def test_idle_producers_expire_from_the_log_state() -> None:
     with broker() as b:
         b.commit(batch_of(b"a", producer_id=5))
         assert [producer_id for producer_id, _ in b.log.active_producers()] == [5]
@@ -409,7 +409,7 @@ def test_producers_are_forgotten_after_their_time() -> None:
         assert b.log.active_producers() == []
 
 
-def test_epoch_lookups_of_a_log_in_its_first_epoch() -> None:
+def test_leader_epoch_lookups_work_on_a_log_in_its_first_epoch() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"), batch_of(b"b"))
         assert b.log.epoch_end_offset(0) == (0, 2)
@@ -417,7 +417,7 @@ def test_epoch_lookups_of_a_log_in_its_first_epoch() -> None:
         assert b.log.epoch_for_offset(1) == 0
 
 
-def test_flush_returns_when_everything_is_durable() -> None:
+def test_log_flush_returns_when_all_appends_are_durable() -> None:
     with broker(config=TopicConfig(flush_messages=100)) as b:
         b.append(batch_of(b"a"))
         b.append(batch_of(b"x" * 200_000))
@@ -442,7 +442,7 @@ def append_slowly(b, monkeypatch, ms, *, asleep=True, pause_ms=10):
         b.commit(batch_of(b"slow"))
 
 
-def test_after_a_slow_write_the_writer_thread_writes_for_a_while(monkeypatch) -> None:
+def test_slow_write_moves_appends_to_the_writer_thread_for_a_while(monkeypatch) -> None:
     with broker() as b:
         logs = [b.log, b.open(1), b.open(2)]
         b.commit(batch_of(b"quick"))
@@ -469,7 +469,7 @@ def test_after_a_slow_write_the_writer_thread_writes_for_a_while(monkeypatch) ->
     ],
     ids=["repeated stalls", "few stalls", "rare stalls", "a preemption"],
 )
-def test_only_stalls_that_add_up_mean_a_slow_disk(monkeypatch, writes, how, slow) -> None:
+def test_disk_counts_as_slow_only_when_write_stalls_add_up(monkeypatch, writes, how, slow) -> None:
     with broker() as b:
         b.commit(batch_of(b"quick"))
         for ms in writes:
@@ -479,13 +479,13 @@ def test_only_stalls_that_add_up_mean_a_slow_disk(monkeypatch, writes, how, slow
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports how often a thread has slept")
-def test_a_sleep_in_the_kernel_is_counted() -> None:
+def test_times_blocked_counts_a_sleep_in_the_kernel() -> None:
     before = times_blocked()
     time.sleep(0.005)
     assert times_blocked() > before
 
 
-def test_what_was_read_while_the_partition_went_is_not_given_away() -> None:
+def test_read_that_overlaps_the_deletion_of_its_partition_fails() -> None:
     with broker() as b:
         b.commit(batch_of(b"x" * 50))
 

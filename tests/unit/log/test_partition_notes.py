@@ -24,7 +24,7 @@ def _segments(files: CrashFiles) -> list[str]:
     return sorted(name for name in files.list(DIRECTORY) if name.endswith(".log"))
 
 
-def test_notes_are_read_back_and_garbage_is_not() -> None:
+def test_partition_notes_are_read_back_and_garbage_is_refused() -> None:
     notes = PartitionNotes(
         7, 3, {0: 50, 100: 200}, (GivenUp(0, 10, 20, 30, 40, 99), GivenUp(NO_SEGMENT, 0, 0, 60, 70))
     )
@@ -35,7 +35,7 @@ def test_notes_are_read_back_and_garbage_is_not() -> None:
             decode("x", payload[:length])
 
 
-def test_what_explains_a_gap() -> None:
+def test_partition_notes_explain_only_compacted_repaired_or_older_offset_gaps() -> None:
     notes = PartitionNotes(0, 10, {20: 40}, (GivenUp(NO_SEGMENT, 0, 0, 40, 60),))
     assert notes.explains(0, 5, 10), "older than the notes"
     assert not notes.explains(10, 15, 20)
@@ -46,7 +46,7 @@ def test_what_explains_a_gap() -> None:
     assert (later.reaches, later.given_up, later.log_start_offset) == ({}, (), 60)
 
 
-def test_the_log_starts_where_it_did_without_a_checkpoint() -> None:
+def test_log_start_survives_the_loss_of_the_checkpoint() -> None:
     with broker(config=ROLLING) as b:
         b.commit(*(batch_of(b"%d" % number) for number in range(9)))
         b.run(delete_records_before(b.log, 4))
@@ -60,7 +60,7 @@ def test_the_log_starts_where_it_did_without_a_checkpoint() -> None:
 
 
 @pytest.mark.parametrize("lost", [(CHECKPOINT_NAME,), (CHECKPOINT_NAME, ENDS_NAME)])
-def test_a_lost_checkpoint_takes_no_record_along(lost: tuple[str, ...]) -> None:
+def test_lost_log_checkpoint_loses_no_record(lost: tuple[str, ...]) -> None:
     with broker(config=ROLLING) as b:
         b.commit(*(batch_of(b"%d" % number) for number in range(9)))
         files = b.stop(clean=False)
@@ -79,7 +79,7 @@ def test_a_lost_checkpoint_takes_no_record_along(lost: tuple[str, ...]) -> None:
     assert len(_segments(files)) > 2, "nothing is cut"
 
 
-def test_where_nothing_tells_the_start_the_partition_waits() -> None:
+def test_partition_with_an_unknown_log_start_stays_offline_until_a_repair() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         files = b.stop()
@@ -91,7 +91,7 @@ def test_where_nothing_tells_the_start_the_partition_waits() -> None:
             b.stop()
 
 
-def test_a_partition_of_an_older_version_gets_its_notes() -> None:
+def test_partition_of_an_older_version_gets_a_notes_file() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"), batch_of(b"y"))
         b.run(delete_records_before(b.log, 1))
@@ -105,7 +105,7 @@ def test_a_partition_of_an_older_version_gets_its_notes() -> None:
 
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("missing", [0, 1, 2])
-def test_a_missing_segment_is_missed(missing: int, clean: bool) -> None:
+def test_missing_segment_takes_its_partition_offline(missing: int, clean: bool) -> None:
     """Also where the recovery point is behind all of them: consumers used to pass over it in silence."""
     with broker(config=ROLLING) as b:
         b.commit(*(batch_of(b"x" * 40) for _ in range(9)))
@@ -132,7 +132,7 @@ def _compacted(b: Broker) -> None:
     assert b.run(b.log.replace_segments([segment.base_offset for segment in segments[:2]], prepared))
 
 
-def test_what_compaction_took_is_no_loss_and_what_is_missing_behind_it_is() -> None:
+def test_compaction_gap_is_accepted_but_a_missing_segment_after_it_is_detected() -> None:
     config = dataclasses.replace(ROLLING, cleanup_policy=("compact",))
     with broker(config=config) as b:
         b.commit(*(batch_of(b"x" * 40) for _ in range(9)))
@@ -148,7 +148,7 @@ def test_what_compaction_took_is_no_loss_and_what_is_missing_behind_it_is() -> N
         assert not b.log.online
 
 
-def test_the_end_behind_a_compacted_segment_outlasts_a_torn_write_and_a_second_crash() -> None:
+def test_log_end_after_a_compacted_segment_survives_a_torn_write_and_a_second_crash() -> None:
     config = dataclasses.replace(ROLLING, cleanup_policy=("compact",))
     with broker(config=config) as b:
         b.commit(*(batch_of(b"x" * 40) for _ in range(4)))
@@ -164,7 +164,7 @@ def test_the_end_behind_a_compacted_segment_outlasts_a_torn_write_and_a_second_c
         assert not verify(files, ROOT).damaged
 
 
-def test_gaps_that_older_versions_left_are_accepted() -> None:
+def test_offset_gaps_left_by_older_versions_are_accepted() -> None:
     config = dataclasses.replace(ROLLING, cleanup_policy=("compact",))
     with broker(config=config) as b:
         b.commit(*(batch_of(b"x" * 40) for _ in range(9)))

@@ -53,14 +53,14 @@ def test_an_unknown_producer_may_begin_with_any_sequence() -> None:
     assert Producers(10).check(_header(77)) is None
 
 
-def test_the_next_sequence_is_accepted_and_another_is_out_of_order() -> None:
+def test_next_producer_sequence_is_accepted_and_any_other_is_out_of_order() -> None:
     producers = _producers(_header(0, count=3))
     assert producers.check(_header(3)) is None
     assert _refusal(producers, _header(4)) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert _refusal(producers, _header(2)) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_each_of_the_last_five_batches_is_recognised_and_the_sixth_is_not() -> None:
+def test_duplicates_of_a_producers_last_five_batches_are_recognised_but_not_the_sixth() -> None:
     producers = _producers(*(_header(number) for number in range(6)))
     for number in range(1, 6):
         sent = producers.check(_header(number))
@@ -68,25 +68,25 @@ def test_each_of_the_last_five_batches_is_recognised_and_the_sixth_is_not() -> N
     assert _refusal(producers, _header(0)) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_a_batch_that_only_overlaps_is_not_a_duplicate() -> None:
+def test_producer_batch_that_only_overlaps_an_earlier_one_is_not_a_duplicate() -> None:
     producers = _producers(_header(0, count=3))
     assert _refusal(producers, _header(0, count=2)) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert _refusal(producers, _header(1, count=2)) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_sequences_wrap_after_the_largest() -> None:
+def test_producer_sequences_wrap_around_after_the_maximum() -> None:
     producers = _producers(_header(LAST))
     assert producers.check(_header(0)) is None
     assert _refusal(producers, _header(1)) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-def test_sequences_wrap_within_a_batch() -> None:
+def test_producer_sequences_wrap_around_within_a_batch() -> None:
     producers = _producers(_header(LAST - 1, count=4))
     assert producers.check(_header(2)) is None
     assert producers.check(_header(LAST - 1, count=4)) is not None
 
 
-def test_a_lower_epoch_is_fenced_and_a_higher_one_begins_at_zero() -> None:
+def test_lower_producer_epoch_is_fenced_and_a_higher_one_starts_at_sequence_zero() -> None:
     producers = _producers(_header(0, epoch=5))
     assert _refusal(producers, _header(1, epoch=4)) == ErrorCode.INVALID_PRODUCER_EPOCH
     assert _refusal(producers, _header(1, epoch=6)) == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -97,14 +97,14 @@ def test_a_lower_epoch_is_fenced_and_a_higher_one_begins_at_zero() -> None:
     assert entry is not None and len(entry.batches) == 1
 
 
-def test_the_least_recently_active_gives_way() -> None:
+def test_full_producer_table_evicts_the_least_recently_active_producer() -> None:
     producers = _producers(*(_header(0, producer_id=number) for number in range(3)), maximum=3)
     producers.record(_header(1, producer_id=0), 200, -1, 1000)
     producers.record(_header(0, producer_id=9), 201, -1, 1000)
     assert [producer_id for producer_id, _ in producers] == [2, 0, 9]
 
 
-def test_undo_puts_the_old_entry_back() -> None:
+def test_undoing_an_append_restores_the_previous_producer_entry() -> None:
     producers = _producers(_header(0))
     before = producers.get(1)
     old = producers.record(_header(1), 101, -1, 2000)
@@ -114,7 +114,7 @@ def test_undo_puts_the_old_entry_back() -> None:
     assert producers.get(1) == before and producers.get(2) is None
 
 
-def test_forgetting_a_producer_keeps_the_others() -> None:
+def test_expiring_one_producer_keeps_the_state_of_the_others() -> None:
     producers = Producers(10)
     producers.record(_header(0, producer_id=1), 0, -1, 1000)
     producers.record(_header(0, producer_id=2), 1, -1, 2000)
@@ -122,7 +122,7 @@ def test_forgetting_a_producer_keeps_the_others() -> None:
     assert [producer_id for producer_id, _ in producers] == [2]
 
 
-def test_a_snapshot_restores_the_same_state() -> None:
+def test_producer_snapshot_restores_the_same_state() -> None:
     producers = _producers(*(_header(n) for n in range(7)), _header(3, producer_id=-5 & 0xFFFF, count=2))
     _, payload = decode("x", encode_snapshot(producers), SNAPSHOT_MAGIC, SNAPSHOT_VERSION)
     restored = Producers(10)
@@ -131,13 +131,13 @@ def test_a_snapshot_restores_the_same_state() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 10, 19, 20, 50])
-def test_a_cut_snapshot_is_refused(cut: int) -> None:
+def test_truncated_producer_snapshot_is_refused(cut: int) -> None:
     payload = _producers(_header(0), _header(1)).encode()
     with pytest.raises(ValueError, match="cut"):
         Producers(10).restore(payload[:-cut])
 
 
-def test_the_snapshot_format_is_stable() -> None:
+def test_producer_snapshot_format_is_stable() -> None:
     """Version 1, byte for byte: a file of an earlier release must be read by every later one."""
     producers = Producers(10)
     producers.record(
@@ -153,7 +153,7 @@ def test_the_snapshot_format_is_stable() -> None:
     assert ProducerEntry(3, 5000, ()) != producers.get(258)
 
 
-def test_the_snapshot_of_a_tiered_log_outlasts_a_power_cut() -> None:
+def test_producer_snapshot_of_a_tiered_log_survives_a_power_cut() -> None:
     for seed in range(10):
         files, content = CrashFiles(), encode_snapshot(Producers(1))
         files.make_directory("/log")
@@ -164,7 +164,7 @@ def test_the_snapshot_of_a_tiered_log_outlasts_a_power_cut() -> None:
 
 
 @pytest.mark.parametrize("transactions", [False, True])
-def test_a_full_snapshot_keeps_timestamps_and_times_of_activity_apart(transactions: bool) -> None:
+def test_full_producer_snapshot_keeps_record_timestamps_and_activity_times_apart(transactions: bool) -> None:
     producers = _producers(*(_header(0, producer_id=n)._replace(max_timestamp=n) for n in (7, 1000, 9)))
     if transactions:
         producers.with_transactions()

@@ -29,7 +29,7 @@ def _written(count: int, *, checkpoint_after: int = 0, **config: object) -> Cras
         return noted_up_to(b.stop(clean=False), checkpoint_after)
 
 
-def test_everything_synced_is_there_after_a_kill() -> None:
+def test_log_recovery_keeps_all_synced_records_after_a_kill() -> None:
     files = _written(10)
     with broker(files=files) as b:
         assert len(b.read_all()) == 10
@@ -37,7 +37,7 @@ def test_everything_synced_is_there_after_a_kill() -> None:
         assert not b.directory.was_clean
 
 
-def test_cut_at_every_byte_of_the_last_batches() -> None:
+def test_log_recovery_keeps_complete_batches_wherever_the_tail_is_torn() -> None:
     whole = _written(4, checkpoint_after=2)
     content = whole.content(SEGMENT)
     size = len(content) // 4
@@ -59,7 +59,7 @@ def test_cut_at_every_byte_of_the_last_batches() -> None:
             assert (again.base_offset, again.duplicate) == (expected, False)
 
 
-def test_missing_durable_bytes_are_refused_at_every_length() -> None:
+def test_log_recovery_refuses_a_segment_that_lacks_any_durable_bytes() -> None:
     whole = _written(3, checkpoint_after=3)
     content = whole.content(SEGMENT)
     for length in range(0, len(content), 7):
@@ -87,7 +87,7 @@ def test_a_flipped_bit_below_the_recovery_point_is_refused_with_file_and_positio
             assert f"{SEGMENT}, position {size}" in b.log.offline_reason
 
 
-def test_a_flipped_bit_above_the_recovery_point_cuts_there_even_if_valid_batches_follow() -> None:
+def test_flipped_bit_above_the_recovery_point_truncates_there_even_if_valid_batches_follow() -> None:
     content = _written(6, checkpoint_after=2).content(SEGMENT)
     size = len(content) // 6
     for position in range(3 * size + 16, 4 * size, 5):
@@ -104,7 +104,7 @@ def test_a_flipped_bit_above_the_recovery_point_cuts_there_even_if_valid_batches
             assert b.log.epoch_end_offset(1) == (1, 4)
 
 
-def test_a_valid_batch_with_the_wrong_offset_is_cut() -> None:
+def test_log_recovery_truncates_a_valid_batch_with_the_wrong_offset() -> None:
     """What an earlier, cut back write left on the disk is intact by its CRC, but not next in order."""
     files = _written(3, checkpoint_after=1)
     content = bytearray(files.content(SEGMENT))
@@ -116,7 +116,7 @@ def test_a_valid_batch_with_the_wrong_offset_is_cut() -> None:
         assert b.log.log_end_offset == 2
 
 
-def test_segments_after_a_cut_are_kept_aside() -> None:
+def test_log_recovery_sets_aside_the_segments_after_a_truncation() -> None:
     files = _written(8, segment_bytes=300)
     names = sorted(name for name in files.list(DIRECTORY) if name.endswith(".log"))
     assert len(names) >= 3
@@ -153,7 +153,7 @@ def test_a_missing_directory_of_a_known_partition_is_refused() -> None:
         assert not b.log.online
 
 
-def test_whatever_was_cut_stays_and_is_counted() -> None:
+def test_bytes_cut_by_log_recovery_are_kept_and_count_as_disk_usage() -> None:
     files = _written(1)
     for _ in range(12):
         with broker(files=files) as b:
@@ -171,7 +171,7 @@ def test_whatever_was_cut_stays_and_is_counted() -> None:
         assert b.log.leader_epoch == 12
 
 
-def test_what_a_failed_sync_left_in_memory_is_not_taken_for_stored() -> None:
+def test_log_recovery_does_not_trust_pages_that_a_failed_sync_left_in_memory() -> None:
     with broker() as b:
         b.commit(batch_of(b"stored"))
         b.append(batch_of(b"only in memory" * 500))
@@ -183,7 +183,7 @@ def test_what_a_failed_sync_left_in_memory_is_not_taken_for_stored() -> None:
         assert len(b.read_all()) == 1
 
 
-def test_the_tail_is_synced_before_it_is_served() -> None:
+def test_log_recovery_syncs_the_tail_before_it_is_served() -> None:
     with broker(config=TopicConfig(flush_messages=1000)) as b:
         b.append(batch_of(b"written, not synced"))
         files = b.stop(clean=False)
@@ -196,7 +196,7 @@ def test_the_tail_is_synced_before_it_is_served() -> None:
         assert len(b.read_all()) == 1
 
 
-def test_producers_survive_a_kill_and_a_clean_stop() -> None:
+def test_producer_state_survives_a_kill_and_a_clean_stop() -> None:
     files = _written(7, segment_bytes=300)
     for clean in (False, True, True, False):
         with broker(files=files, config=TopicConfig(segment_bytes=300)) as b:
@@ -206,7 +206,7 @@ def test_producers_survive_a_kill_and_a_clean_stop() -> None:
 
 
 @pytest.mark.parametrize("damage", [b"", b"garbage", None])
-def test_a_damaged_or_missing_snapshot_is_rebuilt_from_the_batches(damage: bytes | None) -> None:
+def test_damaged_or_missing_producer_snapshot_is_rebuilt_from_the_batches(damage: bytes | None) -> None:
     files = _written(7, segment_bytes=300)
     for name in files.list(DIRECTORY):
         if name.endswith(".snapshot"):
@@ -219,7 +219,7 @@ def test_a_damaged_or_missing_snapshot_is_rebuilt_from_the_batches(damage: bytes
         assert [sent.base_offset for sent in entry.batches] == [2, 3, 4, 5, 6]
 
 
-def test_a_snapshot_beyond_the_end_is_discarded() -> None:
+def test_producer_snapshot_beyond_the_log_end_is_discarded() -> None:
     files = _written(4, segment_bytes=150, checkpoint_after=1)
     snapshots = [name for name in files.list(DIRECTORY) if name.endswith(".snapshot")]
     assert max(snapshots) > "00000000000000000001.snapshot"
@@ -248,7 +248,7 @@ def test_a_clean_stop_makes_the_next_start_read_almost_nothing() -> None:
         assert len(b.read_all()) == 21
 
 
-def test_files_that_changed_after_a_clean_stop_are_noticed() -> None:
+def test_log_files_that_changed_after_a_clean_stop_are_detected() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         files = b.stop()
@@ -262,7 +262,7 @@ def test_files_that_changed_after_a_clean_stop_are_noticed() -> None:
 
 @pytest.mark.parametrize("suffix", ["index", "timeindex"])
 @pytest.mark.parametrize("damage", [b"", b"\0" * 24, b"\xff" * 24, b"abc"])
-def test_an_index_is_never_believed(suffix: str, damage: bytes) -> None:
+def test_log_recovery_never_trusts_an_index_file(suffix: str, damage: bytes) -> None:
     config = TopicConfig(segment_bytes=600, index_interval_bytes=100)
     with broker(config=config) as b:
         b.commit(*(batch_of(b"x" * 50, timestamp=NOW + n) for n in range(20)))
@@ -277,7 +277,7 @@ def test_an_index_is_never_believed(suffix: str, damage: bytes) -> None:
             assert b.run(b.log.reader.offset_for_timestamp(NOW + offset, 20)) == (offset, NOW + offset, 0)
 
 
-def test_epochs_are_rebuilt_from_the_batches_when_their_file_is_lost() -> None:
+def test_leader_epochs_are_rebuilt_from_the_batches_when_their_file_is_lost() -> None:
     files = _written(3)
     files.put(SEGMENT, files.content(SEGMENT)[:-1])
     with broker(files=files) as b:
@@ -291,7 +291,7 @@ def test_epochs_are_rebuilt_from_the_batches_when_their_file_is_lost() -> None:
         assert b.log.epoch_for_offset(2) == 1
 
 
-def test_a_recovered_directory_verifies() -> None:
+def test_recovered_log_directory_passes_log_verify() -> None:
     files = _written(10, segment_bytes=300)
     with broker(files=files, config=TopicConfig(segment_bytes=300)) as b:
         assert len(b.read_all()) == 10
@@ -301,7 +301,7 @@ def test_a_recovered_directory_verifies() -> None:
     assert (report.partitions, report.batches) == (1, 10)
 
 
-def test_a_plausible_but_wrong_index_is_found_out_when_used() -> None:
+def test_plausible_but_wrong_index_is_detected_when_used() -> None:
     """Ascending entries that point into the middle of batches, with the last entry right."""
     config = TopicConfig(segment_bytes=3000, index_interval_bytes=200)
     with broker(config=config) as b:
@@ -330,7 +330,7 @@ def test_a_plausible_but_wrong_index_is_found_out_when_used() -> None:
 
 
 @pytest.mark.parametrize("seed", range(examples(4)))
-def test_the_power_goes_at_every_step_of_a_recovery(seed: int) -> None:
+def test_log_recovery_survives_a_power_cut_at_every_step(seed: int) -> None:
     """However often it begins again: what was durable is there, and a cut log is in a later epoch."""
     step = 1
     while True:
@@ -354,7 +354,7 @@ def test_the_power_goes_at_every_step_of_a_recovery(seed: int) -> None:
         step += 1
 
 
-def test_a_discarded_snapshot_does_not_come_back_with_the_next_crash() -> None:
+def test_discarded_producer_snapshot_does_not_come_back_with_the_next_crash() -> None:
     for seed in range(20):
         files = _written(4, segment_bytes=150, checkpoint_after=1)
         names = sorted(name for name in files.list(DIRECTORY) if name.endswith(".log"))
@@ -368,7 +368,7 @@ def test_a_discarded_snapshot_does_not_come_back_with_the_next_crash() -> None:
 
 
 @pytest.mark.parametrize("syncfs", [True, False])
-def test_what_a_recovery_believed_survives_the_next_crash(syncfs: bool) -> None:
+def test_records_accepted_by_log_recovery_survive_the_next_power_cut(syncfs: bool) -> None:
     """Bytes and the names of new segments were only in memory when the process was killed."""
     for seed in range(20):
         config = TopicConfig(segment_bytes=150, flush_messages=1000)
@@ -386,7 +386,7 @@ def test_what_a_recovery_believed_survives_the_next_crash(syncfs: bool) -> None:
             assert len(b.read_all()) == 4
 
 
-def test_a_partition_that_is_offline_keeps_a_stop_from_being_clean() -> None:
+def test_offline_partition_keeps_a_stop_from_being_marked_clean() -> None:
     files = _written(3, checkpoint_after=3)
     content = files.content(SEGMENT)
     files.put(SEGMENT, content[:-1])
@@ -399,7 +399,7 @@ def test_a_partition_that_is_offline_keeps_a_stop_from_being_clean() -> None:
         assert len(b.read_all()) == 3, "once it is repaired it is served again"
 
 
-def test_without_room_for_what_would_be_cut_nothing_is() -> None:
+def test_log_recovery_truncates_nothing_without_disk_space_to_keep_the_cut_bytes() -> None:
     files = _written(6, checkpoint_after=2)
     content = bytearray(files.content(SEGMENT))
     content[-5] ^= 1
@@ -425,7 +425,7 @@ def test_a_disk_without_room_for_indexes_takes_no_log_offline() -> None:
         assert len(b.read_all()) == 8
 
 
-def test_what_is_cut_of_a_sealed_segment_opens_later() -> None:
+def test_bytes_cut_from_a_sealed_segment_can_be_decrypted_later() -> None:
     keys, config = StaticSegmentKeys(), TopicConfig(encryption_enabled=True)
     with broker(config=config, keys=keys) as b:
         b.commit(*(batch_of(b"%03d" % number) for number in range(5)))
@@ -446,7 +446,7 @@ def test_what_is_cut_of_a_sealed_segment_opens_later() -> None:
     assert b"004" in b"".join(open_frame(keys.sealer(header), header, place, last))
 
 
-def test_a_leftover_of_a_roll_that_failed_costs_nothing() -> None:
+def test_empty_segment_left_by_a_failed_roll_loses_no_records() -> None:
     """An empty file in the middle of what the segment before it holds by now."""
     files = _written(8, segment_bytes=1000, checkpoint_after=8)
     files.put(f"{DIRECTORY}/{3:020d}.log", b"")

@@ -53,7 +53,7 @@ def b() -> Iterator[Broker]:
         yield made
 
 
-def test_it_holds_twice_the_checkpoint_and_a_mebibyte(b: Broker) -> None:
+def test_disk_reserve_holds_twice_the_checkpoint_size_plus_a_mebibyte(b: Broker) -> None:
     for number in range(1, 500):
         b.log.context.checkpoints.note(b.open(number))
     b.threads.advance(20)
@@ -64,7 +64,7 @@ def test_it_holds_twice_the_checkpoint_and_a_mebibyte(b: Broker) -> None:
     assert len(set(b.files.content(RESERVE)[:1000])) > 100, "a file system that compresses would keep nothing"
 
 
-def test_records_are_deleted_and_their_files_go_at_once(b: Broker) -> None:
+def test_deleting_records_on_a_full_disk_removes_their_files_at_once(b: Broker) -> None:
     _fill(b)
     assert b.run(delete_records_before(b.log, 6)) == 6
     b.threads.advance(0)
@@ -74,7 +74,7 @@ def test_records_are_deleted_and_their_files_go_at_once(b: Broker) -> None:
     assert b.directory.online
 
 
-def test_a_partition_is_deleted(b: Broker) -> None:
+def test_partition_can_be_deleted_on_a_full_disk(b: Broker) -> None:
     _fill(b)
     b.files.faults.append(Fault("rename", errno.ENOSPC, f"{ROOT}/partitions"))
     b.run(b.directory.delete_partition(b.log.topic_id, 0))
@@ -82,7 +82,7 @@ def test_a_partition_is_deleted(b: Broker) -> None:
     assert b.files.free_bytes(ROOT) > 400_000
 
 
-def test_records_do_not_get_it(b: Broker) -> None:
+def test_appends_cannot_use_the_disk_reserve(b: Broker) -> None:
     """Neither clients' nor the broker's own, while it is lent."""
     _fill(b)
     with pytest.raises(DiskFull):
@@ -95,7 +95,7 @@ def test_records_do_not_get_it(b: Broker) -> None:
             b.append(batch_of(b"x"), internal=internal)
 
 
-def test_records_are_taken_again_once_it_is_whole(b: Broker) -> None:
+def test_appends_resume_once_the_disk_reserve_is_refilled(b: Broker) -> None:
     _fill(b)
     with pytest.raises(DiskFull):
         b.append(batch_of(b"x" * 100))
@@ -104,7 +104,7 @@ def test_records_are_taken_again_once_it_is_whole(b: Broker) -> None:
     b.commit(batch_of(b"x" * 100))
 
 
-def test_a_start_goes_on_with_what_is_left_of_it(b: Broker) -> None:
+def test_restart_on_a_full_disk_uses_the_remaining_reserve_to_delete_records(b: Broker) -> None:
     _fill(b)
     b.run(b.log.context.checkpoints.save(b.log))
     with _on(b.stop(clean=False)) as b:
@@ -116,7 +116,7 @@ def test_a_start_goes_on_with_what_is_left_of_it(b: Broker) -> None:
         assert len(_segments(b)) == 1
 
 
-def test_another_disk_that_is_full_costs_nothing() -> None:
+def test_another_full_disk_does_not_use_up_the_disk_reserve() -> None:
     """A log of audit lines on a disk of its own, say."""
 
     class TwoDisks(CrashFiles):
@@ -134,7 +134,7 @@ def test_another_disk_that_is_full_costs_nothing() -> None:
         assert b.files.size(RESERVE) >= BYTES_MIN
 
 
-def test_a_file_that_only_grows_has_blocks_ahead(tmp_path: Path) -> None:
+def test_append_only_file_keeps_growing_into_preallocated_blocks_on_a_full_disk(tmp_path: Path) -> None:
     with small_ext4(tmp_path / "disk", 8) as disk:
         file, ahead = OsFiles().open(f"{disk}/lines", "new"), Ahead()
         ahead.keep(file, 0)
@@ -148,7 +148,7 @@ def test_a_file_that_only_grows_has_blocks_ahead(tmp_path: Path) -> None:
             file.write((bytes(5000),), position)
 
 
-def test_what_cannot_fit_takes_nothing(b: Broker) -> None:
+def test_write_larger_than_the_disk_reserve_does_not_consume_it(b: Broker) -> None:
     """A journal that is rewritten, for example: it would only use up what others need."""
     _fill(b)
     reserve = b.log.context.reserve

@@ -40,7 +40,7 @@ def start_at(b, now_ms, remote_end=None):
 
 @pytest.mark.parametrize("sealed", [False, True])
 @pytest.mark.parametrize("restart", [False, True])
-def test_records_without_a_timestamp_are_as_old_as_their_file(sealed, restart):
+def test_retention_dates_records_without_a_timestamp_by_their_file(sealed, restart):
     config, keys = TopicConfig(retention_ms=1000, encryption_enabled=sealed), StaticSegmentKeys()
     with broker(config=config, keys=keys) as first:
         write(first, -1)
@@ -59,7 +59,7 @@ def test_a_rewrite_does_not_make_a_segment_without_timestamps_younger():
 
 
 @pytest.mark.parametrize("limit", [{"retention_ms": 1000}, {"retention_ms": -1, "retention_bytes": 400}])
-def test_an_emptied_segment_goes_with_the_next_one_and_not_before(limit):
+def test_retention_deletes_an_emptied_segment_only_together_with_the_next_one(limit):
     with broker(config=TopicConfig(**limit)) as b:
         write(b, NOW - 500, NOW - 500)
         rewrite(b, 0, 1)
@@ -69,7 +69,7 @@ def test_an_emptied_segment_goes_with_the_next_one_and_not_before(limit):
 
 
 @pytest.mark.parametrize("restart", [False, True])
-def test_a_future_timestamp_keeps_only_what_is_not_uploaded(restart):
+def test_future_timestamp_keeps_a_local_segment_only_until_it_is_uploaded(restart):
     config = TopicConfig(**TIERED)
     with broker(config=config) as first:
         write(first, FUTURE, FUTURE)
@@ -79,13 +79,13 @@ def test_a_future_timestamp_keeps_only_what_is_not_uploaded(restart):
             assert [start_at(b, NOW + 1001, remote_end) for remote_end in (0, 1, 2)] == [0, 1, 2]
 
 
-def test_a_future_timestamp_keeps_the_only_copy():
+def test_retention_keeps_an_untiered_segment_with_a_future_timestamp():
     with broker(config=TopicConfig(retention_ms=1000)) as b:
         write(b, FUTURE)
         assert start_at(b, NOW + 5000) == 0
 
 
-def test_a_piece_without_a_timestamp_is_as_old_as_its_object_and_a_future_one_stays():
+def test_remote_retention_dates_untimed_pieces_by_their_object_and_keeps_future_ones():
     with tiers(retention_ms=1000) as t:
         write(t.broker, -1, NOW, FUTURE)
         t.upload()
@@ -99,7 +99,7 @@ def test_a_piece_without_a_timestamp_is_as_old_as_its_object_and_a_future_one_st
         assert t.remote.start == 2
 
 
-def test_an_empty_piece_goes_with_the_next_one_and_not_before():
+def test_remote_retention_deletes_an_empty_piece_only_together_with_the_next_one():
     with tiers(retention_ms=1000) as t:
         write(t.broker, NOW - 500, NOW - 500)
         rewrite(t.broker, 0, 1)

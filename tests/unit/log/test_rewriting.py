@@ -48,7 +48,9 @@ def read(files: CrashFiles, source: SourceSegment, position: int = 0) -> list[by
 
 
 @pytest.mark.parametrize("algorithm", [1, 2])
-def test_what_is_sealed_comes_back_and_is_not_on_the_disk(files: CrashFiles, algorithm: int) -> None:
+def test_rewritten_sealed_segment_is_read_back_and_has_no_plaintext_on_disk(
+    files: CrashFiles, algorithm: int
+) -> None:
     content = batches(20)
     source = write(files, content, HEADER._replace(algorithm=algorithm))
     assert read(files, source) == content
@@ -57,12 +59,12 @@ def test_what_is_sealed_comes_back_and_is_not_on_the_disk(files: CrashFiles, alg
     assert len(stored) == SEGMENT_HEADER_BYTES + sum(len(batch) + FRAME_OVERHEAD_BYTES for batch in content)
 
 
-def test_a_segment_without_batches_is_an_empty_file(files: CrashFiles) -> None:
+def test_rewritten_segment_without_batches_is_an_empty_file(files: CrashFiles) -> None:
     assert read(files, write(files, [])) == []
     assert files.content("/d/s") == b""
 
 
-def test_every_batch_tells_where_the_next_one_begins(files: CrashFiles) -> None:
+def test_segment_reader_reports_the_position_after_each_batch(files: CrashFiles) -> None:
     for header in (None, HEADER):
         content = batches(9)
         source = write(files, content, header)
@@ -72,7 +74,7 @@ def test_every_batch_tells_where_the_next_one_begins(files: CrashFiles) -> None:
         files.remove("/d/s")
 
 
-def test_a_writer_goes_on_where_another_one_ended(files: CrashFiles) -> None:
+def test_segment_writer_resumes_where_another_one_ended(files: CrashFiles) -> None:
     content = batches(9)
     target = Target("/d/s", HEADER.encode(), KEY)
     position = 0
@@ -85,7 +87,9 @@ def test_a_writer_goes_on_where_another_one_ended(files: CrashFiles) -> None:
     assert read(files, SourceSegment(0, 9, "/d/s", position, KEY)) == content
 
 
-def test_small_windows_see_the_same(files: CrashFiles, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_segment_reader_returns_the_same_batches_with_small_read_windows(
+    files: CrashFiles, monkeypatch: pytest.MonkeyPatch
+) -> None:
     content = batches(40)
     source = write(files, content)
     for size in (77, 100, 333):
@@ -105,14 +109,14 @@ def test_any_changed_byte_of_a_sealed_segment_is_damage_with_file_and_position(f
             read(files, source)
 
 
-def test_a_header_that_is_gone_is_damage_and_not_a_plain_segment(files: CrashFiles) -> None:
+def test_sealed_segment_without_its_header_is_damage_and_not_a_plain_segment(files: CrashFiles) -> None:
     source = write(files, batches(3))
     files.put("/d/s", bytes(4) + files.content("/d/s")[4:])
     with pytest.raises(CorruptMessage, match="header of a sealed segment is gone"):
         read(files, source)
 
 
-def test_frames_that_were_moved_or_are_of_another_key_are_refused(files: CrashFiles) -> None:
+def test_sealed_frames_that_were_moved_or_use_another_key_are_refused(files: CrashFiles) -> None:
     size = len(build_batch([Record(0, 0, b"k", b"v", [])])) + FRAME_OVERHEAD_BYTES
     content = [bytes(build_batch([Record(n, 0, b"k", b"v", [])])) for n in range(2)]
     source = write(files, content)
@@ -130,7 +134,7 @@ def test_frames_that_were_moved_or_are_of_another_key_are_refused(files: CrashFi
     assert read(files, source) == content
 
 
-def test_a_frame_whose_batch_does_not_fit_its_own_checksum_is_damage(files: CrashFiles) -> None:
+def test_sealed_frame_whose_batch_fails_its_own_checksum_is_damage(files: CrashFiles) -> None:
     broken = bytearray(batches(1)[0])
     broken[-1] ^= 1
     source = write(files, [bytes(broken)])
@@ -144,7 +148,7 @@ def test_a_sealed_segment_is_not_read_without_its_key(files: CrashFiles) -> None
         read(files, source)
 
 
-def test_a_segment_cut_anywhere_is_damage(files: CrashFiles) -> None:
+def test_segment_reader_reports_a_truncation_at_any_byte_as_damage(files: CrashFiles) -> None:
     source = write(files, batches(2, size_max=20))
     stored = files.content("/d/s")
     boundary = SEGMENT_HEADER_BYTES + parse_header(stored, 128 + 16).size_bytes + FRAME_OVERHEAD_BYTES
@@ -156,7 +160,7 @@ def test_a_segment_cut_anywhere_is_damage(files: CrashFiles) -> None:
             read(files, replace(source, size_bytes=cut))
 
 
-def test_nothing_is_written_that_an_index_could_not_point_behind(
+def test_segment_writer_refuses_positions_beyond_the_range_of_an_index(
     files: CrashFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rewriting, "POSITION_MAX", 1000)
@@ -164,7 +168,7 @@ def test_nothing_is_written_that_an_index_could_not_point_behind(
         write(files, batches(20))
 
 
-def test_short_writes_are_continued(files: CrashFiles, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_segment_writer_continues_short_writes(files: CrashFiles, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rewriting, "WRITE_BUFFERS", 3)
     files.faults = [Fault("write", error=0, path="/d/s", written=n, times=1) for n in (0, 5, 200)]
     content = batches(10)
@@ -173,7 +177,7 @@ def test_short_writes_are_continued(files: CrashFiles, monkeypatch: pytest.Monke
     assert files.faults == []
 
 
-def test_keys_are_not_shown() -> None:
+def test_repr_of_segment_rewrite_jobs_hides_keys() -> None:
     key = b"DATA-KEY-CANARY-1234567890123456"
     shown = f"{SourceSegment(0, 1, '/d/s', 5, key)!r} {Target('/d/s', b'', key)!r}"
     assert "CANARY" not in shown

@@ -31,21 +31,21 @@ def header_of(keys: StaticSegmentKeys, topic_id: UUID = TOPIC, partition: int = 
     return keys.create(topic_id, partition)[0]
 
 
-def test_a_plain_segment_needs_no_key(files: CrashFiles) -> None:
+def test_rewrite_job_for_a_plain_segment_needs_no_key(files: CrashFiles) -> None:
     plain = segment(files, b"\0" * 200)
     assert source_fields(files, None, TOPIC, 3, [plain]) == ((0, 5, "/d/s", 200, None, ()),)
     assert read_segment_header(files, segment(files, b""), TOPIC, 3) is None
     assert plain_target("/d/t") == ("/d/t", None, None)
 
 
-def test_a_sealed_segment_goes_with_its_data_key(files: CrashFiles) -> None:
+def test_rewrite_job_for_a_sealed_segment_carries_its_data_key(files: CrashFiles) -> None:
     keys = StaticSegmentKeys()
     header = header_of(keys)
     sealed = segment(files, header.encode() + b"frames")
     assert source_fields(files, keys, TOPIC, 3, [sealed]) == ((0, 5, "/d/s", 134, keys.export(header), ()),)
 
 
-def test_a_target_has_a_key_of_its_own() -> None:
+def test_rewrite_target_gets_its_own_data_key() -> None:
     keys = StaticSegmentKeys()
     targets = [sealed_target(keys, TOPIC, 3, "/d/t") for _ in range(2)]
     assert targets[0][2] != targets[1][2]
@@ -54,7 +54,7 @@ def test_a_target_has_a_key_of_its_own() -> None:
     assert (header.topic_id, header.partition, keys.export(header)) == (TOPIC, 3, targets[0][2])
 
 
-def test_without_keys_nothing_sealed_is_touched(files: CrashFiles) -> None:
+def test_rewrite_job_for_a_sealed_segment_is_refused_without_keys(files: CrashFiles) -> None:
     sealed = segment(files, header_of(StaticSegmentKeys()).encode())
     with pytest.raises(KeyUnavailable, match=r"/d/s needs a key"):
         source_fields(files, None, TOPIC, 3, [sealed])
@@ -63,28 +63,32 @@ def test_without_keys_nothing_sealed_is_touched(files: CrashFiles) -> None:
 
 
 @pytest.mark.parametrize(("topic", "partition"), [(UUID(int=8), 3), (TOPIC, 4)])
-def test_a_segment_of_another_partition_is_damage(files: CrashFiles, topic: UUID, partition: int) -> None:
+def test_rewrite_job_treats_a_segment_of_another_partition_as_damage(
+    files: CrashFiles, topic: UUID, partition: int
+) -> None:
     keys = StaticSegmentKeys()
     sealed = segment(files, header_of(keys, topic, partition).encode())
     with pytest.raises(CorruptMessage, match=f"belongs to partition {topic}-{partition}"):
         source_fields(files, keys, TOPIC, 3, [sealed])
 
 
-def test_a_damaged_header_is_damage(files: CrashFiles) -> None:
+def test_rewrite_job_reports_a_damaged_segment_header_as_damage(files: CrashFiles) -> None:
     content = bytearray(header_of(StaticSegmentKeys()).encode())
     content[50] ^= 1
     with pytest.raises(CorruptMessage, match="/d/s at position 0: the CRC-32C"):
         read_segment_header(files, segment(files, bytes(content)), TOPIC, 3)
 
 
-def test_a_data_key_that_does_not_open_is_damage(files: CrashFiles) -> None:
+def test_rewrite_job_reports_an_undecryptable_data_key_as_damage(files: CrashFiles) -> None:
     keys = StaticSegmentKeys()
     header = header_of(keys)._replace(wrapped_key=bytes(60))
     with pytest.raises(CorruptMessage, match="/d/s at position 0: the data key"):
         source_fields(files, keys, TOPIC, 3, [segment(files, header.encode())])
 
 
-def test_the_keys_that_files_of_a_topic_name_are_found_whatever_is_open(files: CrashFiles) -> None:
+def test_keys_used_by_a_topics_segment_files_are_found_whether_or_not_its_logs_are_open(
+    files: CrashFiles,
+) -> None:
     keys, other = StaticSegmentKeys(), UUID(int=8)
     expected = set()
     for partition, name in (

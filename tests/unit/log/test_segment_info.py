@@ -14,7 +14,7 @@ from tests.unit.log.harness import DIRECTORY, TOPIC, batch_of, broker
 SEALED = TopicConfig(encryption_enabled=True)
 
 
-def test_keys_offsets_and_stored_bytes_of_every_segment() -> None:
+def test_segment_listing_shows_key_offsets_and_stored_bytes_of_every_segment() -> None:
     keys = StaticSegmentKeys()
     with broker(config=TopicConfig(), keys=keys) as b:
         b.commit(batch_of(b"1"))
@@ -38,7 +38,7 @@ def test_keys_offsets_and_stored_bytes_of_every_segment() -> None:
         assert b.log.segments_view() == view, "without a key too"
 
 
-def test_a_file_that_cannot_be_read_is_a_storage_error() -> None:
+def test_segment_listing_raises_a_storage_error_for_an_unreadable_file() -> None:
     keys = StaticSegmentKeys()
     with broker(config=TopicConfig(segment_bytes=100, encryption_enabled=True), keys=keys) as b:
         b.commit(batch_of(b"1"), batch_of(b"2"), batch_of(b"3"))

@@ -15,11 +15,11 @@ ENTRY = CheckpointEntry(1, 2, 3, 4, 5, -1)
 KEY = (UUID(int=258), 7)
 
 
-def test_a_framed_file_is_read_back_with_its_flags() -> None:
+def test_framed_metadata_file_is_read_back_with_its_flags() -> None:
     assert decode("f", encode(b"ABCD", 2, b"payload", flags=1), b"ABCD", 2) == (1, b"payload")
 
 
-def test_every_flipped_bit_is_noticed() -> None:
+def test_every_flipped_bit_of_a_framed_file_is_detected() -> None:
     content = encode(b"ABCD", 1, b"payload")
     for position in range(len(content)):
         for bit in range(8):
@@ -29,7 +29,7 @@ def test_every_flipped_bit_is_noticed() -> None:
                 decode("f", bytes(damaged), b"ABCD", 1)
 
 
-def test_every_cut_is_noticed() -> None:
+def test_every_truncation_of_a_framed_file_is_detected() -> None:
     content = encode(b"ABCD", 1, b"payload")
     for length in range(len(content)):
         with pytest.raises(FramedFileDamaged):
@@ -38,13 +38,13 @@ def test_every_cut_is_noticed() -> None:
         decode("f", content + b"x", b"ABCD", 1)
 
 
-def test_a_newer_version_is_refused_as_such_and_an_older_one_is_read() -> None:
+def test_framed_file_of_a_newer_version_is_refused_and_an_older_one_is_read() -> None:
     with pytest.raises(FormatTooNew, match="newer"):
         decode("f", encode(b"ABCD", 3, b""), b"ABCD", 2)
     assert decode("f", encode(b"ABCD", 1, b"old"), b"ABCD", 2) == (0, b"old")
 
 
-def test_replacing_is_durable() -> None:
+def test_replacing_a_framed_file_is_durable() -> None:
     files = CrashFiles()
     files.make_directory("/d")
     files.sync_directory("/")
@@ -55,11 +55,11 @@ def test_replacing_is_durable() -> None:
         assert read(files, "/d/f", b"ABCD", 1) == (0, b"two")
 
 
-def test_a_missing_file_is_none() -> None:
+def test_reading_a_missing_framed_file_returns_none() -> None:
     assert read(CrashFiles(), "/none", b"ABCD", 1) is None
 
 
-def test_the_checkpoint_format_is_stable() -> None:
+def test_log_checkpoint_format_is_stable() -> None:
     table = CheckpointTable()
     table.put(KEY, ENTRY)
     image = table.image(clean=True)
@@ -74,7 +74,7 @@ def test_the_checkpoint_format_is_stable() -> None:
     assert load_table("f", payload).get(KEY) == ENTRY
 
 
-def test_slots_are_reused_and_free_ones_not_read() -> None:
+def test_log_checkpoint_reuses_slots_and_skips_free_ones() -> None:
     table = CheckpointTable()
     keys = [(UUID(int=number), 0) for number in range(1, 4)]
     for key in keys:
@@ -90,7 +90,7 @@ def test_slots_are_reused_and_free_ones_not_read() -> None:
     assert table.get(keys[1]) is None
 
 
-def test_contradicting_entries_are_refused() -> None:
+def test_log_checkpoint_with_contradicting_entries_is_refused() -> None:
     table = CheckpointTable()
     table.put(KEY, ENTRY)
     payload = decode("f", table.image(clean=False), b"RVCP", 1)[1]
@@ -100,7 +100,7 @@ def test_contradicting_entries_are_refused() -> None:
         load_table("f", payload[:-1])
 
 
-def test_only_a_member_writes_version_2_and_what_a_founder_had_is_committed() -> None:
+def test_only_cluster_members_write_checkpoint_version_2_with_old_records_as_committed() -> None:
     table = CheckpointTable()
     table.put(KEY, ENTRY)
     assert table.image(clean=True)[4:6] == b"\0\1"

@@ -38,7 +38,7 @@ def test_a_disk_is_slow_after_several_slow_syncs_or_a_very_slow_one(durations, m
     assert disk.times.delay() == SyncDelay()
 
 
-def test_a_sync_that_does_not_return_hangs_whatever_others_do():
+def test_stuck_sync_marks_the_disk_as_hanging_even_if_other_syncs_return():
     disk = Disk()
     disk.times.begin("member")
     for seconds, delay in ((1, SyncDelay()), (2, SyncDelay(3000)), (57, SyncDelay(60_000, hanging=True))):

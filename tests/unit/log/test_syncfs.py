@@ -17,26 +17,26 @@ linux = pytest.mark.skipif(sys.platform != "linux", reason="syncfs(2) is Linux'"
 
 
 @linux
-def test_it_counts_on_ext4(tmp_path: Path) -> None:
+def test_syncfs_is_trusted_on_ext4(tmp_path: Path) -> None:
     with small_ext4(tmp_path / "disk", 8) as disk:
         assert OsFiles().sync_all(str(disk))
 
 
 @linux
-def test_it_does_not_count_on_an_overlay(tmp_path: Path) -> None:
+def test_syncfs_is_not_trusted_on_an_overlay_file_system(tmp_path: Path) -> None:
     with overlay(tmp_path / "disk") as disk:
         assert not OsFiles().sync_all(str(disk))
 
 
 @linux
 @pytest.mark.parametrize("path", ["/proc", "/dev/shm"])
-def test_it_does_not_count_on_what_is_not_known_to_report_errors(path: str) -> None:
+def test_syncfs_is_not_trusted_where_it_is_not_known_to_report_errors(path: str) -> None:
     if not Path(path).is_dir():
         pytest.skip(f"there is no {path}")
     assert not OsFiles().sync_all(path)
 
 
-def test_it_does_not_count_for_partitions_on_another_disk() -> None:
+def test_syncfs_is_not_trusted_for_partitions_on_another_disk() -> None:
     """Somebody has mounted one there."""
 
     class TwoDisks(CrashFiles):

@@ -60,7 +60,7 @@ def compact(b: Broker, now_ms: int) -> list[int]:
     return [parse_header(batch).base_offset for batch in b.read_all()]
 
 
-def test_a_marker_goes_a_retention_time_after_its_records_and_then_hides_nothing() -> None:
+def test_compaction_removes_an_abort_marker_one_retention_time_after_its_records() -> None:
     with broker(config=COMPACTED) as b:
         aborted_then_committed(b)
         b.commit(data(7, b"more"), ending(7, COMMIT))
@@ -69,7 +69,7 @@ def test_a_marker_goes_a_retention_time_after_its_records_and_then_hides_nothing
             assert keys_in(b) == [b"yes", b"more"]
 
 
-def test_compaction_keeps_what_producers_and_consumers_go_on_from() -> None:
+def test_compaction_keeps_the_batches_and_markers_that_hold_producer_state() -> None:
     with broker(config=COMPACTED) as b:
         b.commit(data(7, b"a", sequence=0), ending(7, ABORT))  # It has the next sequence.
         b.commit(data(8, b"a", sequence=0), ending(8, ABORT, epoch=1))  # It has the epoch.
@@ -78,7 +78,7 @@ def test_compaction_keeps_what_producers_and_consumers_go_on_from() -> None:
         assert parse_header(b.read_all()[0]).record_count == 0
 
 
-def test_the_last_batch_stays_when_its_tombstone_goes_so_that_readers_reach_the_end() -> None:
+def test_compaction_keeps_the_last_batch_without_its_tombstone_so_readers_reach_the_end() -> None:
     with broker(config=COMPACTED) as b:
         b.commit(batch_of(b"a"), batch_of(None))
         assert [compact(b, now_ms) for now_ms in (0, 1000, 2000)] == [[1]] * 3
@@ -88,7 +88,7 @@ def test_the_last_batch_stays_when_its_tombstone_goes_so_that_readers_reach_the_
 
 
 @pytest.mark.parametrize("removal", ["compaction", "retention"])
-def test_an_old_snapshot_does_not_reopen_a_transaction_whose_marker_is_gone(removal: str) -> None:
+def test_old_producer_snapshot_does_not_reopen_a_transaction_whose_marker_is_gone(removal: str) -> None:
     with broker(config=COMPACTED) as b:
         b.commit(data(7, b"no"))
         b.log.writer.roll(NOW)
@@ -108,7 +108,7 @@ def test_an_old_snapshot_does_not_reopen_a_transaction_whose_marker_is_gone(remo
 
 @kinds
 @pytest.mark.parametrize("clean", [True, False])
-def test_an_abort_holds_when_its_marker_is_given_up(config, keys, clean: bool) -> None:
+def test_transaction_stays_aborted_when_log_repair_gives_up_its_marker(config, keys, clean: bool) -> None:
     with broker(config=config, keys=keys) as b:
         aborted_then_committed(b)
         files = b.stop(clean=clean)
@@ -122,7 +122,7 @@ def test_an_abort_holds_when_its_marker_is_given_up(config, keys, clean: bool) -
         files.remove(*paths(files, ".txnindex"))
 
 
-def test_re_encryption_keeps_the_outcomes() -> None:
+def test_reencryption_keeps_transaction_outcomes() -> None:
     with broker() as b:
         aborted_then_committed(b)
         files = b.stop()
@@ -138,7 +138,7 @@ def test_re_encryption_keeps_the_outcomes() -> None:
         assert keys_in(b) == [b"yes"]
 
 
-def test_an_open_transaction_outlasts_eviction_expiry_and_a_lost_snapshot() -> None:
+def test_open_transaction_survives_producer_eviction_expiry_and_a_lost_snapshot() -> None:
     with broker(limits=LogLimits(producers_per_partition=2)) as b:
         b.commit(data(7, b"open"), *(batch_of(b"v", producer_id=other) for other in range(5)))
         assert [producer for producer, _ in b.log.active_producers()] == [7, 4]
@@ -151,7 +151,7 @@ def test_an_open_transaction_outlasts_eviction_expiry_and_a_lost_snapshot() -> N
         assert keys_in(b) == [b"k"] * 5
 
 
-def test_a_log_without_transactions_writes_the_first_snapshot_format() -> None:
+def test_log_without_transactions_writes_the_first_producer_snapshot_format() -> None:
     files = CrashFiles()
     for batch, version in ((batch_of(b"v", producer_id=1), 1), (data(7, b"a"), 2)):
         with broker(files) as b:
@@ -161,7 +161,7 @@ def test_a_log_without_transactions_writes_the_first_snapshot_format() -> None:
         assert files.open(paths(files, ".snapshot")[-1], "read").read(6, 0) == b"RVPS\0%c" % version
 
 
-def test_an_index_is_verified_and_goes_with_its_records() -> None:
+def test_transaction_index_is_verified_and_deleted_with_its_records() -> None:
     with broker(config=TopicConfig(retention_ms=1)) as b:
         aborted_then_committed(b)
         b.log.writer.roll(NOW)

@@ -26,7 +26,7 @@ def fill(b: Broker, high_watermark: int) -> None:
     b.log.high_watermark = lambda: high_watermark
 
 
-def test_batches_that_do_not_continue_the_log_are_refused() -> None:
+def test_follower_refuses_batches_that_do_not_continue_its_log() -> None:
     damaged = replicated(1, 5)
     damaged[-1] ^= 1
     with broker() as b:
@@ -43,7 +43,7 @@ def test_batches_that_do_not_continue_the_log_are_refused() -> None:
             assert (b.log.log_end_offset, b.log.leader_epoch) == (1, 5)
 
 
-def test_a_cut_below_the_high_watermark_takes_the_log_offline_and_cuts_nothing() -> None:
+def test_truncation_below_the_high_watermark_takes_the_log_offline_and_removes_nothing() -> None:
     with broker() as b:
         fill(b, 4)
         with pytest.raises(StorageFailed):
@@ -53,7 +53,7 @@ def test_a_cut_below_the_high_watermark_takes_the_log_offline_and_cuts_nothing()
         assert len(b.read_all()) == 4
 
 
-def test_what_is_cut_is_kept_and_nothing_is_appended_meanwhile() -> None:
+def test_truncation_keeps_the_removed_bytes_and_blocks_appends_while_it_runs() -> None:
     with broker(config=TopicConfig(segment_bytes=200)) as b:
         fill(b, 0)
         size, told = b.log.size_bytes, []
@@ -67,7 +67,7 @@ def test_what_is_cut_is_kept_and_nothing_is_appended_meanwhile() -> None:
         assert b.append(batch_of(b"c")).base_offset == 2
 
 
-def test_a_sealed_log_continues_under_a_new_data_key_even_after_a_restart() -> None:
+def test_truncated_sealed_log_continues_under_a_new_data_key_even_after_a_restart() -> None:
     config, keys = TopicConfig(encryption_enabled=True), StaticSegmentKeys(1)
     with broker(config=config, keys=keys) as b:
         fill(b, 0)
@@ -80,13 +80,13 @@ def test_a_sealed_log_continues_under_a_new_data_key_even_after_a_restart() -> N
         assert len(b.read_all()) == 3
 
 
-def test_notes_explain_no_gap_behind_a_cut() -> None:
+def test_partition_notes_explain_no_offset_gap_after_a_truncation_point() -> None:
     notes = PartitionNotes(reaches={0: 10, 10: 30}).ending_at(10, 15)
     assert notes.explains(0, 5, 10) and notes.may_skip(10, 11, 13)
     assert not notes.explains(10, 15, 20)
 
 
-def test_the_gaps_of_a_follower_stay_noted_as_long_as_their_segment_is_there() -> None:
+def test_offset_gaps_of_a_follower_stay_in_the_notes_while_their_segment_exists() -> None:
     notes = PartitionNotes(reaches={0: 0, 4: 4, 8: 8})
     assert notes.starting_at(9, first_segment=4).reaches == {4: 4, 8: 8}
 
@@ -104,7 +104,7 @@ def test_nothing_at_or_above_the_high_watermark_is_deleted_or_rewritten() -> Non
             b.run(b.log.writer.truncate_to(2))
 
 
-def test_a_relaxed_log_is_synced_up_to_its_new_start() -> None:
+def test_log_with_relaxed_flushing_is_synced_up_to_its_new_log_start() -> None:
     """Recovery takes everything below the start for synced, and a torn page there for damage."""
     with broker(config=TopicConfig(flush_messages=1000)) as b:
         for _ in range(3):

@@ -44,7 +44,7 @@ def examined(made: Broker) -> Examiner:
 
 
 @pytest.mark.parametrize("claimed", [-1, 0, NOW + 3_000_000])
-def test_retention_and_lookups_go_by_the_records(claimed: int) -> None:
+def test_retention_and_lookups_use_record_timestamps_after_the_upgrade_check(claimed: int) -> None:
     with broker(config=SMALL) as made:
         for number in range(40):
             stamp = NOW - 3 * DAY + number * 1000
@@ -71,7 +71,7 @@ def test_retention_and_lookups_go_by_the_records(claimed: int) -> None:
         ]
 
 
-def test_true_headers_leave_no_file_and_are_read_once() -> None:
+def test_upgrade_check_reads_correct_segments_once_and_writes_no_times_file() -> None:
     with broker(config=SMALL) as made:
         made.commit(*(batch_of(b"v" * 100) for _ in range(40)))
         workers = Inline(made)
@@ -83,14 +83,14 @@ def test_true_headers_leave_no_file_and_are_read_once() -> None:
         assert again.read == 0
 
 
-def test_a_new_directory_has_nothing_to_examine() -> None:
+def test_upgrade_check_has_nothing_to_examine_in_a_new_directory() -> None:
     with broker() as made:
         examined(made)
         made.commit(batch_of(b"v"))
         assert not examiner_of(made).waits(made.log)
 
 
-def test_a_batch_that_nobody_can_read_is_named(caplog: pytest.LogCaptureFixture) -> None:
+def test_upgrade_check_logs_and_counts_an_unreadable_batch(caplog: pytest.LogCaptureFixture) -> None:
     with broker() as made:
         good, bad = batch_of(b"a"), batch_of(b"b", b"c")
         made.commit(good, memoryview(seal_batch(parse_header(bad)._replace(attributes=1), b"not gzip")))
@@ -117,7 +117,7 @@ def test_a_batch_that_nobody_can_read_is_named(caplog: pytest.LogCaptureFixture)
         assert examiner.unreadable() == 0
 
 
-def test_sealed_segments_are_examined_with_their_keys() -> None:
+def test_upgrade_check_examines_sealed_segments_with_their_keys() -> None:
     keys = StaticSegmentKeys()
     config = TopicConfig(encryption_enabled=True, retention_ms=DAY)
     with broker(config=config, keys=keys) as made:
@@ -130,7 +130,7 @@ def test_sealed_segments_are_examined_with_their_keys() -> None:
         assert made.log.log_start_offset == 1
 
 
-def test_damage_is_not_read_again_and_again() -> None:
+def test_upgrade_check_reads_a_damaged_segment_only_once_per_start() -> None:
     with broker() as made:
         made.commit(batch_of(b"v" * 100))
         path = made.log.segments_view()[0].path
@@ -142,7 +142,7 @@ def test_damage_is_not_read_again_and_again() -> None:
         assert examiner.waits(made.log), "the next start looks again"
 
 
-def test_a_damaged_file_is_made_anew() -> None:
+def test_upgrade_check_starts_over_when_its_state_file_is_damaged() -> None:
     with broker() as made:
         made.commit(batch_of(b"v"))
         examined(made)
@@ -152,7 +152,7 @@ def test_a_damaged_file_is_made_anew() -> None:
         assert examiner_of(made).waits(made.log)
 
 
-def test_compaction_protects_what_is_young_after_a_restart_too() -> None:
+def test_min_compaction_lag_protects_young_records_after_a_restart() -> None:
     """The times of closed segments are not in memory then."""
     config = TopicConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=500, min_compaction_lag_ms=DAY)
     with broker(config=config) as made:
@@ -169,7 +169,7 @@ def test_compaction_protects_what_is_young_after_a_restart_too() -> None:
         assert {segment.first_timestamp for segment in view.segments} == {NOW}
 
 
-def test_a_correction_does_not_hide_damage() -> None:
+def test_timestamp_correction_leaves_a_damaged_batch_unchanged() -> None:
     wrong = bytes(claiming(-1, b"value"))
     damaged = wrong.replace(b"value", b"vague")
     assert with_true_timestamps(damaged + wrong) == damaged + bytes(batch_of(b"value"))

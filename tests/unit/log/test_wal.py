@@ -30,7 +30,7 @@ def pass_seconds(b: Broker, seconds: int) -> None:
         b.threads.advance(1)
 
 
-def test_a_start_replays_also_with_the_write_ahead_log_turned_off() -> None:
+def test_start_replays_an_existing_wal_even_with_the_wal_turned_off() -> None:
     files = crashed()
     assert ends_version(files) == 2
     assert counts_after_start(files) == [5, 3]
@@ -38,7 +38,7 @@ def test_a_start_replays_also_with_the_write_ahead_log_turned_off() -> None:
     assert counts_after_start(files) == [5, 3]
 
 
-def test_a_replay_without_room_refuses_the_start_and_can_be_repeated() -> None:
+def test_wal_replay_without_disk_space_refuses_the_start_and_can_be_repeated() -> None:
     files = crashed()
     logged = [files.content(path) for path in WAL_PATHS]
     files.capacity_bytes -= files.free_bytes(ROOT) - 200
@@ -50,7 +50,7 @@ def test_a_replay_without_room_refuses_the_start_and_can_be_repeated() -> None:
     assert counts_after_start(files) == [5, 3]
 
 
-def test_a_replay_rewrites_what_only_the_page_cache_has_after_a_failed_sync() -> None:
+def test_wal_replay_rewrites_pages_that_a_failed_sync_left_only_in_the_page_cache() -> None:
     with logging_broker() as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
@@ -69,7 +69,7 @@ def test_a_replay_rewrites_what_only_the_page_cache_has_after_a_failed_sync() ->
 
 
 @pytest.mark.parametrize("why", ["idle", "low disk", "clean stop"])
-def test_the_files_go_and_the_records_stay(why: str) -> None:
+def test_wal_files_are_removed_on_stop_idleness_or_low_space_and_no_record_is_lost(why: str) -> None:
     with logging_broker(reserve_bytes=1 << 20) as b:
         b.commit(batch_of(b"synced"))
         assert not has_wal(b.files)
@@ -90,14 +90,14 @@ def test_the_files_go_and_the_records_stay(why: str) -> None:
         assert len(again.read_all()) == 2
 
 
-def test_no_files_are_made_while_space_is_short() -> None:
+def test_no_wal_files_are_created_while_disk_space_is_short() -> None:
     with logging_broker(CrashFiles(capacity_bytes=FREE_FACTOR * 2 * FILE_BYTES)) as b:
         want_wal(b)
         b.commit(batch_of(b"synced"))
         assert not has_wal(b.files) and ends_version(b.files) == 1 and b.log.durable_end == 1
 
 
-def test_a_partition_is_made_anew_only_when_its_old_frames_are_gone() -> None:
+def test_partition_is_recreated_only_after_its_old_wal_frames_are_gone() -> None:
     with logging_broker() as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
@@ -113,7 +113,7 @@ def test_a_partition_is_made_anew_only_when_its_old_frames_are_gone() -> None:
         assert b.read_all() == batches and len(batches) == 1 and b.directory.cut_bytes == 0
 
 
-def test_full_batches_are_not_copied_under_a_bulk_load() -> None:
+def test_full_batches_bypass_the_wal_under_a_bulk_load() -> None:
     with logging_broker() as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
@@ -152,7 +152,7 @@ def write_rounds(b: Broker, partitions: int, rounds: int) -> None:
 
 
 @pytest.mark.parametrize(("sync_ms", "partitions", "rounds"), [(12, 40, 8), (40, 3, 40), (1000, 2, 8)])
-def test_a_disk_too_slow_for_100_syncs_a_second_gets_the_log(
+def test_disk_too_slow_for_100_syncs_a_second_turns_the_wal_on(
     monkeypatch, sync_ms, partitions, rounds
 ) -> None:
     with logging_broker() as b:
@@ -161,14 +161,14 @@ def test_a_disk_too_slow_for_100_syncs_a_second_gets_the_log(
         assert has_wal(b.files)
 
 
-def test_a_slow_disk_with_one_busy_partition_gets_no_log_because_it_would_save_no_sync(monkeypatch) -> None:
+def test_slow_disk_with_one_busy_partition_gets_no_wal_because_it_would_save_no_sync(monkeypatch) -> None:
     with logging_broker() as b:
         slow_down_syncs(b, monkeypatch, itertools.repeat(100))
         write_rounds(b, partitions=1, rounds=100)
         assert not has_wal(b.files)
 
 
-def test_single_slow_syncs_of_a_fast_disk_make_no_log(monkeypatch) -> None:
+def test_occasional_slow_syncs_of_a_fast_disk_do_not_turn_the_wal_on(monkeypatch) -> None:
     with logging_broker() as b:
         slow_down_syncs(b, monkeypatch, itertools.cycle([2000] + [0] * 11))
         write_rounds(b, partitions=4, rounds=30)

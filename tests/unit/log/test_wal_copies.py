@@ -52,7 +52,7 @@ async def _result(task):
     return await task
 
 
-def test_a_removed_segment_stays_until_its_copy_is_gone(life):
+def test_deleted_segment_stays_on_disk_until_its_wal_frames_are_gone(life):
     broker, path = life.broker, f"{DIRECTORY}/{0:020}.log.deleted"
     broker.run(delete_records_before(broker.log, 2))
     broker.settle()
@@ -62,7 +62,7 @@ def test_a_removed_segment_stays_until_its_copy_is_gone(life):
     assert not broker.files.exists(path) and not in_wal(broker.files, CANARY)
 
 
-def test_a_deletion_that_is_repeated_waits_for_the_copies_too(life):
+def test_repeated_record_deletion_also_waits_for_the_wal_frames_to_go(life):
     broker = life.broker
     broker.files.faults.append(Fault("rename", errno.EACCES, str(TOPIC)))
     with pytest.raises(StorageFailed):
@@ -74,7 +74,7 @@ def test_a_deletion_that_is_repeated_waits_for_the_copies_too(life):
     assert not broker.files.exists(f"{DIRECTORY}.deleted") and not in_wal(broker.files, CANARY)
 
 
-def test_a_re_encryption_waits_for_the_copies_of_segments_that_were_deleted(life):
+def test_reencryption_waits_for_the_wal_frames_of_deleted_segments_to_go(life):
     broker = life.broker
     broker.log.update_config(SEALED)
     broker.run(delete_records_before(broker.log, 2))
@@ -86,7 +86,7 @@ def test_a_re_encryption_waits_for_the_copies_of_segments_that_were_deleted(life
     assert life.task.progress(TOPIC).finished and not in_wal(broker.files, CANARY)
 
 
-def test_records_are_deleted_while_a_rewritten_segment_waits(life):
+def test_records_can_be_deleted_while_a_rewritten_segment_waits_for_the_wal(life):
     broker = life.broker
     broker.log.update_config(SEALED)
     broker.run(life.task.request(TOPIC))

@@ -104,7 +104,7 @@ def ends_without_a_log(files: CrashFiles) -> None:
     ],
     ids=["first frame", "two frames", "header", "one file", "both", "with witness", "with ends", "cut short"],
 )
-def test_damage_refuses_the_start_until_a_repair(harm, said: str) -> None:
+def test_wal_damage_refuses_the_start_until_a_repair(harm, said: str) -> None:
     files = crashed()
     harm(files)
     assert "rivven log repair" in refusal(files, said)
@@ -112,7 +112,7 @@ def test_damage_refuses_the_start_until_a_repair(harm, said: str) -> None:
     assert min(counts_after_start(files)) >= 1
 
 
-def test_a_bad_frame_of_the_last_second_counts_as_torn_and_is_logged(caplog) -> None:
+def test_bad_wal_frame_of_the_last_second_counts_as_torn_and_is_logged(caplog) -> None:
     files = crashed()
     damage_frames(files, -1)
     report = verify(files, ROOT)
@@ -131,7 +131,7 @@ def test_a_bad_frame_of_the_last_second_counts_as_torn_and_is_logged(caplog) -> 
     ],
     ids=["one bit", "two frames", "three zeroed", "all zeroed"],
 )
-def test_a_damaged_end_is_noticed_a_second_after_its_sync(harm, left: list[int]) -> None:
+def test_damaged_wal_end_is_detected_a_second_after_its_sync(harm, left: list[int]) -> None:
     files = crashed(seconds_later=1)
     files.crash(random.Random(1))
     harm(files)
@@ -144,7 +144,7 @@ def test_a_damaged_end_is_noticed_a_second_after_its_sync(harm, left: list[int])
     assert counts_after_start(files) == left
 
 
-def test_the_lost_frames_of_the_older_file_are_noticed_although_the_newer_one_is_whole() -> None:
+def test_lost_frames_of_the_older_wal_file_are_detected_although_the_newer_is_intact() -> None:
     with logging_broker() as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
@@ -156,7 +156,7 @@ def test_the_lost_frames_of_the_older_file_are_noticed_although_the_newer_one_is
     refusal(files, f"wal-0, position {PAGE_BYTES}: frame 1 is missing")
 
 
-def test_a_newer_version_is_refused_as_such() -> None:
+def test_wal_of_a_newer_version_is_refused_as_newer() -> None:
     files = crashed()
     header = framed_file.encode(WAL_MAGIC, WAL_VERSION + 1, bytes(SALT_BYTES + 3))
     files.put(WAL_PATHS[1], header.ljust(FILE_BYTES, b"\0"))
@@ -166,7 +166,7 @@ def test_a_newer_version_is_refused_as_such() -> None:
     assert contents(files) == before
 
 
-def test_half_made_files_are_removed() -> None:
+def test_start_removes_half_created_wal_files() -> None:
     with broker() as b:
         b.commit(batch_of(b"synced"))
         before, files = b.read_all(), b.stop()
@@ -176,7 +176,7 @@ def test_half_made_files_are_removed() -> None:
         assert b.read_all() == before and not has_wal(files)
 
 
-def test_a_power_failure_at_any_step_of_a_replay_loses_nothing() -> None:
+def test_power_failure_at_any_step_of_a_wal_replay_loses_nothing() -> None:
     for operation in itertools.count(1):
         files = crashed(seconds_later=1)
         files.cut_power_at = files.operations + operation
@@ -194,7 +194,7 @@ def test_a_power_failure_at_any_step_of_a_replay_loses_nothing() -> None:
 
 @pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
 @pytest.mark.parametrize("path", [PARTITIONS, DIRECTORY, SEGMENT], ids=["volume", "partition", "segment"])
-def test_frames_are_kept_while_their_segment_is_not_there(path: str, written_by) -> None:
+def test_wal_frames_are_kept_while_their_segment_is_missing(path: str, written_by) -> None:
     files = written_by(crashed())
     files.rename(path, "/elsewhere")
     assert "mount its volume" in refusal(files, "is missing, although it was not deleted")
@@ -204,7 +204,7 @@ def test_frames_are_kept_while_their_segment_is_not_there(path: str, written_by)
 
 @pytest.mark.parametrize("code", [errno.EACCES, errno.EIO])
 @pytest.mark.parametrize("folder", [PARTITIONS, directory_of(1)], ids=["volume", "partition"])
-def test_frames_are_kept_while_their_folder_cannot_be_read(folder: str, code: int) -> None:
+def test_wal_frames_are_kept_while_their_partition_folder_is_unreadable(folder: str, code: int) -> None:
     files = crashed()
     before = contents(files)
     files.unreadable[folder] = code
@@ -216,7 +216,7 @@ def test_frames_are_kept_while_their_folder_cannot_be_read(folder: str, code: in
     assert contents(files) == before and counts_after_start(files) == ALL
 
 
-def test_a_repair_gives_up_nothing_for_a_volume_that_is_not_mounted() -> None:
+def test_wal_repair_gives_up_nothing_for_an_unmounted_volume() -> None:
     files = crashed()
     files.rename(PARTITIONS, "/volume")
     with pytest.raises(ValueError, match="is missing: mount its volume"):
@@ -231,7 +231,7 @@ def test_a_repair_gives_up_nothing_for_a_volume_that_is_not_mounted() -> None:
         assert not b.log.online
 
 
-def test_a_repair_gives_up_only_the_records_of_a_partition_that_is_gone() -> None:
+def test_wal_repair_gives_up_only_the_records_of_a_missing_partition() -> None:
     files = crashed()
     files.rename(DIRECTORY, "/gone")
     with pytest.raises(ValueError, match=f"repair {ROOT} first"):
@@ -246,7 +246,7 @@ def test_a_repair_gives_up_only_the_records_of_a_partition_that_is_gone() -> Non
         assert b.log.online and b.log.log_end_offset == 5, "no offset is given out twice"
 
 
-def test_a_member_copies_a_replica_anew_whose_segment_is_gone() -> None:
+def test_cluster_member_resyncs_a_replica_whose_wal_frames_lack_their_segment() -> None:
     files = crashed(member=True)
     files.remove(SEGMENT)
     with Repair(files, ROOT) as repair:
@@ -254,7 +254,7 @@ def test_a_member_copies_a_replica_anew_whose_segment_is_gone() -> None:
         assert list(repair.fenced) == [DIRECTORY]
 
 
-def test_the_frames_of_a_deleted_partition_are_skipped() -> None:
+def test_wal_replay_skips_the_frames_of_a_deleted_partition() -> None:
     files = crashed()
     files.rename(DIRECTORY, f"{DIRECTORY}.deleted")
     with broker(files) as b:
@@ -265,7 +265,7 @@ def test_the_frames_of_a_deleted_partition_are_skipped() -> None:
 
 
 @pytest.mark.parametrize("renamed_file_kept", [True, False])
-def test_the_frames_of_a_segment_that_retention_has_deleted_are_skipped(renamed_file_kept: bool) -> None:
+def test_wal_replay_skips_the_frames_of_a_segment_deleted_by_retention(renamed_file_kept: bool) -> None:
     with logging_broker(config=TopicConfig(segment_bytes=400)) as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
@@ -282,7 +282,7 @@ def test_the_frames_of_a_segment_that_retention_has_deleted_are_skipped(renamed_
         assert b.read_all() == left
 
 
-def test_a_partition_younger_than_the_checkpoint_is_not_made_anew_while_its_folder_is_away() -> None:
+def test_partition_newer_than_the_checkpoint_is_not_recreated_while_its_folder_is_missing() -> None:
     with broker() as b:
         b.commit(batch_of(b"acknowledged"))
         files = b.stop(clean=False)
@@ -294,14 +294,14 @@ def test_a_partition_younger_than_the_checkpoint_is_not_made_anew_while_its_fold
 # -- the small files beside the log --------------------------------------------------------------------------
 
 
-def test_a_removed_durable_ends_does_not_hide_the_frames() -> None:
+def test_removed_durable_ends_file_does_not_prevent_the_wal_replay() -> None:
     files = crashed()
     files.remove(ENDS)
     assert counts_after_start(files) == ALL
 
 
 @pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
-def test_an_older_durable_ends_refuses_the_start_and_its_removal_loses_nothing(written_by) -> None:
+def test_outdated_durable_ends_file_refuses_the_start_and_removing_it_loses_nothing(written_by) -> None:
     files = written_by(crashed())
     ends_without_a_log(files)
     assert "remove it" in refusal(files, "durable-ends: the file does not name the write-ahead log")
@@ -309,7 +309,7 @@ def test_an_older_durable_ends_refuses_the_start_and_its_removal_loses_nothing(w
     assert counts_after_start(files) == ALL
 
 
-def test_no_flipped_bit_in_the_head_of_durable_ends_costs_a_record() -> None:
+def test_flipped_bit_in_the_durable_ends_header_never_loses_a_record() -> None:
     for position, bit in itertools.product((0, 4, 5, 6, 21, 40), (1, 2)):
         files = crashed()
         content = bytearray(files.content(ENDS))
@@ -324,14 +324,14 @@ def test_no_flipped_bit_in_the_head_of_durable_ends_costs_a_record() -> None:
 
 
 @pytest.mark.parametrize("harm", [CrashFiles.remove, lambda files, path: flip(files, path, 30)])
-def test_a_log_without_its_witness_is_replayed_only_by_a_repair(harm) -> None:
+def test_wal_without_its_witness_file_is_replayed_only_by_a_repair(harm) -> None:
     files = crashed()
     harm(files, WITNESS)
     assert "rivven log repair" in refusal(files, "log-witness: the file is missing or damaged")
     assert repaired(files) == [] and counts_after_start(files) == ALL
 
 
-def test_an_older_checkpoint_of_a_clean_stop_does_not_spare_the_recovery() -> None:
+def test_stale_checkpoint_of_a_clean_stop_does_not_skip_log_recovery() -> None:
     with logging_broker() as b:
         b.commit(batch_of(b"before the backup"))
         backup = copy_of(b.stop(), f"{ROOT}/{CHECKPOINT_NAME}")
@@ -348,7 +348,7 @@ def test_an_older_checkpoint_of_a_clean_stop_does_not_spare_the_recovery() -> No
 
 
 @pytest.mark.parametrize("paths", [WAL_PATHS[:1], WAL_PATHS, [*WAL_PATHS, WITNESS, ENDS]], ids=len)
-def test_the_log_of_another_directory_is_refused_although_it_would_fit(paths: list[str]) -> None:
+def test_wal_of_another_data_directory_is_refused_although_its_frames_would_fit(paths: list[str]) -> None:
     other = CrashFiles()
     with broker(other):
         identity = json.loads(other.content(f"{ROOT}/identity.json")) | {"directory_id": str(uuid4())}
@@ -371,7 +371,7 @@ def test_the_log_of_another_directory_is_refused_although_it_would_fit(paths: li
         ([*WAL_PATHS, WITNESS], True, "one of them is from another moment"),
     ],
 )
-def test_the_log_of_an_earlier_run_is_refused(paths: list[str], clean: bool, said: str) -> None:
+def test_wal_of_an_earlier_broker_run_is_refused(paths: list[str], clean: bool, said: str) -> None:
     files = crashed()
     earlier = copy_of(files, *paths)
     with logging_broker(files, seed=2) as b:
@@ -385,7 +385,7 @@ def test_the_log_of_an_earlier_run_is_refused(paths: list[str], clean: bool, sai
 @pytest.mark.parametrize(
     ("seconds", "said"), [(1, "but 2 was synced"), (LAP_SECONDS, "the frames up to 2 have been retired")]
 )
-def test_an_earlier_copy_of_the_same_log_is_refused(seconds: int, said: str) -> None:
+def test_older_copy_of_the_current_wal_is_refused(seconds: int, said: str) -> None:
     with logging_broker() as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
@@ -399,7 +399,7 @@ def test_an_earlier_copy_of_the_same_log_is_refused(seconds: int, said: str) -> 
     refusal(files, said)
 
 
-def test_an_earlier_copy_of_the_same_log_is_refused_although_it_comes_with_its_witness() -> None:
+def test_older_copy_of_the_current_wal_is_refused_even_with_its_witness_file() -> None:
     with logging_broker() as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
@@ -412,7 +412,7 @@ def test_an_earlier_copy_of_the_same_log_is_refused_although_it_comes_with_its_w
     refusal(files, "but 2 was synced")
 
 
-def test_an_earlier_copy_of_the_same_log_does_not_undo_a_cut() -> None:
+def test_older_copy_of_the_current_wal_does_not_undo_a_truncation() -> None:
     with logging_broker() as b:
         b.directory.become_replicated()
         b.commit(batch_of(b"synced"))
@@ -428,7 +428,7 @@ def test_an_earlier_copy_of_the_same_log_does_not_undo_a_cut() -> None:
         assert b.read_all() == batches
 
 
-def test_a_repair_says_that_the_log_which_durable_ends_names_is_lost() -> None:
+def test_log_repair_reports_a_missing_wal_that_durable_ends_refers_to() -> None:
     files = crashed()
     earlier = copy_of(files, *WAL_PATHS, WITNESS)
     with logging_broker(files, seed=2) as b:
@@ -442,14 +442,14 @@ def test_a_repair_says_that_the_log_which_durable_ends_names_is_lost() -> None:
 
 
 @pytest.mark.parametrize("written_by", [lambda files: files, as_written_by_0_5_0], ids=["now", "0.5.0"])
-def test_frames_from_before_a_compaction_are_never_replayed(written_by) -> None:
+def test_wal_frames_from_before_a_compaction_are_never_replayed(written_by) -> None:
     files = written_by(crashed())
     partition_notes.save(files, DIRECTORY, PartitionNotes().with_reach(0, 5))
     refusal(files, "was rewritten")
     assert not survey(files, ROOT).frames
 
 
-def test_frames_that_would_overwrite_other_records_are_not_replayed_by_a_repair() -> None:
+def test_log_repair_does_not_replay_wal_frames_that_would_overwrite_other_records() -> None:
     with broker() as b:
         b.commit(batch_of(b"another record at the position of the logged ones" * 9))
         before, files = b.read_all(), b.stop()
@@ -463,11 +463,11 @@ def test_frames_that_would_overwrite_other_records_are_not_replayed_by_a_repair(
 # -- logs of 0.5.0 -------------------------------------------------------------------------------------------
 
 
-def test_a_log_of_0_5_0_is_replayed() -> None:
+def test_wal_written_by_0_5_0_is_replayed() -> None:
     assert counts_after_start(as_written_by_0_5_0(crashed())) == ALL
 
 
-def test_a_log_that_0_5_0_had_begun_to_remove_is_removed_because_the_segments_have_it_all() -> None:
+def test_wal_half_removed_by_0_5_0_is_removed_because_the_segments_have_its_records() -> None:
     files = as_written_by_0_5_0(crashed(power_lost=False))
     ends_without_a_log(files)
     files.remove(WAL_PATHS[1])

@@ -17,7 +17,7 @@ MORE_THAN_IS_TRIED_AT_ONCE = 100
 """Closing what is cached does not help then: somebody has to wait."""
 
 
-def test_a_log_that_cannot_be_opened_for_now_is_opened_by_the_next_use() -> None:
+def test_log_that_found_no_file_descriptor_is_opened_on_its_next_use() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
         files = b.stop()
@@ -35,7 +35,7 @@ def test_a_log_that_cannot_be_opened_for_now_is_opened_by_the_next_use() -> None
         assert log.durable_end == 2
 
 
-def test_a_failed_disk_is_no_shortage() -> None:
+def test_disk_error_on_opening_a_log_takes_it_offline_unlike_a_descriptor_shortage() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
         files = b.stop()
@@ -50,7 +50,7 @@ def test_a_failed_disk_is_no_shortage() -> None:
     ("operation", "skip"),
     [("open", 0), ("list", 0), ("sync_directory", 0), ("sync_directory", 1), ("sync_directory", 2)],
 )
-def test_a_swap_under_way_waits_and_is_finished(operation: str, skip: int) -> None:
+def test_segment_swap_waits_out_a_descriptor_shortage_and_finishes(operation: str, skip: int) -> None:
     """A swap left behind would, at the next start, replace what came after it."""
     with broker(config=CONFIG) as b:
         _filled(b)
@@ -65,7 +65,7 @@ def test_a_swap_under_way_waits_and_is_finished(operation: str, skip: int) -> No
         assert not [name for name in b.files.list(DIRECTORY) if name.endswith((".swap", ".cleaned"))]
 
 
-def test_a_checkpoint_waits_and_nothing_is_offline() -> None:
+def test_log_checkpoint_waits_out_a_descriptor_shortage_and_nothing_goes_offline() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
         b.files.faults.append(Fault("open", errno.EMFILE, path=".tmp", times=MORE_THAN_IS_TRIED_AT_ONCE))
@@ -74,7 +74,7 @@ def test_a_checkpoint_waits_and_nothing_is_offline() -> None:
         assert b.log.online and b.directory.online
 
 
-def test_a_file_that_has_to_be_opened_for_its_sync_waits() -> None:
+def test_sync_that_must_open_its_file_waits_out_a_descriptor_shortage() -> None:
     """As more were dirty than may be kept open."""
     with broker(limits=replace(LIMITS, open_files=0)) as b:
         b.append(batch_of(b"a"))
@@ -85,7 +85,7 @@ def test_a_file_that_has_to_be_opened_for_its_sync_waits() -> None:
         assert b.log.online and b.log.durable_end == 1
 
 
-def test_a_deletion_waits() -> None:
+def test_partition_deletion_waits_out_a_descriptor_shortage() -> None:
     """Given up half-way, the next start would not know of whose keys to destroy."""
     with broker() as b:
         b.commit(batch_of(b"a"))

@@ -28,7 +28,7 @@ def _taken_back(b: Broker) -> list[tuple[int, ErrorCode]]:
 
 
 @pytest.mark.parametrize("written", [0, 1, 60, 100])
-def test_a_full_disk_refuses_the_append_cuts_back_and_stays_online(written: int) -> None:
+def test_full_disk_refuses_the_append_rolls_it_back_and_keeps_the_log_online(written: int) -> None:
     with broker() as b:
         b.commit(batch_of(b"kept", producer_id=4))
         size = len(b.files.content(SEGMENT))
@@ -42,14 +42,14 @@ def test_a_full_disk_refuses_the_append_cuts_back_and_stays_online(written: int)
         assert len(b.read_all()) == 2
 
 
-def test_a_short_write_is_continued() -> None:
+def test_short_write_of_an_append_is_continued() -> None:
     with broker() as b:
         b.files.faults.append(Fault("write", 0, SEGMENT, written=7))
         b.commit(batch_of(b"x" * 100))
         assert b.log.durable_end == 1 and len(b.read_all()) == 1
 
 
-def test_a_short_write_that_cannot_be_continued_is_cut_back() -> None:
+def test_short_append_that_cannot_be_continued_is_rolled_back() -> None:
     with broker() as b:
         b.commit(batch_of(b"kept"))
         size = len(b.files.content(SEGMENT))
@@ -62,7 +62,7 @@ def test_a_short_write_that_cannot_be_continued_is_cut_back() -> None:
         assert len(b.files.content(SEGMENT)) == size and b.log.online
 
 
-def test_a_file_that_cannot_be_cut_back_takes_the_directory_offline() -> None:
+def test_failed_rollback_of_an_append_takes_the_directory_offline() -> None:
     with broker() as b:
         b.commit(batch_of(b"kept"))
         b.files.faults += [Fault("write", errno.ENOSPC, SEGMENT, written=7), Fault("truncate")]
@@ -71,7 +71,7 @@ def test_a_file_that_cannot_be_cut_back_takes_the_directory_offline() -> None:
         assert not b.log.online and not b.directory.online
 
 
-def test_another_failure_than_space_takes_the_directory_offline() -> None:
+def test_write_error_other_than_a_full_disk_takes_the_directory_offline() -> None:
     with broker() as b:
         other = b.open(1)
         b.commit(batch_of(b"kept"))
@@ -83,7 +83,7 @@ def test_another_failure_than_space_takes_the_directory_offline() -> None:
             b.append(batch_of(b"y"), other)
 
 
-def test_queued_appends_that_find_no_space_are_taken_back_together() -> None:
+def test_queued_appends_that_find_no_disk_space_are_rolled_back_together() -> None:
     with broker(limits=LogLimits(thread_write_bytes=1)) as b:
         heard = _taken_back(b)
         b.commit(batch_of(b"kept", producer_id=4))
@@ -102,7 +102,7 @@ def test_queued_appends_that_find_no_space_are_taken_back_together() -> None:
         assert len(b.read_all()) == 3
 
 
-def test_a_write_of_many_keeps_the_batches_that_are_whole() -> None:
+def test_partly_failed_write_of_many_batches_keeps_the_complete_ones() -> None:
     with broker() as b:
         heard = _taken_back(b)
         b.append(batch_of(b"first"))
@@ -122,7 +122,7 @@ def test_a_write_of_many_keeps_the_batches_that_are_whole() -> None:
         assert b.log.durable_end == 2 and len(b.read_all()) == 2
 
 
-def test_taking_back_across_a_roll_removes_the_new_segment() -> None:
+def test_append_rollback_across_a_segment_roll_removes_the_new_segment() -> None:
     config = TopicConfig(segment_bytes=250, index_interval_bytes=0)
     with broker(config=config, limits=LogLimits(thread_write_bytes=1)) as b:
         heard = _taken_back(b)
@@ -141,7 +141,7 @@ def test_taking_back_across_a_roll_removes_the_new_segment() -> None:
         assert b.run(b.log.reader.max_timestamp(4)) is not None
 
 
-def test_a_failed_sync_takes_everything_offline_and_is_not_tried_again() -> None:
+def test_failed_sync_takes_all_partitions_offline_and_is_not_retried() -> None:
     with broker() as b:
         other = b.open(1)
         moved: list[bool] = []
@@ -171,7 +171,7 @@ def test_running_out_of_descriptors_never_takes_a_partition_offline() -> None:
         assert all(len(b.read_all(log)) == 3 for log in logs)
 
 
-def test_no_descriptor_at_all_refuses_one_append_only() -> None:
+def test_descriptor_exhaustion_refuses_only_one_append() -> None:
     with broker() as b:
         b.commit(batch_of(b"a"))
         b.log.context.cache.clear()
@@ -184,7 +184,7 @@ def test_no_descriptor_at_all_refuses_one_append_only() -> None:
         assert len(b.read_all()) == 2
 
 
-def test_below_the_reserve_clients_are_refused_and_the_broker_itself_goes_on() -> None:
+def test_low_disk_space_refuses_client_appends_but_allows_internal_ones() -> None:
     files = CrashFiles(capacity_bytes=100_000)
     with broker(files=files, limits=LogLimits(reserve_bytes=50_000)) as b:
         b.commit(*(batch_of(b"x" * 10_000) for _ in range(5)))
@@ -212,7 +212,7 @@ def test_an_unsaved_index_keeps_the_recovery_point_below_its_segment() -> None:
         assert b.log.recovery_point == 3
 
 
-def test_what_is_taken_back_leaves_no_trace_in_the_indexes() -> None:
+def test_rolled_back_append_leaves_no_trace_in_the_indexes() -> None:
     config = TopicConfig(index_interval_bytes=0)
     with broker(config=config, limits=LogLimits(thread_write_bytes=1)) as b:
         b.commit(batch_of(b"a"), batch_of(b"b", timestamp=NOW + 10))

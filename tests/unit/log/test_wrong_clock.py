@@ -42,7 +42,7 @@ def after(b, ms):
     return b.log.log_start_offset
 
 
-def test_deletion_by_size_goes_on_while_no_time_is_certain():
+def test_retention_by_size_continues_while_the_clock_is_in_doubt():
     with doubted(retention_ms=1, retention_bytes=400, segment_bytes=400) as b:
         for _ in range(3):
             append(b, timestamp=5)
@@ -52,7 +52,7 @@ def test_deletion_by_size_goes_on_while_no_time_is_certain():
 
 @pytest.mark.parametrize("thread_write_bytes", [1, 20_000])
 @pytest.mark.parametrize("wrong_ms", [-8 * DAY, 8 * DAY])
-def test_a_segment_without_timestamps_is_not_dated_by_the_machine(wrong_ms, thread_write_bytes):
+def test_segment_without_timestamps_is_not_dated_by_a_wrong_machine_clock(wrong_ms, thread_write_bytes):
     with doubted(thread_write_bytes=thread_write_bytes, retention_ms=DAY) as first:
         first.files.now_ms = lambda: first.clock.now_ms() + wrong_ms
         append(first, timestamp=-1)
@@ -74,7 +74,7 @@ def test_a_segment_that_began_in_the_future_rolls_after_segment_ms():
 
 @pytest.mark.parametrize("wrong_ms", [8 * DAY, -8 * DAY])
 @pytest.mark.parametrize("restart", [False, True])
-def test_a_producer_under_a_wrong_clock_is_kept_for_its_time_and_no_longer(wrong_ms, restart):
+def test_producer_state_written_under_a_wrong_clock_expires_after_its_normal_time(wrong_ms, restart):
     with doubted() as first:
         append(first, producer_id=1)
         after(first, 0)
@@ -91,7 +91,7 @@ def test_a_producer_under_a_wrong_clock_is_kept_for_its_time_and_no_longer(wrong
                 assert len(b.log.usable().producers) == left
 
 
-def test_a_cut_at_recovery_does_not_date_a_segment():
+def test_truncation_at_recovery_under_a_wrong_clock_does_not_age_a_segment():
     with doubted(retention_ms=DAY) as first:
         append(first, timestamp=-1)
         files, path = first.files, first.log.usable().active.data.path

@@ -27,14 +27,14 @@ async def closed(request: pytest.FixtureRequest) -> Disk:
     return disk
 
 
-async def test_a_whole_one_is_taken_and_its_end_forgotten(closed: Disk) -> None:
+async def test_intact_journal_is_accepted_after_a_clean_stop_and_its_end_note_removed(closed: Disk) -> None:
     assert await closed.reopen(crash=1) == records("a", "b", "c")
     assert not closed.files.exists(END)
     closed.files.put(PATH, closed.files.content(PATH)[:-3])
     assert (await closed.reopen())[:2] == records("a", "b"), "as a crash may leave it"
 
 
-async def test_one_that_is_shorter_is_refused_and_left_alone(closed: Disk) -> None:
+async def test_journal_shorter_than_at_its_clean_stop_is_refused_and_left_unchanged(closed: Disk) -> None:
     content = closed.files.content(PATH)
     end = int.from_bytes(closed.files.content(END)[12:20])
     assert end <= len(content)
@@ -53,7 +53,7 @@ async def test_one_that_is_shorter_is_refused_and_left_alone(closed: Disk) -> No
     assert await closed.reopen() == records("a", "b", "c")
 
 
-async def test_a_damaged_note_is_refused_by_name(closed: Disk) -> None:
+async def test_damaged_journal_end_note_is_refused_by_name(closed: Disk) -> None:
     content = closed.files.content(END)
     for damaged in (b"", content[:-1], content[:13] + b"\xff" + content[14:]):
         closed.files.put(END, damaged)
@@ -62,7 +62,7 @@ async def test_a_damaged_note_is_refused_by_name(closed: Disk) -> None:
 
 
 @pytest.mark.parametrize("step", range(1, 14))
-async def test_power_lost_anywhere_refuses_no_journal_that_is_whole(closed: Disk, step: int) -> None:
+async def test_power_loss_at_any_step_never_gets_an_intact_journal_refused(closed: Disk, step: int) -> None:
     """While it is noted, forgotten, and rewritten to fewer bytes."""
     closed.files.restart()
     closed.files.cut_power_at = closed.files.operations + step

@@ -26,7 +26,7 @@ async def disk(request: pytest.FixtureRequest) -> Disk:
     return made
 
 
-async def test_what_was_committed_is_loaded_in_order_with_nulls(disk: Disk) -> None:
+async def test_journal_loads_committed_records_in_order_including_nulls(disk: Disk) -> None:
     await disk.commit("a", "b")
     future = disk.journal.append([JournalRecord(None, b"no key"), JournalRecord(b"tombstone", None)])
     disk.threads.run_until_idle()
@@ -38,7 +38,7 @@ async def test_what_was_committed_is_loaded_in_order_with_nulls(disk: Disk) -> N
     ]
 
 
-async def test_nothing_is_acknowledged_before_it_is_synced(disk: Disk) -> None:
+async def test_journal_acknowledges_nothing_before_it_is_synced(disk: Disk) -> None:
     future = disk.journal.append(records("a"))
     disk.threads.step()  # the round begins on the loop
     assert not future.done()
@@ -46,7 +46,7 @@ async def test_nothing_is_acknowledged_before_it_is_synced(disk: Disk) -> None:
     assert future.done()
 
 
-async def test_appends_of_one_turn_share_a_sync(disk: Disk) -> None:
+async def test_journal_appends_of_one_event_loop_turn_share_a_sync(disk: Disk) -> None:
     before = disk.files.operations
     futures = [disk.journal.append(records(text)) for text in "abc"]
     disk.threads.run_until_idle()
@@ -55,7 +55,7 @@ async def test_appends_of_one_turn_share_a_sync(disk: Disk) -> None:
 
 
 @pytest.mark.parametrize("seed", range(examples(40)))
-async def test_an_append_is_loaded_whole_or_not_at_all_after_a_crash(disk: Disk, seed: int) -> None:
+async def test_journal_append_is_loaded_completely_or_not_at_all_after_a_crash(disk: Disk, seed: int) -> None:
     await disk.commit("kept")
     disk.files.cut_power_at = disk.files.operations + 1 + seed % 2
     disk.journal.append(records(*(f"{n}" * 3000 for n in range(5))))
@@ -65,7 +65,7 @@ async def test_an_append_is_loaded_whole_or_not_at_all_after_a_crash(disk: Disk,
     assert loaded in (records("kept"), records("kept", *(f"{n}" * 3000 for n in range(5))))
 
 
-async def test_the_file_cut_at_every_byte_opens_with_whole_frames_only(disk: Disk) -> None:
+async def test_journal_truncated_at_any_byte_opens_with_complete_frames_only(disk: Disk) -> None:
     await disk.commit("a")
     await disk.commit("b", "c")
     content = disk.files.content(PATH)
@@ -77,7 +77,7 @@ async def test_the_file_cut_at_every_byte_opens_with_whole_frames_only(disk: Dis
         assert await disk.reopen() == [*loaded, *records("next")]
 
 
-async def test_a_flipped_bit_in_a_committed_frame_is_refused_with_file_and_position(disk: Disk) -> None:
+async def test_flipped_bit_in_a_committed_journal_frame_is_refused_with_file_and_position(disk: Disk) -> None:
     await disk.commit("a")
     await disk.commit("b")
     content = disk.files.content(PATH)
@@ -93,7 +93,7 @@ async def test_a_flipped_bit_in_a_committed_frame_is_refused_with_file_and_posit
         assert disk.files.content(PATH) == bytes(damaged)  # evidence is not touched
 
 
-async def test_cut_bytes_are_kept_beside(disk: Disk) -> None:
+async def test_bytes_cut_from_a_journal_are_kept_in_a_separate_file(disk: Disk) -> None:
     await disk.commit("a")
     content = disk.files.content(PATH)
     disk.files.put(PATH, content + b"torn")
@@ -102,7 +102,7 @@ async def test_cut_bytes_are_kept_beside(disk: Disk) -> None:
     assert disk.files.content(PATH) == content
 
 
-async def test_another_file_and_a_newer_format_are_refused(disk: Disk) -> None:
+async def test_journal_refuses_a_foreign_file_and_a_newer_format(disk: Disk) -> None:
     disk.files.put(PATH, b"something else entirely")
     disk.files.restart()
     with pytest.raises(JournalCorrupt, match="not a metadata journal"):
@@ -112,7 +112,9 @@ async def test_another_file_and_a_newer_format_are_refused(disk: Disk) -> None:
         await disk.open()
 
 
-async def test_a_full_disk_fails_the_append_and_everything_that_rests_on_it_then_recovers(disk: Disk) -> None:
+async def test_full_disk_fails_a_journal_append_and_its_dependents_and_the_journal_recovers(
+    disk: Disk,
+) -> None:
     await disk.commit("a")
     disk.files.faults.append(Fault("write", errno.ENOSPC, written=30))
     first = disk.journal.append(records("lost"))
@@ -128,7 +130,7 @@ async def test_a_full_disk_fails_the_append_and_everything_that_rests_on_it_then
 
 
 @pytest.mark.parametrize("seed", range(examples(40)))
-async def test_what_a_full_disk_refused_does_not_come_back_after_a_power_failure(
+async def test_journal_append_refused_by_a_full_disk_does_not_return_after_a_power_failure(
     disk: Disk, seed: int
 ) -> None:
     await disk.commit("a")
@@ -139,14 +141,14 @@ async def test_what_a_full_disk_refused_does_not_come_back_after_a_power_failure
     assert await disk.reopen(crash=seed) == records("a")
 
 
-async def test_a_short_write_is_completed(disk: Disk) -> None:
+async def test_short_journal_write_is_completed(disk: Disk) -> None:
     disk.files.faults.append(Fault("write", error=0, written=7))
     await disk.commit("a")
     assert await disk.reopen(crash=1) == records("a")
 
 
 @pytest.mark.parametrize("operation", ["write", "sync"])
-async def test_a_broken_disk_takes_the_directory_offline_and_is_not_retried(
+async def test_disk_error_in_the_journal_takes_the_directory_offline_and_is_not_retried(
     disk: Disk, operation: str
 ) -> None:
     await disk.commit("a")
@@ -163,7 +165,9 @@ async def test_a_broken_disk_takes_the_directory_offline_and_is_not_retried(
     assert disk.files.operations == before
 
 
-async def test_after_a_failed_sync_the_next_start_believes_the_disk_not_the_cache(disk: Disk) -> None:
+async def test_after_a_failed_journal_sync_the_next_start_trusts_the_disk_not_the_page_cache(
+    disk: Disk,
+) -> None:
     await disk.commit("x" * 9000)
     disk.files.faults.append(Fault("sync", errno.EIO))
     future = disk.journal.append(records("y" * 9000))
@@ -176,7 +180,7 @@ async def test_after_a_failed_sync_the_next_start_believes_the_disk_not_the_cach
     assert await disk.reopen(crash=1) == records("x" * 9000, "z")
 
 
-async def test_rewriting_replaces_the_file_and_keeps_appends_made_meanwhile(
+async def test_journal_rewrite_replaces_the_file_and_keeps_concurrent_appends(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_journal, "COMPACTION_BYTES_MIN", 1000)
@@ -203,7 +207,7 @@ async def test_rewriting_replaces_the_file_and_keeps_appends_made_meanwhile(
     assert await disk.reopen(crash=5) == records("s1", "s2", "s3", "meanwhile", "late")
 
 
-async def test_compaction_is_due_although_each_run_adds_little(disk, monkeypatch) -> None:
+async def test_journal_compaction_becomes_due_although_each_broker_run_adds_little(disk, monkeypatch) -> None:
     monkeypatch.setattr(local_journal, "COMPACTION_BYTES_MIN", 1000)
     for number in range(30):
         await disk.reopen(crash=5)
@@ -211,7 +215,7 @@ async def test_compaction_is_due_although_each_run_adds_little(disk, monkeypatch
     assert disk.journal.compaction_due
 
 
-async def test_a_full_disk_leaves_the_old_file_when_rewriting(disk: Disk) -> None:
+async def test_journal_rewrite_on_a_full_disk_keeps_the_old_file(disk: Disk) -> None:
     await disk.commit("a")
     compaction = asyncio.ensure_future(
         disk.journal.compact(iter(records("snapshot")), disk.journal.committed_index)
@@ -226,14 +230,14 @@ async def test_a_full_disk_leaves_the_old_file_when_rewriting(disk: Disk) -> Non
     assert not disk.files.exists(PATH + ".new")
 
 
-async def test_an_append_that_is_too_large_is_refused(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_oversized_journal_append_is_refused(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_frames, "PAYLOAD_BYTES_MAX", 100)
     with pytest.raises(JournalFailed, match="too large"):
         disk.journal.append(records("x" * 100))
     await disk.commit("fits")
 
 
-async def test_close_waits_for_what_is_pending(disk: Disk) -> None:
+async def test_closing_the_journal_waits_for_pending_appends(disk: Disk) -> None:
     future = disk.journal.append(records("a"))
     closing = asyncio.ensure_future(disk.journal.close())
     await asyncio.sleep(0)
@@ -256,7 +260,7 @@ async def sealed() -> Disk:
     return made
 
 
-async def test_a_sealed_file_shows_no_record_and_a_plain_one_does(sealed: Disk) -> None:
+async def test_sealed_journal_file_shows_no_record_and_a_plain_one_does(sealed: Disk) -> None:
     plain = Disk()
     await plain.open()
     for item in (plain, sealed):
@@ -265,7 +269,7 @@ async def test_a_sealed_file_shows_no_record_and_a_plain_one_does(sealed: Disk) 
     assert b"marker" not in sealed.files.content(PATH)
 
 
-async def test_a_sealed_file_needs_its_key_and_is_not_touched_without(sealed: Disk) -> None:
+async def test_sealed_journal_is_refused_and_left_unchanged_without_its_key(sealed: Disk) -> None:
     await sealed.commit("a")
     content = sealed.files.content(PATH)
     for key, reason in ((None, "is sealed"), (JournalKey(bytes(32), "aes-256-gcm"), "do not open")):
@@ -277,7 +281,7 @@ async def test_a_sealed_file_needs_its_key_and_is_not_touched_without(sealed: Di
 
 
 @pytest.mark.parametrize("algorithm", ["aes-256-gcm", "chacha20-poly1305"])
-async def test_the_algorithm_is_the_files_own(algorithm: str) -> None:
+async def test_sealed_journal_is_read_with_its_own_algorithm_not_the_configured_one(algorithm: str) -> None:
     disk = Disk(JournalKey(bytes(32), algorithm))
     await disk.open()
     await disk.commit("a")
@@ -285,7 +289,7 @@ async def test_the_algorithm_is_the_files_own(algorithm: str) -> None:
     assert await disk.reopen() == records("a")
 
 
-async def test_a_frame_elsewhere_or_from_another_file_is_refused(sealed: Disk) -> None:
+async def test_sealed_journal_frame_that_was_moved_or_is_from_another_file_is_refused(sealed: Disk) -> None:
     await sealed.commit("first")
     await sealed.commit("other")
     content = sealed.files.content(PATH)
@@ -304,7 +308,7 @@ async def test_a_frame_elsewhere_or_from_another_file_is_refused(sealed: Disk) -
             await sealed.open()
 
 
-async def test_a_changed_frame_with_a_right_crc_is_refused(sealed: Disk) -> None:
+async def test_altered_sealed_journal_frame_with_a_correct_crc_is_refused(sealed: Disk) -> None:
     await sealed.commit("a")
     content = bytearray(sealed.files.content(PATH))
     found = journal_frames.frame_at(bytes(content), SEALED_HEADER_BYTES)
@@ -331,7 +335,7 @@ async def plain_disk_with_a_cut() -> Disk:
     return disk
 
 
-async def test_a_plain_file_is_sealed_at_the_first_start_with_a_key_and_stays_so() -> None:
+async def test_plain_journal_is_sealed_at_the_first_start_with_a_key_and_stays_sealed() -> None:
     disk = await plain_disk_with_a_cut()
     assert await disk.reopen() == records("a", "b", "c")
     content = disk.files.content(PATH)
@@ -344,7 +348,7 @@ async def test_a_plain_file_is_sealed_at_the_first_start_with_a_key_and_stays_so
     assert await disk.reopen(crash=2) == records("a", "b", "c", "d")
 
 
-async def test_power_lost_anywhere_while_a_plain_file_is_sealed_loses_nothing() -> None:
+async def test_power_loss_while_a_plain_journal_is_being_sealed_loses_nothing() -> None:
     for seed in range(30):
         disk = await plain_disk_with_a_cut()
         disk.files.restart()
@@ -357,7 +361,7 @@ async def test_power_lost_anywhere_while_a_plain_file_is_sealed_loses_nothing() 
             assert b"marker" not in disk.files.content(f"/data/{name}"), (seed, name)
 
 
-async def test_a_plain_file_in_the_place_of_a_sealed_one_is_refused(sealed: Disk) -> None:
+async def test_plain_journal_in_place_of_a_sealed_one_is_refused(sealed: Disk) -> None:
     forged = Disk()
     await forged.open()
     await forged.commit("an administrator of mine")
@@ -369,7 +373,7 @@ async def test_a_plain_file_in_the_place_of_a_sealed_one_is_refused(sealed: Disk
     assert sealed.files.content(PATH) == forged.files.content(PATH)
 
 
-async def test_a_sealed_one_that_is_gone_is_not_begun_anew(sealed: Disk) -> None:
+async def test_missing_sealed_journal_is_not_recreated(sealed: Disk) -> None:
     sealed.files.restart()
     sealed.files.remove(PATH)
     sealed.was_sealed = True
@@ -378,7 +382,7 @@ async def test_a_sealed_one_that_is_gone_is_not_begun_anew(sealed: Disk) -> None
     assert not sealed.files.exists(PATH)
 
 
-async def test_a_worn_key_asks_for_a_rewrite_and_a_spent_one_refuses_until_then(
+async def test_journal_key_near_its_use_limit_asks_for_a_rewrite_and_at_the_limit_refuses_appends(
     sealed: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(journal_sealing, "SEALS_MAX", 12)
@@ -414,7 +418,9 @@ def stored_in(content: bytes) -> list[bytes]:
     return found
 
 
-async def test_no_nonce_comes_back_over_cuts_crashes_and_a_restored_copy(sealed: Disk) -> None:
+async def test_journal_nonces_never_repeat_across_truncations_crashes_and_a_restored_copy(
+    sealed: Disk,
+) -> None:
     """One position is written again and again here: a nonce made from it would repeat at once."""
     random_ = random.Random(7731)
     seen: dict[tuple[bytes, bytes], bytes] = {}
@@ -449,7 +455,9 @@ async def test_a_journal_sealed_by_the_first_version_is_read(algorithm: str) -> 
     assert await disk.reopen() == [*expected, *records("goes on")]
 
 
-async def test_entries_are_handed_out_once_durable_and_an_older_snapshot_loses_none(disk: Disk) -> None:
+async def test_journal_entries_are_delivered_once_durable_and_an_older_snapshot_loses_none(
+    disk: Disk,
+) -> None:
     entries: list[Entry] = []
     disk.journal.on_entry = entries.append
     first = disk.journal.append(records("a", "b"))

@@ -23,7 +23,7 @@ async def turn() -> None:
         await asyncio.sleep(0)
 
 
-async def test_a_reply_waits_for_the_commit_of_its_events_and_finds_them_committed(tasks: Tasks) -> None:
+async def test_state_machine_reply_waits_until_its_events_are_committed(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     reply = runner.submit(("set", "a"))
@@ -35,7 +35,7 @@ async def test_a_reply_waits_for_the_commit_of_its_events_and_finds_them_committ
     assert runner.committed.values == ["a"]
 
 
-async def test_an_answer_without_events_does_not_overtake_the_commit_it_depends_on(tasks: Tasks) -> None:
+async def test_state_machine_reply_without_events_waits_for_the_commit_it_depends_on(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     write = runner.submit(("set", "a"))
@@ -51,12 +51,12 @@ async def test_an_answer_without_events_does_not_overtake_the_commit_it_depends_
         await refusal
 
 
-async def test_an_answer_is_immediate_when_nothing_is_in_flight(tasks: Tasks) -> None:
+async def test_state_machine_replies_at_once_when_no_commit_is_in_flight(tasks: Tasks) -> None:
     runner = await started(MemoryJournal(manual=True), tasks)
     assert runner.submit(("peek",)).result() == ([], [])
 
 
-async def test_commits_are_applied_in_order_even_if_futures_finish_together(tasks: Tasks) -> None:
+async def test_runner_applies_commits_in_order_even_if_their_futures_finish_together(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     seen: list[tuple[Any, ...]] = []
@@ -71,7 +71,7 @@ async def test_commits_are_applied_in_order_even_if_futures_finish_together(task
     assert await replies[2] == 3
 
 
-async def test_listeners_run_after_the_image_moved_and_before_the_reply(tasks: Tasks) -> None:
+async def test_runner_calls_listeners_after_the_state_changed_and_before_the_reply(tasks: Tasks) -> None:
     runner = await started(MemoryJournal(), tasks)
     order: list[str] = []
     runner.on_commit.append(lambda _events: order.append(f"listener {runner.committed.values}"))
@@ -82,7 +82,7 @@ async def test_listeners_run_after_the_image_moved_and_before_the_reply(tasks: T
     assert order == ["listener ['a']", "reply"]
 
 
-async def test_one_command_answers_tickets_that_wait(tasks: Tasks) -> None:
+async def test_one_state_machine_command_can_answer_several_waiting_requests(tasks: Tasks) -> None:
     runner = await started(MemoryJournal(), tasks)
     first, second = runner.submit(("wait",)), runner.submit(("wait",))
     await turn()
@@ -91,7 +91,7 @@ async def test_one_command_answers_tickets_that_wait(tasks: Tasks) -> None:
     assert (await first, await second) == ("saw x", "saw x")
 
 
-async def test_a_cancelled_asker_is_skipped(tasks: Tasks) -> None:
+async def test_runner_skips_the_reply_to_a_cancelled_request(tasks: Tasks) -> None:
     runner = await started(MemoryJournal(), tasks)
     gone, here = runner.submit(("wait",)), runner.submit(("wait",))
     gone.cancel()
@@ -99,7 +99,9 @@ async def test_a_cancelled_asker_is_skipped(tasks: Tasks) -> None:
     assert await here == "saw x"
 
 
-async def test_a_journal_failure_fails_all_who_wait_and_rebuilds_from_what_is_committed(tasks: Tasks) -> None:
+async def test_journal_failure_fails_all_waiting_commands_and_rebuilds_from_committed_state(
+    tasks: Tasks,
+) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     kept = runner.submit(("set", "kept"))
@@ -120,7 +122,7 @@ async def test_a_journal_failure_fails_all_who_wait_and_rebuilds_from_what_is_co
     assert runner.committed.values == ["kept", "after"]
 
 
-async def test_nothing_is_decided_on_a_state_whose_loss_is_known_but_not_yet_heard_of(tasks: Tasks) -> None:
+async def test_runner_decides_nothing_on_state_that_a_pending_journal_failure_has_lost(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     lost = runner.submit(("set", "lost"))
@@ -134,7 +136,7 @@ async def test_nothing_is_decided_on_a_state_whose_loss_is_known_but_not_yet_hea
     assert await written == 1
 
 
-async def test_an_append_that_raises_at_once_is_a_journal_failure(tasks: Tasks) -> None:
+async def test_journal_append_that_raises_at_once_counts_as_a_journal_failure(tasks: Tasks) -> None:
     journal = MemoryJournal()
     runner = await started(journal, tasks)
     await runner.submit(("set", "a"))
@@ -148,7 +150,7 @@ async def test_an_append_that_raises_at_once_is_a_journal_failure(tasks: Tasks) 
     assert await runner.submit(("peek",)) == (["a"], [])
 
 
-async def test_restart_replays_what_was_committed_and_nothing_else(tasks: Tasks) -> None:
+async def test_runner_restart_replays_only_committed_records(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     done = runner.submit(("set", "a"))
@@ -161,13 +163,13 @@ async def test_restart_replays_what_was_committed_and_nothing_else(tasks: Tasks)
     never.cancel()
 
 
-async def test_a_record_the_machine_cannot_read_stops_the_start_and_says_which(tasks: Tasks) -> None:
+async def test_record_that_the_state_machine_cannot_read_stops_the_start_and_is_named(tasks: Tasks) -> None:
     good, bad = JournalRecord(b"set", b"'a'"), JournalRecord(b"alarm", b"never")
     with pytest.raises(JournalCorrupt, match="record 1"):
         await started(MemoryJournal([good, bad]), tasks)
 
 
-async def test_the_machine_is_woken_at_its_deadline(tasks: Tasks) -> None:
+async def test_state_machine_is_woken_at_its_deadline(tasks: Tasks) -> None:
     clock = ManualClock(1_000)
     runner = await started(MemoryJournal(), tasks, clock)
     assert runner._speculative.woken == 1  # once after start
@@ -180,7 +182,7 @@ async def test_the_machine_is_woken_at_its_deadline(tasks: Tasks) -> None:
     assert runner.committed.alarm is None
 
 
-async def test_an_early_wake_is_harmless_and_keeps_the_deadline(tasks: Tasks) -> None:
+async def test_early_wake_of_a_state_machine_is_harmless_and_keeps_the_deadline(tasks: Tasks) -> None:
     clock = ManualClock(1_000)
     runner = await started(MemoryJournal(), tasks, clock)
     await runner.submit(("alarm", clock.ms + 60_000))
@@ -190,14 +192,16 @@ async def test_an_early_wake_is_harmless_and_keeps_the_deadline(tasks: Tasks) ->
     await runner.close()
 
 
-async def test_a_bug_in_decide_surfaces_and_leaves_the_runner_working(tasks: Tasks) -> None:
+async def test_exception_in_decide_is_raised_and_leaves_the_state_machine_runner_working(
+    tasks: Tasks,
+) -> None:
     runner = await started(MemoryJournal(), tasks)
     with pytest.raises(TypeError):
         runner.submit(("bug",))
     assert await runner.submit(("set", "a")) == 1
 
 
-async def test_close_waits_for_what_is_in_flight_and_refuses_the_rest(tasks: Tasks) -> None:
+async def test_closing_the_runner_waits_for_commands_in_flight_and_refuses_new_ones(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     runner = await started(journal, tasks)
     write, waiting = runner.submit(("set", "a")), runner.submit(("wait",))
@@ -226,7 +230,9 @@ async def test_compaction_replaces_the_journal_by_a_snapshot(tasks: Tasks) -> No
     await runner.close()
 
 
-async def test_tickets_are_bounded(tasks: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_waiting_requests_of_a_state_machine_are_bounded(
+    tasks: Tasks, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(runner_module, "WAITING_MAX", 2)
     runner = await started(MemoryJournal(), tasks)
     waiting = [runner.submit(("wait",)), runner.submit(("wait",))]
@@ -237,7 +243,9 @@ async def test_tickets_are_bounded(tasks: Tasks, monkeypatch: pytest.MonkeyPatch
         assert isinstance(future.exception(), MachineStopped)
 
 
-async def test_a_principal_leaves_tickets_to_others(tasks: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_principal_cannot_use_up_the_waiting_requests_of_a_state_machine(
+    tasks: Tasks, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(runner_module, "WAITING_MAX", 10)
     runner, waiting = await started(MemoryJournal(), tasks), []
     for who in ["greedy"] * 10 + ["other"]:
@@ -248,7 +256,7 @@ async def test_a_principal_leaves_tickets_to_others(tasks: Tasks, monkeypatch: p
     assert all(isinstance(future.exception(), MachineStopped) for future in waiting)
 
 
-async def test_a_refused_append_does_not_lose_the_appends_before_it(
+async def test_refused_journal_append_does_not_lose_the_appends_before_it(
     tasks: Tasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_records: object) -> None:
@@ -270,7 +278,7 @@ async def test_a_refused_append_does_not_lose_the_appends_before_it(
     assert runner.committed.values == restarted.committed.values == ["a"]
 
 
-async def test_two_runners_over_one_journal_apply_each_others_entries(tasks: Tasks) -> None:
+async def test_two_state_machine_runners_over_one_journal_apply_each_others_entries(tasks: Tasks) -> None:
     journal = MemoryJournal()
     first, second = await started(journal, tasks), await started(journal.for_another_node(), tasks)
     seen: list[tuple[int, Any]] = []
@@ -283,7 +291,7 @@ async def test_two_runners_over_one_journal_apply_each_others_entries(tasks: Tas
     assert seen == [(index, ("set", text)) for index, text in enumerate("abcd", 1)]
 
 
-async def test_a_decision_that_another_node_overtakes_never_happens(tasks: Tasks) -> None:
+async def test_state_machine_decision_overtaken_by_another_node_is_never_applied(tasks: Tasks) -> None:
     journal = MemoryJournal(manual=True)
     other = journal.for_another_node()
     first, second = await started(journal, tasks), await started(other, tasks)
@@ -315,7 +323,7 @@ async def test_a_node_that_joins_continues_from_the_index_of_the_snapshot(
     assert first.snapshot() == second.snapshot() == expected
 
 
-async def test_an_unreadable_entry_of_another_node_stops_the_runner(tasks: Tasks) -> None:
+async def test_unreadable_journal_entry_of_another_node_stops_the_state_machine_runner(tasks: Tasks) -> None:
     journal = MemoryJournal()
     runner = await started(journal.for_another_node(), tasks)
     waiting = runner.submit(("wait",))

@@ -7,14 +7,14 @@ import random
 from rivven.machine.timers import STALE_MIN, Timers
 
 
-def test_nothing_waits() -> None:
+def test_empty_timer_heap_has_nothing_due() -> None:
     timers = Timers()
     assert timers.due(10, 5) == ([], None)
     timers.set("a", None)
     assert len(timers) == 0 and timers.get("a") is None
 
 
-def test_due_keys_and_when_to_ask_again() -> None:
+def test_timer_heap_returns_due_keys_and_the_next_deadline() -> None:
     timers = Timers()
     for key, at in (("a", 5), ("b", 10), ("c", 20)):
         timers.set(key, at)
@@ -24,7 +24,7 @@ def test_due_keys_and_when_to_ask_again() -> None:
     assert timers.due(10, 1) == (["a"], 10), "more is due than the limit allows: ask again at once"
 
 
-def test_a_moved_deadline_is_not_due_at_its_old_moment() -> None:
+def test_rescheduled_timer_is_not_due_at_its_old_deadline() -> None:
     timers = Timers()
     timers.set("a", 5)
     timers.set("a", 50)
@@ -33,7 +33,7 @@ def test_a_moved_deadline_is_not_due_at_its_old_moment() -> None:
     assert timers.due(10, 5) == ([], 50)
 
 
-def test_agrees_with_a_dictionary_and_stays_small() -> None:
+def test_timer_heap_agrees_with_a_dictionary_and_stays_small() -> None:
     luck = random.Random(11)
     timers, plain = Timers(), dict[str, int]()
     for now in range(3_000):
@@ -57,7 +57,7 @@ def test_agrees_with_a_dictionary_and_stays_small() -> None:
         assert len(timers._heap) <= 2 * len(plain) + STALE_MIN + 1
 
 
-def test_handling_many_due_keys_in_portions_leaves_no_outdated_entries_to_walk() -> None:
+def test_timer_heap_drained_in_portions_keeps_no_outdated_entries() -> None:
     timers = Timers()
     for number in random.Random(1).sample(range(1_000), 1_000):
         timers.set(f"k{number}", number)

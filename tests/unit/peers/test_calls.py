@@ -30,7 +30,7 @@ def held_calls(node: Node) -> list[asyncio.Future[Buffers]]:
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_frames_of_all_sizes_arrive_and_may_be_kept(loop: str, tmp_path: Path) -> None:
+def test_peer_frames_of_all_sizes_arrive_and_stay_valid_after_the_call(loop: str, tmp_path: Path) -> None:
     async def run() -> None:
         async with Nodes(tmp_path) as nodes:
             one, two = nodes.start(1), nodes.start(2)
@@ -51,7 +51,7 @@ def test_frames_of_all_sizes_arrive_and_may_be_kept(loop: str, tmp_path: Path) -
         runner.run(run())
 
 
-async def test_a_caller_that_stood_still_waits_for_the_answer(nodes: Nodes) -> None:
+async def test_peer_call_outlasts_its_timeout_if_the_caller_itself_was_stalled(nodes: Nodes) -> None:
     one, two = nodes.start(1), nodes.start(2)
     await one.ask(2)
     held = held_calls(two)
@@ -63,7 +63,7 @@ async def test_a_caller_that_stood_still_waits_for_the_answer(nodes: Nodes) -> N
     assert bytes(await call) == b"late"
 
 
-async def test_four_connections_are_made_when_they_are_needed(nodes: Nodes) -> None:
+async def test_four_connections_to_a_peer_are_opened_on_demand(nodes: Nodes) -> None:
     one, _ = nodes.start(1), nodes.start(2)
     cable, counts = await nodes.cable_to(2), []
     for call in (Call.STEP, Call.HEARTBEAT, Call.FETCH, Call.SNAPSHOT, Call.SUBMIT, Call.GREET):
@@ -73,7 +73,7 @@ async def test_four_connections_are_made_when_they_are_needed(nodes: Nodes) -> N
     assert not any(text in cable.recorded for text in (b"confidential", b"I am 1", b"rivven"))
 
 
-async def test_calls_keep_their_order_while_the_connection_is_made(nodes: Nodes) -> None:
+async def test_peer_calls_keep_their_order_while_the_connection_is_opened(nodes: Nodes) -> None:
     one, two = nodes.start(1), nodes.start(2)
     arrived: list[int] = []
     two.links.serve(Call.SUBMIT, lambda _, request: arrived.append(int(request)))
@@ -85,7 +85,7 @@ async def test_calls_keep_their_order_while_the_connection_is_made(nodes: Nodes)
     assert arrived == list(range(len(calls)))
 
 
-async def test_a_call_that_times_out_leaves_its_neighbours_alone(nodes: Nodes) -> None:
+async def test_peer_call_that_times_out_does_not_affect_other_calls(nodes: Nodes) -> None:
     one, held = nodes.start(1), held_calls(nodes.start(2))
     patient = asyncio.create_task(one.ask(2, call=Call.QUORUM))
     await until(lambda: held)
@@ -97,7 +97,7 @@ async def test_a_call_that_times_out_leaves_its_neighbours_alone(nodes: Nodes) -
     assert await patient == b"in time"
 
 
-async def test_errors_reach_the_caller(nodes: Nodes) -> None:
+async def test_errors_of_a_peer_handler_reach_the_caller(nodes: Nodes) -> None:
     one, two = nodes.start(1), nodes.start(2)
     with pytest.raises(Unreachable, match="still starting"):
         await one.ask(2, call=Call.QUORUM)
@@ -122,7 +122,7 @@ async def test_errors_reach_the_caller(nodes: Nodes) -> None:
         assert caught.value.code is code
 
 
-async def test_casts_wait_for_the_connection_up_to_a_bound(nodes: Nodes) -> None:
+async def test_one_way_peer_messages_queue_for_the_connection_up_to_a_limit(nodes: Nodes) -> None:
     one, two = nodes.start(1), nodes.start(2)
     arrived: list[int] = []
     two.links.serve(Call.STEP, lambda _, message: arrived.append(int(message)))
@@ -131,7 +131,7 @@ async def test_casts_wait_for_the_connection_up_to_a_bound(nodes: Nodes) -> None
     assert arrived == taken == list(range(QUEUED_CASTS_MAX))
 
 
-async def test_a_node_that_stops_and_returns(nodes: Nodes) -> None:
+async def test_peer_calls_fail_while_a_node_is_stopped_and_work_when_it_returns(nodes: Nodes) -> None:
     one, two = nodes.start(1), nodes.start(2)
     held = held_calls(two)
     waiting = asyncio.create_task(one.ask(2, call=Call.QUORUM))
@@ -149,7 +149,7 @@ async def test_a_node_that_stops_and_returns(nodes: Nodes) -> None:
     assert not one.links.refuses(2)
 
 
-async def test_a_silent_connection_is_replaced_and_an_idle_one_is_kept(
+async def test_unresponsive_peer_connection_is_replaced_and_an_idle_one_is_kept(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rivven.peers.wire.TICK_S", 0.02)
@@ -167,7 +167,7 @@ async def test_a_silent_connection_is_replaced_and_an_idle_one_is_kept(
     assert (cut.connections, idle.connections) == (2, 1)
 
 
-async def test_calls_in_progress_and_unsent_bytes_are_bounded(
+async def test_peer_calls_in_progress_and_unsent_bytes_are_bounded(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rivven.peers.calls.CALLS_MAX", 1)

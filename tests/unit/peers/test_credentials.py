@@ -26,13 +26,13 @@ async def change(node: Node, *secrets: str) -> None:
 @pytest.mark.parametrize(
     "text", ["hunter2", ascii_letters[:40], "changeme" * 8, "A" * 44, ascii_letters + "!", "ä" * 50]
 )
-async def test_a_weak_secret_is_refused_without_being_shown(nodes: Nodes, text: str) -> None:
+async def test_weak_cluster_secret_is_refused_without_being_shown(nodes: Nodes, text: str) -> None:
     with pytest.raises(StartFailed, match=r"^cluster\.secret: too weak.*$") as caught:
         nodes.start(1, text)
     assert text not in caught.value.reason + caught.value.hint
 
 
-async def test_derived_keys_are_as_documented(nodes: Nodes) -> None:
+async def test_keys_derived_from_the_cluster_secret_are_as_documented(nodes: Nodes) -> None:
     """Stored data is sealed with them, so they may never change."""
     raw = bytes(range(192, 256))
 
@@ -44,7 +44,7 @@ async def test_derived_keys_are_as_documented(nodes: Nodes) -> None:
         assert keys == {hkdf(b"rivven secret id 1")[:8].hex(): hkdf(b"rivven derived 1 x")}
 
 
-def test_a_damaged_or_open_node_key_is_never_replaced(tmp_path: Path) -> None:
+def test_damaged_or_exposed_node_key_is_never_replaced(tmp_path: Path) -> None:
     node_key(tmp_path)
     path = tmp_path / "peer.key"
     path.write_text("half")
@@ -56,7 +56,7 @@ def test_a_damaged_or_open_node_key_is_never_replaced(tmp_path: Path) -> None:
     assert path.read_text() == "half"
 
 
-async def test_no_call_fails_in_any_step_of_a_rotation(nodes: Nodes) -> None:
+async def test_no_peer_call_fails_in_any_step_of_a_cluster_secret_rotation(nodes: Nodes) -> None:
     one, two, old = nodes.start(1), nodes.start(2), nodes.start(3)
     cable = await nodes.cable_to(2)
     held: asyncio.Future[Buffers] = asyncio.Future()
@@ -84,7 +84,7 @@ async def test_no_call_fails_in_any_step_of_a_rotation(nodes: Nodes) -> None:
     assert len([event for event in two.events if event.resource == "peers:cluster.secret"]) == 3
 
 
-async def test_a_caller_cannot_keep_a_connection_of_the_old_secret(
+async def test_peer_cannot_keep_a_connection_made_with_the_old_cluster_secret(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rivven.peers.calls.RETIRE_SECONDS", 0.01)
@@ -101,7 +101,7 @@ async def test_a_caller_cannot_keep_a_connection_of_the_old_secret(
     assert "in time" not in caught.value.message
 
 
-async def test_a_bad_change_changes_nothing(nodes: Nodes) -> None:
+async def test_invalid_change_of_the_cluster_secret_is_reported_and_not_applied(nodes: Nodes) -> None:
     one = nodes.start(1)
     one.configure(B)
     await one.reports("in one step")
@@ -115,7 +115,7 @@ async def test_a_bad_change_changes_nothing(nodes: Nodes) -> None:
     await until(lambda: len(one.links.secret_ids) == 2)
 
 
-async def test_the_environment_still_overrides_the_file(
+async def test_cluster_secret_from_the_environment_overrides_the_reloaded_file(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RIVVEN_CLUSTER__SECRET", "env:RIVVEN_CLUSTER_SECRET")
@@ -125,7 +125,7 @@ async def test_the_environment_still_overrides_the_file(
     await until(lambda: one.links.secret_ids == (Secret(A).id, Secret(B).id))
 
 
-async def test_an_own_certificate_is_checked_at_the_start(
+async def test_configured_node_certificate_is_checked_at_start(
     nodes: Nodes, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     authority = Authority()
@@ -140,7 +140,9 @@ async def test_an_own_certificate_is_checked_at_the_start(
     await until(lambda: "ends in 3.0 days" in caplog.text)
 
 
-async def test_own_certificates_are_followed_and_the_node_key_stays(nodes: Nodes, tmp_path: Path) -> None:
+async def test_configured_node_certificates_are_reloaded_and_the_node_key_is_kept(
+    nodes: Nodes, tmp_path: Path
+) -> None:
     old, new = Authority("old"), Authority("new")
     one, two = (nodes.start(n, A, old.issue(tmp_path, node_name(n))) for n in (1, 2))
     (tmp_path / f"{node_name(1)}.cert_path").write_text("half")
@@ -156,7 +158,9 @@ async def test_own_certificates_are_followed_and_the_node_key_stays(nodes: Nodes
     assert [peer.fingerprint for peer in two.callers] == [one.links.fingerprint] * 2
 
 
-async def test_a_certificate_that_machines_share_works_with_a_warning(nodes, tmp_path, caplog) -> None:
+async def test_node_certificate_shared_by_several_machines_works_with_a_warning(
+    nodes, tmp_path, caplog
+) -> None:
     authority = Authority()
     three = nodes.start(3, A, authority.issue(tmp_path, node_name(3), also=(node_name(1003),)))
     assert "other machines" not in caplog.text, "the processes of one machine may share it"

@@ -48,7 +48,7 @@ def no_timer(monkeypatch):
 
 @pytest.mark.parametrize("first", BOTH)
 @pytest.mark.parametrize("second", BOTH)
-async def test_any_two_engines_exchange_frames_of_all_sizes(nodes, no_timer, first, second):
+async def test_any_two_peer_tls_engines_exchange_frames_of_all_sizes(nodes, no_timer, first, second):
     nodes.engines = {1: first, 2: second}
     one, two = nodes.start(1), nodes.start(2)
     body = os.urandom(3 << 20)
@@ -60,7 +60,7 @@ async def test_any_two_engines_exchange_frames_of_all_sizes(nodes, no_timer, fir
 
 @pytest.mark.skipif(not low_water._HONOURED, reason="this system has no low-water mark")
 @pytest.mark.parametrize("engine", BOTH)
-async def test_only_a_members_unfinished_frame_raises_the_mark(nodes, no_timer, engine):
+async def test_only_a_members_unfinished_frame_raises_the_socket_low_water_mark(nodes, no_timer, engine):
     nodes.engines[2] = engine
     two, body = nodes.start(2), os.urandom(100_000)
     stranger = await dial(nodes, two, credentials(1).client.context)
@@ -111,7 +111,7 @@ FAULTS = ["another secret", "another key under the authority's name", "another p
 
 @pytest.mark.parametrize("engine", BOTH)
 @pytest.mark.parametrize("fault", FAULTS)
-async def test_either_end_refuses_a_certificate_that_the_secret_did_not_give(nodes, engine, fault):
+async def test_both_peers_refuse_a_certificate_not_derived_from_the_cluster_secret(nodes, engine, fault):
     nodes.engines[2] = engine
     two = nodes.start(2)
     assert await (await dial(nodes, two, context_with(None, server_side=False))).body()
@@ -139,7 +139,9 @@ async def test_a_peer_needs_a_certificate_and_tls_1_3(nodes, engine):
 
 
 @WITH_RUSTLS
-async def test_an_own_authority_and_an_old_wheel_take_ssl_and_say_so(nodes, tmp_path, caplog, monkeypatch):
+async def test_peer_tls_falls_back_to_ssl_with_a_log_line_for_a_custom_ca_or_an_old_wheel(
+    nodes, tmp_path, caplog, monkeypatch
+):
     nodes.engines, authority = dict.fromkeys((1, 2, 3, 4), "rustls"), Authority()
     one, two = (nodes.start(n, A, authority.issue(tmp_path, node_name(n))) for n in (1, 2))
     assert "between nodes runs on ssl: cluster.tls" in caplog.text

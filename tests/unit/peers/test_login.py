@@ -42,7 +42,9 @@ async def pose_as(nodes: Nodes, own: PeerCredentials) -> asyncio.Future[End]:
 
 
 @pytest.mark.parametrize("own_authority", [False, True])
-async def test_another_secret(nodes: Nodes, tmp_path: Path, own_authority: bool) -> None:
+async def test_peer_with_another_cluster_secret_is_refused(
+    nodes: Nodes, tmp_path: Path, own_authority: bool
+) -> None:
     authority = Authority()
     one, two = (
         nodes.start(n, secret, authority.issue(tmp_path, node_name(n)) if own_authority else None)
@@ -57,7 +59,7 @@ async def test_another_secret(nodes: Nodes, tmp_path: Path, own_authority: bool)
     assert not one.links.refuses(2)
 
 
-async def test_another_cluster_is_refused_but_a_new_node_may_greet(nodes: Nodes) -> None:
+async def test_peer_of_another_cluster_is_refused_but_a_new_node_may_greet(nodes: Nodes) -> None:
     one, two = nodes.start(1), nodes.start(2)
     one.cluster_id = "theirs"
     with pytest.raises(Incompatible, match=r"node 1 belongs to another cluster \(theirs\)"):
@@ -68,13 +70,13 @@ async def test_another_cluster_is_refused_but_a_new_node_may_greet(nodes: Nodes)
     assert answer == b"may I"
 
 
-async def test_another_node_at_the_address(nodes: Nodes) -> None:
+async def test_peer_call_fails_when_another_node_answers_at_the_address(nodes: Nodes) -> None:
     one, nodes.addresses[2] = nodes.start(1), nodes.start(3).links.address
     with pytest.raises(Unreachable, match="another node answers there: node-3"):
         await one.ask(2)
 
 
-async def test_a_wrong_clock_is_named(nodes: Nodes) -> None:
+async def test_peer_login_reports_a_wrong_clock(nodes: Nodes) -> None:
     one, two = nodes.start(1), nodes.start(2)
     for minutes, words in ((10, "10 minutes ahead"), (-10_000_000, "10000000 minutes behind")):
         one.ahead_ms = minutes * 60_000
@@ -96,7 +98,7 @@ async def test_a_node_that_has_the_agreed_time_or_a_right_clock_may_connect(node
         assert await node.ask(2) == b"ping"
 
 
-async def test_a_leap_does_not_part_two_running_nodes(nodes: Nodes) -> None:
+async def test_clock_jump_does_not_disconnect_two_running_nodes(nodes: Nodes) -> None:
     one, _ = nodes.start(1), nodes.start(2)
     one.clock.others = lambda: (2,)
     one.clock.look()
@@ -105,7 +107,7 @@ async def test_a_leap_does_not_part_two_running_nodes(nodes: Nodes) -> None:
     assert await one.ask(2) == b"ping"
 
 
-async def test_versions_must_overlap(nodes: Nodes) -> None:
+async def test_peers_without_a_common_protocol_version_are_refused(nodes: Nodes) -> None:
     two = nodes.start(2)
     newer = await logged_in(nodes, two, versions=(1, 9))
     newer.send(b"ping", REQUEST, Call.SUBMIT)
@@ -116,7 +118,9 @@ async def test_versions_must_overlap(nodes: Nodes) -> None:
 
 
 @pytest.mark.parametrize("judge", [1, 2])
-async def test_either_end_refuses_a_non_member_and_judges_it_again(nodes: Nodes, judge: int) -> None:
+async def test_either_peer_refuses_a_removed_member_and_accepts_it_again_once_readmitted(
+    nodes: Nodes, judge: int
+) -> None:
     both = {1: nodes.start(1), 2: nodes.start(2)}
     cable = await nodes.cable_to(2)
     await both[1].ask(2)
@@ -133,7 +137,7 @@ async def test_either_end_refuses_a_non_member_and_judges_it_again(nodes: Nodes,
 
 
 @pytest.mark.parametrize("greeting", [False, True])
-async def test_a_non_member_that_calls_anyway_reaches_no_handler(nodes: Nodes, greeting: bool) -> None:
+async def test_peer_call_from_a_non_member_reaches_no_handler(nodes: Nodes, greeting: bool) -> None:
     two = nodes.start(2)
     two.refused[1] = "it is no member"
     end = await logged_in(nodes, two, greeting=greeting)
@@ -143,7 +147,7 @@ async def test_a_non_member_that_calls_anyway_reaches_no_handler(nodes: Nodes, g
     await two.reports("member")
 
 
-async def test_every_false_proof_gets_the_same_answer(nodes: Nodes) -> None:
+async def test_every_false_peer_login_proof_gets_the_same_answer(nodes: Nodes) -> None:
     two, own = nodes.start(2), credentials(1)
     first = await dial(nodes, two, own.client.context)
     first.send(recorded := await first.prove(two, own))
@@ -163,7 +167,7 @@ async def test_every_false_proof_gets_the_same_answer(nodes: Nodes) -> None:
         assert await end.rest() == REFUSED, name
 
 
-async def test_a_reflected_proof(nodes: Nodes) -> None:
+async def test_reflected_peer_login_proof_is_refused(nodes: Nodes) -> None:
     one, accepted = nodes.start(1), await pose_as(nodes, credentials(1))
     greeting = asyncio.create_task(one.links.handshake(nodes.addresses[1], [b"private"], PATIENCE_S))
     mirror = await accepted
@@ -175,7 +179,9 @@ async def test_a_reflected_proof(nodes: Nodes) -> None:
 
 
 @pytest.mark.parametrize("stolen", [1, 2])
-async def test_a_relay_with_valid_certificates(nodes: Nodes, tmp_path: Path, stolen: int) -> None:
+async def test_peer_login_through_a_relay_with_valid_certificates_is_refused(
+    nodes: Nodes, tmp_path: Path, stolen: int
+) -> None:
     """The relay has one node's own certificate, and a second one for the other's name."""
     authority = Authority()
     tls = {n: authority.issue(tmp_path, node_name(n)) for n in (1, 2)}
@@ -193,7 +199,9 @@ async def test_a_relay_with_valid_certificates(nodes: Nodes, tmp_path: Path, sto
         await call
 
 
-async def test_certificates_that_get_no_challenge(nodes: Nodes, tmp_path: Path) -> None:
+async def test_peer_with_an_unsuitable_certificate_gets_no_login_challenge(
+    nodes: Nodes, tmp_path: Path
+) -> None:
     authority = Authority()
     two = nodes.start(2, A, authority.issue(tmp_path, node_name(2)))
     for context, reason in (
@@ -211,7 +219,7 @@ async def test_certificates_that_get_no_challenge(nodes: Nodes, tmp_path: Path) 
         await two.reports(reason)
 
 
-async def test_oversized_and_early_frames(nodes: Nodes) -> None:
+async def test_oversized_peer_frames_and_frames_before_login_are_refused(nodes: Nodes) -> None:
     two = nodes.start(2)
     for end, limit in (
         (await dial(nodes, two, credentials(1).client.context), LOGIN_FRAME_BYTES_MAX),
@@ -230,7 +238,7 @@ async def test_oversized_and_early_frames(nodes: Nodes) -> None:
         )
 
 
-async def test_strangers_are_limited_in_number_and_time(
+async def test_unauthenticated_peer_connections_are_limited_in_number_and_time(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rivven.identity.admission.STRANGER_SECONDS", 1000)
@@ -256,7 +264,7 @@ async def test_strangers_are_limited_in_number_and_time(
     assert await held[0].read() == b"", "the oldest stranger made room"
 
 
-async def test_reports_are_limited_and_strangers_hide_no_node(
+async def test_peer_refusal_logs_are_rate_limited_and_strangers_cannot_hide_a_nodes_refusal(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, now = nodes.start(1), 0.0

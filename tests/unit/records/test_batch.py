@@ -48,7 +48,7 @@ def test_another_encoders_batch_is_read_and_written_byte_for_byte() -> None:
     assert build_batch(GOLDEN_RECORDS, leader_epoch=0) == GOLDEN
 
 
-def test_header_fields_and_what_follows_from_them() -> None:
+def test_batch_header_parses_to_its_fields_and_derived_values() -> None:
     batch = sample(3, ZSTD)
     header = parse_header(batch)
     assert header.base_offset == 50
@@ -65,13 +65,13 @@ def test_header_fields_and_what_follows_from_them() -> None:
     assert header.delete_horizon_ms is None
 
 
-def test_sequences_wrap_to_zero() -> None:
+def test_batch_sequence_numbers_wrap_to_zero() -> None:
     assert parse_header(sample(3, base_sequence=2147483646)).last_sequence == 0
     assert parse_header(sample(2, base_sequence=2147483646)).last_sequence == 2147483647
     assert parse_header(sample(3, base_sequence=-1)).last_sequence == -1
 
 
-def test_attribute_bits() -> None:
+def test_batch_attribute_bits_give_control_transactional_and_delete_horizon() -> None:
     control = parse_header(build_batch([Record(0, 5, b"\0\0\0\1", b"")], control=True, transactional=True))
     assert control.is_control
     assert control.is_transactional
@@ -79,7 +79,7 @@ def test_attribute_bits() -> None:
 
 
 @pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS.keys())
-def test_records_survive_every_codec(codec: int) -> None:
+def test_record_batch_round_trips_with_every_compression_codec(codec: int) -> None:
     batch = sample(40, codec)
     header = parse_header(batch)
     assert crc_matches(batch, 0, header)
@@ -87,7 +87,7 @@ def test_records_survive_every_codec(codec: int) -> None:
     assert records == [Record(50 + i, 1000 + i, b"k%d" % i, b"v" * i, [("h", b"x")]) for i in range(40)]
 
 
-def test_offset_and_epoch_are_outside_the_crc() -> None:
+def test_batch_crc_does_not_cover_offset_and_leader_epoch() -> None:
     batch = sample()
     before = parse_header(batch)
     patch_offset_and_epoch(memoryview(batch), 2**40, 77)
@@ -106,7 +106,7 @@ def test_log_append_time_is_inside_the_crc_and_gives_every_record_its_time() -> 
     assert {record.timestamp for record in read_records(buffer, 5, header)} == {123456}
 
 
-def test_every_flipped_bit_that_the_crc_covers_is_noticed() -> None:
+def test_every_flipped_bit_that_the_batch_crc_covers_is_detected() -> None:
     batch = sample()
     header = parse_header(batch)
     for position in range(21, len(batch)):
@@ -115,12 +115,12 @@ def test_every_flipped_bit_that_the_crc_covers_is_noticed() -> None:
         batch[position] ^= 0x10
 
 
-def test_a_cut_batch_does_not_match() -> None:
+def test_truncated_batch_fails_its_crc_check() -> None:
     batch = sample()
     assert not crc_matches(batch[:-1], 0, parse_header(batch))
 
 
-def test_iteration_gives_positions_and_refuses_a_cut_end() -> None:
+def test_batch_iteration_gives_positions_and_refuses_a_truncated_end() -> None:
     first, second = sample(1), sample(5)
     both = first + second
     assert [(pos, h.record_count) for pos, h in iterate_batches(both)] == [(0, 1), (len(first), 5)]
@@ -142,28 +142,28 @@ def test_iteration_gives_positions_and_refuses_a_cut_end() -> None:
         (57, b"\xff\xff\xff\xff"),  # record count -1
     ],
 )
-def test_impossible_headers_are_corrupt(position: int, value: bytes) -> None:
+def test_impossible_batch_headers_are_reported_as_corrupt(position: int, value: bytes) -> None:
     batch = sample()
     batch[position : position + len(value)] = value
     with pytest.raises(CorruptBatch):
         parse_header(batch)
 
 
-def test_fewer_bytes_than_a_header_are_corrupt() -> None:
+def test_fewer_bytes_than_a_batch_header_are_reported_as_corrupt() -> None:
     with pytest.raises(CorruptBatch):
         parse_header(bytes(HEADER_BYTES - 1))
     with pytest.raises(CorruptBatch):
         parse_header(sample(), 2)
 
 
-def test_records_that_do_not_parse_under_a_right_crc_are_not_corruption() -> None:
+def test_unparsable_records_under_a_correct_crc_are_not_reported_as_corruption() -> None:
     batch = build_batch([Record(0, 0, b"k", b"v")])
     header = parse_header(batch)
     with pytest.raises(RecordsUnreadable):
         list(read_records(batch, 0, header._replace(record_count=2)))
 
 
-def test_memoryviews_and_bytes_read_alike() -> None:
+def test_batch_parses_the_same_from_memoryviews_and_bytes() -> None:
     batch = sample()
     assert parse_header(memoryview(batch)) == parse_header(bytes(batch)) == parse_header(batch)
     assert list(read_records(memoryview(batch), 0, parse_header(batch)))

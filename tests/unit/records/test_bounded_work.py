@@ -22,7 +22,7 @@ def inline(data):
 
 
 @pytest.mark.parametrize("codec", [NONE, GZIP, SNAPPY, LZ4, ZSTD])
-def test_too_much_to_correct_is_refused_as_too_large(codec):
+def test_batch_with_too_many_records_or_headers_to_renumber_is_refused_as_too_large(codec):
     for data in (
         many_records(RENUMBERED_RECORDS_MAX + 1, codec),
         many_headers(HEADERS_MAX + 1, codec, offset=5),
@@ -33,18 +33,18 @@ def test_too_much_to_correct_is_refused_as_too_large(codec):
         assert refused.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
-def test_a_batch_of_a_usual_size_is_still_corrected():
+def test_batch_of_a_usual_size_with_wrong_offsets_is_corrected():
     corrected = open_and_validate(many_records(10_000), RULES, None, 1 << 20)
     assert first_offset_with_timestamp(corrected, 0, 9_999)[0] == 9_999
 
 
-def test_the_loop_walks_no_headers_of_a_batch_that_has_many(monkeypatch):
+def test_event_loop_does_not_walk_the_headers_of_a_batch_that_has_many(monkeypatch):
     monkeypatch.setattr("rivven.records.record_checks.check_headers", lambda *_: pytest.fail("walked"))
     monkeypatch.setattr("rivven.records.record.check_headers", lambda *_: pytest.fail("walked"))
     assert inline(many_headers(100_000, NONE, offset=5)) is None
     assert first_offset_with_timestamp(many_headers(100_000), 0)[0] == 0
 
 
-def test_the_loop_inflates_in_proportion_to_what_was_sent():
+def test_event_loop_decompresses_only_in_proportion_to_the_bytes_sent():
     assert inline(many_headers(100)) is not None
     assert inline(many_headers(100_000)) is None

@@ -31,27 +31,27 @@ NOISE = random.Random(7).randbytes(200_000)
 
 @pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS.keys())
 @pytest.mark.parametrize("data", [b"", b"x", TEXT, NOISE, NOISE[:65536], NOISE[:32768]], ids=len)
-def test_round_trip(codec: int, data: bytes) -> None:
+def test_every_codec_decompresses_what_it_compressed(codec: int, data: bytes) -> None:
     packed = compress(codec, data)
     assert decompress(codec, packed, len(data)) == data
     assert decompress(codec, memoryview(bytearray(packed)), 1 << 22) == data
 
 
 @pytest.mark.parametrize("codec", COMPRESSED)
-def test_text_shrinks(codec: int) -> None:
+def test_every_codec_makes_text_smaller(codec: int) -> None:
     assert len(compress(codec, TEXT)) < len(TEXT) / 4
 
 
 @pytest.mark.parametrize("codec", COMPRESSED)
 @pytest.mark.parametrize("limit", [0, 1, 65536, len(TEXT) - 1])
-def test_inflating_stops_at_the_limit(codec: int, limit: int) -> None:
+def test_decompression_stops_at_the_size_limit(codec: int, limit: int) -> None:
     with pytest.raises(InflateLimitExceeded) as caught:
         decompress(codec, compress(codec, TEXT), limit)
     assert caught.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
 @pytest.mark.parametrize("codec", [GZIP, LZ4, ZSTD])
-def test_a_bomb_is_refused_without_its_memory(codec: int) -> None:
+def test_compression_bomb_is_refused_without_allocating_its_size(codec: int) -> None:
     import tracemalloc
 
     bomb = compress(codec, bytes(64 << 20))
@@ -65,7 +65,7 @@ def test_a_bomb_is_refused_without_its_memory(codec: int) -> None:
 
 
 @pytest.mark.parametrize("codec", COMPRESSED)
-def test_cut_and_garbled_data_are_typed_errors(codec: int) -> None:
+def test_truncated_or_garbled_compressed_data_raises_typed_errors(codec: int) -> None:
     packed = compress(codec, TEXT)
     for cut in (1, 3, len(packed) // 2, len(packed) - 1):
         with pytest.raises(RecordsUnreadable) as caught:
@@ -75,7 +75,7 @@ def test_cut_and_garbled_data_are_typed_errors(codec: int) -> None:
         decompress(codec, b"\x01\x02\x03\x04" * 100, 1 << 20)
 
 
-def test_an_undefined_codec_is_typed() -> None:
+def test_undefined_compression_codec_raises_a_typed_error() -> None:
     for codec in (5, 6, 7):
         with pytest.raises(CodecUnknown):
             decompress(codec, b"", 1)
@@ -92,14 +92,14 @@ def test_snappy_is_written_framed_as_java_does_and_read_raw_too() -> None:
         decompress(SNAPPY, raw, len(TEXT) - 1)
 
 
-def test_snappy_frames_may_follow_one_another() -> None:
+def test_concatenated_snappy_frames_are_read() -> None:
     packed = compress(SNAPPY, TEXT)
     assert decompress(SNAPPY, packed + packed, 2 * len(TEXT)) == TEXT + TEXT
     with pytest.raises(InflateLimitExceeded, match=str(2 * len(TEXT) - 1)):
         decompress(SNAPPY, packed + packed, 2 * len(TEXT) - 1)
 
 
-def test_a_raw_snappy_length_is_not_believed_beyond_the_limit() -> None:
+def test_raw_snappy_length_above_the_limit_is_refused() -> None:
     claims_4_gib = b"\xff\xff\xff\xff\x0f" + b"\x00a"
     with pytest.raises(InflateLimitExceeded):
         decompress(SNAPPY, claims_4_gib, 1 << 20)
@@ -120,32 +120,32 @@ def test_lz4_is_read_with_linked_blocks() -> None:
     assert decompress(LZ4, packed, len(TEXT)) == TEXT
 
 
-def test_gzip_members_may_follow_one_another_up_to_a_limit() -> None:
+def test_concatenated_gzip_members_are_read_up_to_a_limit() -> None:
     member = gzip.compress(b"abc")
     assert decompress(GZIP, member * GZIP_MEMBERS_MAX, 1000) == b"abc" * GZIP_MEMBERS_MAX
     with pytest.raises(RecordsUnreadable, match="members"):
         decompress(GZIP, member * (GZIP_MEMBERS_MAX + 1), 1000)
 
 
-def test_plain_zlib_is_not_gzip() -> None:
+def test_gzip_codec_refuses_plain_zlib_data() -> None:
     with pytest.raises(RecordsUnreadable):
         decompress(GZIP, zlib.compress(TEXT), 1 << 20)
 
 
-def test_levels_of_gzip_and_zstd() -> None:
+def test_gzip_and_zstd_round_trip_at_low_and_high_levels() -> None:
     for codec in (GZIP, ZSTD):
         fast, small = compress(codec, TEXT, 1), compress(codec, TEXT, 9)
         assert decompress(codec, fast, len(TEXT)) == decompress(codec, small, len(TEXT)) == TEXT
 
 
-def test_uncompressed_is_a_copy() -> None:
+def test_codec_none_returns_a_copy_of_its_input() -> None:
     data = bytearray(b"abc")
     packed = compress(NONE, data)
     data[0] = 0
     assert packed == b"abc"
 
 
-def test_the_limit_is_far_above_what_a_first_guess_holds() -> None:
+def test_decompression_grows_its_output_far_beyond_the_first_size_guess() -> None:
     """Growing the output must reach sizes many times the input."""
     data = bytes(8 << 20)
     for codec in (LZ4, ZSTD):
@@ -153,7 +153,7 @@ def test_the_limit_is_far_above_what_a_first_guess_holds() -> None:
 
 
 @pytest.mark.parametrize("data", [b"x", TEXT, NOISE], ids=len)
-def test_another_clients_decoders_read_what_is_written(data: bytes) -> None:
+def test_another_clients_decoders_read_our_compressed_output(data: bytes) -> None:
     """aiokafka's, which know nothing of ours; and ours read what aiokafka writes."""
     from aiokafka import codec as other
 
@@ -168,7 +168,7 @@ def test_another_clients_decoders_read_what_is_written(data: bytes) -> None:
         assert decompress(number, bytes(encode(data)), len(data)) == data
 
 
-def test_changed_snappy_keeps_its_framing_or_its_lack_of_one() -> None:
+def test_rewritten_snappy_batch_keeps_its_framed_or_raw_format() -> None:
     raw, framed = bytes(cramjam.snappy.compress_raw(b"old")), compress(SNAPPY, b"old")
     assert bytes(cramjam.snappy.decompress_raw(compress_like(SNAPPY, b"new", raw))) == b"new"
     assert compress_like(SNAPPY, b"new", framed) == compress(SNAPPY, b"new")

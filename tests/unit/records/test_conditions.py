@@ -30,18 +30,18 @@ ORDER = (
         ("tags.0", "tags.2"),
     ],
 )
-def test_a_condition(holding, failing):
+def test_field_condition_holds_only_for_matching_json(holding, failing):
     assert FieldCondition(holding).holds(ORDER) and not FieldCondition(failing).holds(ORDER)
 
 
 @pytest.mark.parametrize(
     "document", [b"", b"\xff", b'{"a":', b"[" * 100_000, b"7", b'{"a": 1e99999999999999999999}'], ids=len
 )
-def test_what_is_no_such_json_does_not_match(document):
+def test_field_condition_does_not_match_a_value_of_another_shape_or_no_json(document):
     assert not FieldCondition("a > 1").holds(document)
 
 
 @pytest.mark.parametrize("text", [" ", "= 1", "a ="])
-def test_half_a_condition_is_refused(text):
+def test_incomplete_field_condition_is_refused_with_an_example(text):
     with pytest.raises(ValueError, match="status = paid"):
         FieldCondition(text)

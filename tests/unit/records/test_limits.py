@@ -30,14 +30,14 @@ def accepted(records: list[Record], limits: RecordLimits, codec: int = NONE) -> 
 
 
 @pytest.mark.parametrize("codec", [NONE, LZ4])
-def test_a_key_may_be_as_long_as_the_limit(codec: int) -> None:
+def test_record_key_may_be_exactly_as_long_as_the_limit(codec: int) -> None:
     limits = RecordLimits(key_bytes_max=3)
     accepted([Record(0, 0, b"abc", b"x"), Record(1, 0, None, b"x")], limits, codec)
     records = [Record(0, 0, b"abc", b"x"), Record(1, 0, b"abcd", b"x")]
     assert refused(records, limits, codec) == ((1, "the key is longer than 3 bytes"),)
 
 
-def test_a_required_key_may_be_empty_but_not_null() -> None:
+def test_required_record_key_may_be_empty_but_not_null() -> None:
     limits = RecordLimits(key_required=True)
     accepted([Record(0, 0, b"", b"x")], limits)
     [(index, reason)] = refused([Record(0, 0, None, b"x")], limits)
@@ -61,17 +61,19 @@ def test_a_required_key_may_be_empty_but_not_null() -> None:
         ),
     ],
 )
-def test_headers_are_counted_and_measured(fits: RecordLimits, exceeded: RecordLimits, reason: str) -> None:
+def test_record_headers_are_limited_in_number_and_size(
+    fits: RecordLimits, exceeded: RecordLimits, reason: str
+) -> None:
     records = [Record(0, 0, b"k", b"x"), Record(1, 0, b"k", b"x", HEADERS)]
     accepted(records, fits)
     assert refused(records, exceeded) == ((1, reason),)
 
 
-def test_the_list_of_errors_is_bounded() -> None:
+def test_list_of_record_limit_violations_is_bounded() -> None:
     records = [Record(index, 0, b"long", b"x") for index in range(RECORD_ERRORS_MAX + 5)]
     assert len(refused(records, RecordLimits(key_bytes_max=1))) == RECORD_ERRORS_MAX
 
 
-def test_only_set_limits_count() -> None:
+def test_only_configured_record_limits_are_enforced() -> None:
     assert not NO_LIMITS.any
     assert RecordLimits(key_required=True).any

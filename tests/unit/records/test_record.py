@@ -27,7 +27,7 @@ INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
         (INT64_MIN, "ffffffffffffffffff01"),
     ],
 )
-def test_varint_bytes_are_zigzag_both_ways(value: int, encoded: str) -> None:
+def test_varints_are_zigzag_encoded_and_decoded(value: int, encoded: str) -> None:
     out = bytearray()
     write_varint(out, value)
     assert out.hex() == encoded
@@ -53,7 +53,7 @@ def test_a_record_is_laid_out_as_kafka_does() -> None:
     assert body.hex() == "20" + "00" + "06" + "02" + "026b" + "047676" + "04" + "02680278" + "026e01"
 
 
-def test_spans_tell_null_from_empty() -> None:
+def test_record_spans_distinguish_null_from_empty() -> None:
     body = body_of(Record(100, 1000, None, b""), Record(101, 1000, b"", None))
     first, second = spans(body, 2, 1, 1000)
     assert (first.key_start, first.value_end - first.value_start) == (-1, 0)
@@ -62,7 +62,7 @@ def test_spans_tell_null_from_empty() -> None:
     assert record_at(body, second, 100, 1000) == Record(101, 1000, b"", None, [])
 
 
-def test_spans_find_every_record_and_header() -> None:
+def test_record_spans_locate_every_record_and_header() -> None:
     records = [
         Record(
             100 + index, 1000 + 37 * index, b"k" * index, b"v" * (index * 50), [("h" * index, b"")] * index
@@ -78,7 +78,7 @@ GOOD = Record(100, 1000, b"key", b"value", [("name", b"x")])
 
 
 @pytest.mark.parametrize("size", range(len(body_of(GOOD))))
-def test_a_body_cut_anywhere_is_refused(size: int) -> None:
+def test_record_body_truncated_at_any_byte_is_refused(size: int) -> None:
     with pytest.raises(RecordsUnreadable):
         list(spans(body_of(GOOD)[:size], 1, 0, 1000))
 
@@ -97,12 +97,12 @@ def test_a_body_cut_anywhere_is_refused(size: int) -> None:
         ("0c0000010101" + "00", "a negative offset delta"),
     ],
 )
-def test_misfits_are_refused(body: str, why: str) -> None:
+def test_record_with_inconsistent_lengths_is_refused(body: str, why: str) -> None:
     with pytest.raises(RecordsUnreadable):
         list(spans(bytes.fromhex(body), 1, 0, 1000))
 
 
-def test_offsets_must_rise() -> None:
+def test_record_offsets_in_a_batch_must_increase() -> None:
     one = body_of(Record(101, 1000, b"k", b"v"))
     with pytest.raises(RecordsUnreadable, match="offset"):
         list(spans(one + one, 2, 5, 1000))
@@ -114,17 +114,17 @@ def test_a_timestamp_outside_64_bits_is_refused() -> None:
         list(spans(body, 1, 0, INT64_MAX))
 
 
-def test_bytes_after_the_last_record_are_refused() -> None:
+def test_bytes_after_the_last_record_of_a_batch_are_refused() -> None:
     with pytest.raises(RecordsUnreadable, match="after"):
         list(spans(body_of(GOOD) + b"\x00", 1, 0, 1000))
 
 
-def test_a_record_count_beyond_the_bytes_is_refused_before_anything_is_read() -> None:
+def test_record_count_too_large_for_its_batch_is_refused_before_any_record_is_read() -> None:
     with pytest.raises(RecordsUnreadable, match="fewer"):
         next(spans(b"\x00" * 100, 2**31 - 1, 2**31 - 2, 0))
 
 
-def test_a_header_name_must_be_text() -> None:
+def test_record_header_name_must_be_valid_text() -> None:
     body = body_of(Record(100, 1000, None, None, [("x", b"")])).replace(b"x", b"\xff")
     (span,) = spans(body, 1, 0, 1000)
     with pytest.raises(RecordsUnreadable, match="UTF-8"):

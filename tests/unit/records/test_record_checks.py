@@ -18,7 +18,7 @@ def check(records: list[Record], rules: RecordRules) -> tuple[int, bool]:
     return check_records(header, batch_body(batch, 0, header), rules)
 
 
-def test_every_broken_rule_has_its_record_and_reason() -> None:
+def test_every_record_rule_violation_is_reported_with_its_record_and_reason() -> None:
     records = [
         Record(0, 5, None, b""),
         Record(1, 9, b"k", b""),
@@ -38,7 +38,7 @@ def test_every_broken_rule_has_its_record_and_reason() -> None:
     assert caught.value.code is ErrorCode.INVALID_RECORD
 
 
-def test_records_get_new_offsets_and_keep_the_rest() -> None:
+def test_renumbered_records_get_new_offsets_and_keep_their_other_fields() -> None:
     batch = build_batch([Record(3, 5, None, b"a", [("h", None)]), Record(9, 4, b"k", b"b")], base_offset=0)
     header = parse_header(batch)
     body = batch_body(batch, 0, header)
@@ -46,7 +46,7 @@ def test_records_get_new_offsets_and_keep_the_rest() -> None:
     assert renumbered(header, body) == batch_body(expected, 0, parse_header(expected))
 
 
-def test_a_helper_that_was_compiled_from_an_older_source_is_not_used(monkeypatch) -> None:
+def test_native_record_checker_compiled_from_an_older_source_is_not_used(monkeypatch) -> None:
     monkeypatch.setitem(sys.modules, "rivven.records.native", SimpleNamespace(largest_timestamp=max))
     loaded = runpy.run_path(record_checks.__file__)
     batch = memoryview(build_batch([Record(0, 5, None, b"a")]))

@@ -20,7 +20,7 @@ def search(batches, start=0, aborted=(), **wanted):
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-def test_markers_and_aborted_records_are_not_messages(backwards):
+def test_message_search_skips_markers_and_aborted_records(backwards):
     steps = [(7, False), (8, False), (7, False), (8, True), (7, True), (7, False), (7, True), (8, False)]
     batches = [
         batch(offset, producer_id=producer, transactional=True, control=control)
@@ -30,24 +30,24 @@ def test_markers_and_aborted_records_are_not_messages(backwards):
     assert sorted(offsets) == [1, 5] and found.low == found.high
 
 
-def test_gaps_of_compaction_are_passed():
+def test_message_search_passes_over_compaction_gaps():
     offsets, found = search([batch(90)], start=40, high=50, backwards=True)
     assert (offsets, found.low, found.high) == ([], 0, 40)
     offsets, found = search([batch(3, 20, 45, 60)], start=40, high=50, backwards=True, limit=2)
     assert (offsets, found.high) == ([45, 20], 20)
 
 
-def test_a_search_backwards_needs_the_newest_batch():
+def test_backward_message_search_finds_nothing_until_it_has_the_newest_batch():
     offsets, found = search([batch(0, 1)], high=5, backwards=True)
     assert (offsets, found.short_by, found.high) == ([], 3, 5)
 
 
-def test_an_unreadable_batch_is_counted_and_passed():
+def test_message_search_counts_and_skips_an_unreadable_batch():
     offsets, found = search([seal_batch(parse_header(batch(0, 1)), b"\xff" * 30), batch(2)], high=3)
     assert (offsets, found.unreadable, found.low) == ([], 2, 2)
 
 
-def test_text_is_found_within_one_field_and_headers_are_bounded():
+def test_message_search_matches_text_within_one_field_and_bounds_headers():
     headers = [("empty", None)] * HEADERS_MAX + [("trace", b"Needle")]
     batches = [build_batch([Record(0, 1, None, None, headers), Record(1, 1, b"", b"x" * 33)])]
     assert b"Bx" in batches[0]  # The length of the value happens to be a letter.

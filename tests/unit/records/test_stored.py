@@ -18,7 +18,9 @@ from rivven.records.unreadable import RecordsUnreadable
 
 @pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS.keys())
 @pytest.mark.parametrize("offsets", [(10, 11, 12), (10, 14, 90)], ids=["as sent", "compacted"])
-def test_the_largest_time_is_that_of_the_records(codec: int, offsets: tuple[int, ...]) -> None:
+def test_true_max_timestamp_of_a_stored_batch_comes_from_its_records(
+    codec: int, offsets: tuple[int, ...]
+) -> None:
     times = (500, 700, 600)
     records = [Record(at, time, b"k", b"v") for at, time in zip(offsets, times, strict=True)]
     batch = memoryview(build_batch(records, codec=codec))
@@ -31,7 +33,7 @@ def test_the_largest_time_is_that_of_the_records(codec: int, offsets: tuple[int,
     assert crc_matches(right, 0, parse_header(right))
 
 
-def test_what_the_broker_stamped_is_true() -> None:
+def test_stored_batch_with_log_append_time_needs_no_timestamp_correction() -> None:
     batch = memoryview(build_batch([Record(0, 5, b"k", b"v")]))
     patch_log_append_time(batch, 9)
     assert with_true_timestamp(batch, parse_header(batch)) is None
@@ -39,7 +41,7 @@ def test_what_the_broker_stamped_is_true() -> None:
     assert true_max_timestamp(empty, parse_header(empty)) == 3
 
 
-def test_what_nobody_can_read_stays_as_it_is() -> None:
+def test_timestamp_correction_leaves_an_unreadable_batch_unchanged() -> None:
     header = parse_header(build_batch([Record(0, 5, b"k", b"v")]))
     batch = memoryview(seal_batch(header._replace(attributes=1), b"not gzip"))
     assert with_true_timestamp(batch, parse_header(batch)) is None

@@ -81,19 +81,19 @@ def accept(data: bytearray, config: TopicConfig = TopicConfig(), version: int = 
 
 
 @pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS.keys())
-def test_ordinary_batches_pass(codec: int) -> None:
+def test_ordinary_batches_pass_produce_validation(codec: int) -> None:
     accept(batch(codec=codec))
     accept(batch(codec=codec, producer_id=3, producer_epoch=0, base_sequence=0))
 
 
-def test_a_wrong_crc_is_corrupt() -> None:
+def test_produced_batch_with_a_wrong_crc_is_refused_as_corrupt() -> None:
     for position in (17, 21, 61, -1):
         data = batch()
         data[position] ^= 1
         assert refusal(data) is ErrorCode.CORRUPT_MESSAGE
 
 
-def test_exactly_one_whole_batch() -> None:
+def test_produce_requires_exactly_one_complete_batch() -> None:
     assert refusal(bytearray()) is ErrorCode.INVALID_RECORD
     assert refusal(batch()[:40]) is ErrorCode.INVALID_RECORD
     assert refusal(batch()[:-1]) is ErrorCode.INVALID_RECORD
@@ -103,12 +103,12 @@ def test_exactly_one_whole_batch() -> None:
 
 
 @pytest.mark.parametrize("magic", [0, 1, 3, 255])
-def test_other_formats_are_invalid_records(magic: int) -> None:
+def test_produced_batch_of_another_message_format_is_refused_as_invalid(magic: int) -> None:
     assert refusal(patched(16, bytes([magic]))) is ErrorCode.INVALID_RECORD
     assert refusal(patched(16, bytes([magic]))[:30]) is ErrorCode.INVALID_RECORD
 
 
-def test_size_is_checked_before_anything_expensive() -> None:
+def test_produced_batch_size_is_checked_before_anything_expensive() -> None:
     data = batch(count=50)
     data[17] ^= 1
     limit = TopicConfig(max_message_bytes=len(data) - 1)
@@ -116,14 +116,14 @@ def test_size_is_checked_before_anything_expensive() -> None:
     accept(batch(count=50), TopicConfig(max_message_bytes=len(data)))
 
 
-def test_zstd_needs_produce_7() -> None:
+def test_zstd_batches_need_produce_version_7() -> None:
     assert refusal(batch(codec=ZSTD), version=6) is ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
     accept(batch(codec=ZSTD), version=7)
     accept(batch(codec=LZ4), version=3)
 
 
 @pytest.mark.parametrize("codec", [5, 6, 7])
-def test_undefined_codecs(codec: int) -> None:
+def test_produced_batch_with_an_undefined_codec_is_refused(codec: int) -> None:
     assert refusal(patched(21, bytes([0, codec]))) is ErrorCode.UNSUPPORTED_COMPRESSION_TYPE
 
 
@@ -139,11 +139,13 @@ def test_undefined_codecs(codec: int) -> None:
         (0x08, ErrorCode.INVALID_TIMESTAMP),
     ],
 )
-def test_bits_that_are_not_for_clients(bits: int, code: ErrorCode) -> None:
+def test_produced_batch_with_attribute_bits_reserved_for_the_broker_is_refused(
+    bits: int, code: ErrorCode
+) -> None:
     assert refusal(patched(21, bits.to_bytes(2, "big"))) is code
 
 
-def test_count_and_last_offset_delta_must_agree() -> None:
+def test_record_count_and_last_offset_delta_of_a_produced_batch_must_agree() -> None:
     assert refusal(patched(57, (2).to_bytes(4, "big"))) is ErrorCode.INVALID_RECORD
     assert refusal(patched(23, (3).to_bytes(4, "big"))) is ErrorCode.INVALID_RECORD
     empty = patched(23, (-1).to_bytes(4, "big", signed=True))
@@ -160,12 +162,14 @@ def test_offsets_of_a_produced_batch_start_at_zero() -> None:
 @pytest.mark.parametrize(
     ("producer_id", "epoch", "sequence"), [(5, -1, 0), (5, 0, -1), (5, -1, -1), (-2, 0, 0)]
 )
-def test_a_producer_id_needs_epoch_and_sequence(producer_id: int, epoch: int, sequence: int) -> None:
+def test_produced_batch_with_a_producer_id_needs_epoch_and_sequence(
+    producer_id: int, epoch: int, sequence: int
+) -> None:
     data = batch(producer_id=producer_id, producer_epoch=epoch, base_sequence=sequence)
     assert refusal(data) is ErrorCode.INVALID_RECORD
 
 
-def test_a_sequence_without_producer_id_means_nothing() -> None:
+def test_sequence_of_a_batch_without_producer_id_is_ignored() -> None:
     """What sarama (epoch -1) and kafkajs (epoch 0) send without idempotence."""
     accept(batch(producer_id=-1, producer_epoch=-1, base_sequence=0))
     accept(batch(producer_id=-1, producer_epoch=0, base_sequence=0))
@@ -178,7 +182,7 @@ def look(data: bytearray, config: TopicConfig = TopicConfig()) -> int | None:  #
 
 
 @pytest.mark.usefixtures("checks")
-def test_timestamps_must_lie_in_the_window() -> None:
+def test_produced_timestamps_outside_the_allowed_window_are_refused() -> None:
     window = TopicConfig(message_timestamp_before_max_ms=1000, message_timestamp_after_max_ms=500)
     assert look(batch(timestamp=NOW - 1000), window) == NOW - 998
     assert look(batch(timestamp=NOW + 498), window) == NOW + 500
@@ -194,7 +198,7 @@ def test_timestamps_must_lie_in_the_window() -> None:
 
 
 @pytest.mark.usefixtures("checks")
-def test_no_timestamp_is_fine_and_the_default_window_is_an_hour_ahead() -> None:
+def test_produce_accepts_a_missing_timestamp_and_by_default_up_to_an_hour_ahead() -> None:
     assert look(build_batch([Record(0, -1, b"", b"")]), TopicConfig(message_timestamp_before_max_ms=1)) == -1
     assert look(batch(timestamp=1)) == 3
     with pytest.raises(TimestampOutOfRange):
@@ -209,7 +213,7 @@ def test_log_append_time_ignores_the_clients_times() -> None:
 
 @pytest.mark.usefixtures("checks")
 @pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS.keys())
-def test_the_largest_timestamp_is_that_of_the_records(codec: int) -> None:
+def test_max_timestamp_of_a_produced_batch_is_taken_from_its_records(codec: int) -> None:
     """Old sarama leaves it at -1; Kafka writes the true one into the header."""
     times = (NOW, NOW + 7, NOW - 5)
     data = build_batch([Record(i, at, b"k", b"v") for i, at in enumerate(times)], codec=codec)
@@ -225,7 +229,7 @@ def test_the_largest_timestamp_is_that_of_the_records(codec: int) -> None:
 
 @pytest.mark.usefixtures("checks")
 @pytest.mark.parametrize("codec", [NONE, GZIP, ZSTD])
-def test_offsets_out_of_sequence_are_put_right(codec: int) -> None:
+def test_out_of_sequence_offsets_in_a_produced_batch_are_corrected(codec: int) -> None:
     """As Kafka does: clients that number records wrongly are not refused, and consumers see right offsets."""
     records = [Record(0, NOW, b"a", b"1", [("h", b"x")]), Record(2, NOW + 1, b"b", None, [])]
     data = patched(23, (1).to_bytes(4, "big"), build_batch(records, codec=codec))
@@ -236,7 +240,7 @@ def test_offsets_out_of_sequence_are_put_right(codec: int) -> None:
 
 
 @pytest.mark.usefixtures("checks")
-def test_lz4_that_javas_clients_refuse_is_written_as_they_take_it() -> None:
+def test_lz4_that_java_clients_refuse_is_rewritten_in_a_form_they_accept() -> None:
     """Some libraries link the blocks of a frame unless told otherwise; no Java consumer would get past it."""
     plain = batch()
     linked = cramjam.lz4.compress(bytes(plain[61:]))
@@ -250,7 +254,7 @@ def test_lz4_that_javas_clients_refuse_is_written_as_they_take_it() -> None:
     )
 
 
-def test_what_is_rewritten() -> None:
+def test_batch_is_recompressed_only_if_the_topic_demands_another_codec() -> None:
     plain, squeezed = parse_header(batch()), parse_header(batch(codec=GZIP))
     assert target_codec(plain, TopicConfig()) is None
     assert target_codec(squeezed, TopicConfig()) is None
@@ -260,7 +264,7 @@ def test_what_is_rewritten() -> None:
     assert target_codec(plain, TopicConfig(compression_type="uncompressed")) is None
 
 
-def test_the_loop_looks_at_what_is_small_or_fast(checks: str) -> None:
+def test_event_loop_validates_only_batches_that_are_small_or_fast_to_check(checks: str) -> None:
     many, large = batch(count=33), build_batch([Record(0, NOW, b"k", bytes(70_000))])
     fast = checks == "compiled"
     assert look(large) == NOW
@@ -277,14 +281,14 @@ def test_the_loop_looks_at_what_is_small_or_fast(checks: str) -> None:
     assert check_inline(memoryview(many), parse_header(many), with_limits, ROOM) is None
 
 
-def test_no_thread_loops_over_records(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_validation_on_a_thread_never_loops_over_records_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
     wrong = build_batch([Record(i, NOW, None, b"v") for i in range(40)])
     with pytest.raises(NeedsPython):
         open_and_validate(wrong, KEYED, None, 1 << 20, on_thread=True)
 
 
 @pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS.keys())
-def test_records_without_key_are_listed(codec: int) -> None:
+def test_validation_lists_the_records_that_lack_a_required_key(codec: int) -> None:
     data = build_batch([Record(i, NOW, None if i in (1, 4) else b"k", b"v") for i in range(6)], codec=codec)
     with pytest.raises(InvalidRecord) as caught:
         open_and_validate(data, KEYED, None, 1 << 20)
@@ -299,12 +303,12 @@ def test_the_list_of_record_errors_is_bounded() -> None:
     assert len(caught.value.record_errors) == RECORD_ERRORS_MAX
 
 
-def test_an_empty_key_is_a_key() -> None:
+def test_empty_key_satisfies_a_topic_that_requires_keys() -> None:
     assert open_and_validate(build_batch([Record(0, NOW, b"", b"v")]), KEYED, None, 1 << 20) is None
 
 
 @pytest.mark.usefixtures("checks")
-def test_records_that_do_not_parse_are_refused() -> None:
+def test_produced_records_that_do_not_parse_are_refused() -> None:
     broken = patched(len(batch()) - 1, b"\x7f")
     with pytest.raises(InvalidRecord, match="cannot be read"):
         look(broken)
@@ -331,21 +335,21 @@ def test_recompression_keeps_everything_but_the_codec(source: int, target: int) 
     accept(rewritten)
 
 
-def test_the_rewritten_batch_must_fit_max_message_bytes_too() -> None:
+def test_recompressed_batch_must_also_fit_max_message_bytes() -> None:
     data = build_batch([Record(0, NOW, b"k", bytes(100_000))], codec=ZSTD)
     with pytest.raises(RivvenError) as caught:
         open_and_validate(data, ANY, NONE, 50_000)
     assert caught.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
-def test_a_bomb_is_too_large() -> None:
+def test_produced_compression_bomb_is_refused_as_too_large() -> None:
     data = build_batch([Record(0, NOW, b"k", bytes(1 << 20))], codec=ZSTD)
     with pytest.raises(RivvenError) as caught:
         open_and_validate(data, KEYED, None, 1 << 20, inflate_limit=1 << 16)
     assert caught.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
-def test_validation_changes_nothing() -> None:
+def test_validation_does_not_modify_the_produced_batch() -> None:
     data = batch(codec=LZ4)
     copy = bytes(data)
     accept(data)
@@ -354,7 +358,7 @@ def test_validation_changes_nothing() -> None:
 
 
 @pytest.mark.usefixtures("checks")
-def test_a_codec_and_what_it_is_said_of_must_agree() -> None:
+def test_produced_batch_whose_payload_does_not_match_its_codec_is_refused() -> None:
     """What nobody could open is never acknowledged: consumers would stop there for ever."""
     body = bytes(batch(count=1)[61:])
     twice = compress(GZIP, compress(GZIP, body))

@@ -66,7 +66,7 @@ def read_all(t, offset=0, size=1 << 20):
 
 
 @pytest.mark.parametrize("sealed", [False, True])
-def test_every_offset_gets_its_batches_even_those_larger_than_an_extent_or_the_cache(sealed):
+def test_remote_read_serves_every_offset_even_for_batches_larger_than_the_cache(sealed):
     sizes = random.Random(1).choices((10, 300, 3 * EXTENT, 30_000), (10, 10, 2, 1), k=50)
     with uploaded(*(batch_of(bytes(size), b"second") for size in sizes), sealed=sealed) as t:
         assert t.remote.head.pages and 30_000 in sizes
@@ -80,7 +80,7 @@ def test_every_offset_gets_its_batches_even_those_larger_than_an_extent_or_the_c
         assert not read(t, 0, 10, at_least_one=False).buffers
 
 
-def test_a_miss_returns_at_once_shares_its_download_and_wakes_when_it_has_ended():
+def test_remote_cache_miss_returns_at_once_shares_its_download_and_wakes_the_reader():
     with uploaded(*even()) as t:
         woken = []
         t.run(t.remote.footer(t.pieces()[0]))
@@ -98,7 +98,7 @@ def test_a_miss_returns_at_once_shares_its_download_and_wakes_when_it_has_ended(
 
 
 @pytest.mark.parametrize("rooms", [2, 4, 6, 100])
-def test_reading_ahead_neither_starves_another_reader_nor_downloads_twice(rooms, monkeypatch):
+def test_remote_read_ahead_neither_starves_another_reader_nor_downloads_twice(rooms, monkeypatch):
     with uploaded(*even()) as t:
         t.store.cache, downloaded = ReadCache(bytes_max=rooms * (2 * EXTENT + OVERHEAD_BYTES)), []
         readers, read_into = {RemoteReader(t.remote, None): 0 for _ in range(2)}, t.bucket.read_into
@@ -114,7 +114,7 @@ def test_reading_ahead_neither_starves_another_reader_nor_downloads_twice(rooms,
 
 @pytest.mark.parametrize("sealed", [False, True])
 @pytest.mark.parametrize("harm", ["byte", "footer", "cut", "swapped", "missing"])
-def test_a_harmed_object_is_reported_and_never_skipped(harm, sealed):
+def test_damaged_remote_object_is_reported_and_never_skipped(harm, sealed):
     with uploaded(*even(), sealed=sealed) as t:
         first, second, *_ = t.pieces()
         key, whole = t.remote.key(second), t.bucket.objects[t.remote.key(second)]
@@ -136,7 +136,7 @@ def test_a_harmed_object_is_reported_and_never_skipped(harm, sealed):
         assert read_all(t) == b"".join(t.batches) and not t.faults
 
 
-def test_the_end_of_a_leadership_ends_its_loads_without_an_alert():
+def test_loss_of_leadership_ends_remote_downloads_without_an_alert():
     with uploaded(*even()) as t:
         t.bucket.flowing.clear()
         assert not read(t, 0, wake=lambda: None).buffers
@@ -149,7 +149,7 @@ def test_the_end_of_a_leadership_ends_its_loads_without_an_alert():
         assert not t.faults and not t.store.cache.memory.used
 
 
-def test_cached_frames_do_not_open_once_the_keys_are_gone():
+def test_cached_remote_frames_do_not_decrypt_once_the_keys_are_gone():
     def gone(_header):
         raise StorageFailed("no key")
 
@@ -160,7 +160,7 @@ def test_cached_frames_do_not_open_once_the_keys_are_gone():
             read(t, 0)
 
 
-def test_an_answer_names_the_transactions_that_abort_in_a_later_piece():
+def test_remote_fetch_lists_transactions_that_abort_in_a_later_piece():
     history = [data(7, b"lost"), data(8, b"kept"), *even(), ending(7, ABORT), ending(8, COMMIT)]
     with uploaded(*history) as t:
         assert read(t, 0, 1).aborted is None
@@ -169,7 +169,7 @@ def test_an_answer_names_the_transactions_that_abort_in_a_later_piece():
         assert pairs == [(0, 7)] and [each.key for each in visible(b"".join(buffers), pairs)] == [b"kept"]
 
 
-def test_times_are_found_from_any_start():
+def test_remote_lookup_by_timestamp_works_from_any_start_offset():
     times = random.Random(2).choices(range(NOW, NOW + 40), k=70)
     with uploaded(*(batch_of(bytes(300), timestamp=time) for time in times)) as t:
 
@@ -198,7 +198,7 @@ async def taking(shared, who, count=1):
     return rooms, evicted
 
 
-async def test_a_holder_waits_for_its_own_reads_but_a_tenant_with_most_gives_way():
+async def test_full_remote_cache_makes_a_tenant_wait_for_itself_but_evicts_the_largest_for_others():
     shared = ReadCache(bytes_max=8 * OVERHEAD_BYTES)
     rooms, evicted = await taking(shared, "@acme/a", 8)
     waiting = asyncio.create_task(taking(shared, "@acme/b"))
@@ -211,7 +211,7 @@ async def test_a_holder_waits_for_its_own_reads_but_a_tenant_with_most_gives_way
     assert evicted[4:] == [rooms[6]] and not of_other and shared.memory.used == 8 * OVERHEAD_BYTES
 
 
-async def test_memory_that_nobody_reads_is_given_back(monkeypatch):
+async def test_idle_remote_read_cache_releases_its_memory(monkeypatch):
     monkeypatch.setattr(cache, "IDLE_SECONDS", 0.01)
     shared = ReadCache()
     rooms, evicted = await taking(shared, "somebody", 3)

@@ -36,7 +36,7 @@ def t():
         yield made
 
 
-def test_pieces_go_when_they_are_full_or_their_segment_closes(t):
+def test_pieces_are_uploaded_when_they_are_full_or_their_segment_closes(t):
     t.write(2)
     assert not t.remote.due() and t.remote.due(flush=True)
     t.write(11)
@@ -47,13 +47,13 @@ def test_pieces_go_when_they_are_full_or_their_segment_closes(t):
     assert len(t.remote.head.pages) == 2 and not t.unlisted()
 
 
-def test_a_batch_that_is_larger_than_a_piece_goes_whole(t):
+def test_batch_larger_than_a_piece_is_uploaded_unsplit(t):
     t.write(2, size=5000)
     t.upload()
     assert t.uploaded() == t.broker.read_all()
 
 
-def test_only_durable_and_decided_batches_go_up_with_the_aborts_that_overlap_them(t):
+def test_only_durable_and_decided_batches_are_uploaded_with_the_aborts_that_overlap_them(t):
     t.broker.commit(data(7, b"no"), data(8, b"open"), data(7, b"never"), ending(7, ABORT))
     t.upload()
     assert t.remote.end == 1
@@ -65,7 +65,7 @@ def test_only_durable_and_decided_batches_go_up_with_the_aborts_that_overlap_the
     assert {t.run(t.remote.footer(piece)).aborted for piece in (first, second)} == {(Aborted(0, 3, 7),)}
 
 
-def test_a_backup_syncs_what_relaxed_flushing_has_left():
+def test_backup_syncs_records_that_relaxed_flushing_left_unsynced():
     with tiers(flush_messages=1000) as t:
         t.write(2)
         assert t.log.durable_end == 0
@@ -73,14 +73,14 @@ def test_a_backup_syncs_what_relaxed_flushing_has_left():
         assert t.remote.end == t.log.durable_end == 2
 
 
-def test_a_start_is_saved_only_where_the_log_is_durable():
+def test_remote_log_start_is_saved_only_where_the_local_log_is_durable():
     with tiers(flush_messages=1000) as t:
         t.write(2)
         t.run(t.remote.advance_start(2))
         assert t.remote.start == t.log.durable_end == 2
 
 
-def test_sealed_frames_go_up_as_they_are_and_open_at_their_positions():
+def test_sealed_frames_are_uploaded_unchanged_and_decrypt_at_their_positions():
     with tiers(keys=StaticSegmentKeys(), encryption_enabled=True) as t:
         t.write(8)
         t.upload()
@@ -95,7 +95,7 @@ def test_sealed_frames_go_up_as_they_are_and_open_at_their_positions():
         assert not any(bytes(100) in content for content in t.bucket.objects.values())
 
 
-def test_a_damaged_batch_is_not_uploaded(t):
+def test_damaged_batch_is_not_uploaded_to_the_bucket(t):
     t.write(2)
     path = t.log.usable().active.data.path
     t.broker.files.open(path, "write").write([b"!"], BATCH_BYTES + 100)
@@ -104,7 +104,7 @@ def test_a_damaged_batch_is_not_uploaded(t):
     assert t.remote.end == 0 and not t.log.online
 
 
-def test_a_segment_that_goes_while_it_is_read_is_not_uploaded(t):
+def test_segment_deleted_while_it_is_read_is_not_uploaded(t):
     t.write(8)
     task = t.broker.loop.create_task(t.remote.upload())
     t.broker.loop.run_until_complete(asyncio.sleep(0))
@@ -113,7 +113,7 @@ def test_a_segment_that_goes_while_it_is_read_is_not_uploaded(t):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_lost_answers_and_late_writes_leave_neither_gap_nor_overlap(t, seed):
+def test_lost_bucket_answers_and_late_writes_leave_neither_gap_nor_overlap(t, seed):
     t.bucket._random.seed(seed)
     t.bucket.lose = t.bucket.delay = 0.2
     t.write(20)
@@ -131,7 +131,7 @@ def test_lost_answers_and_late_writes_leave_neither_gap_nor_overlap(t, seed):
     assert not t.unlisted() and not t.faults
 
 
-def test_an_earlier_leader_changes_nothing_and_does_not_adopt_the_later_head(t):
+def test_former_leader_changes_nothing_in_the_bucket_and_does_not_adopt_the_newer_head(t):
     t.write(4)
     t.upload()
     later = t.lead(epoch=1)
@@ -146,7 +146,7 @@ def test_an_earlier_leader_changes_nothing_and_does_not_adopt_the_later_head(t):
     assert t.bucket.objects[HEAD] == before and t.remote.end == 4 and not t.remote.doomed and not t.faults
 
 
-def test_an_earlier_leaders_sweep_spares_what_its_successor_has_uploaded(t):
+def test_former_leaders_bucket_sweep_spares_what_its_successor_has_uploaded(t):
     t.write(2)
     t.upload(t.lead(epoch=1))
     with pytest.raises(Fenced):
@@ -154,14 +154,14 @@ def test_an_earlier_leaders_sweep_spares_what_its_successor_has_uploaded(t):
     assert not t.remote.doomed
 
 
-def test_a_second_writer_in_the_same_epoch_is_reported(t):
+def test_second_bucket_writer_in_the_same_leader_epoch_is_reported(t):
     t.lead()
     with pytest.raises(Fenced):
         t.run(t.remote.rewrite_head())
     assert t.reasons() == {"conflict"}
 
 
-def test_a_server_that_refuses_every_condition_is_reported(t, monkeypatch):
+def test_bucket_that_refuses_every_conditional_write_is_reported(t, monkeypatch):
     async def refuse(*_, **__):
         raise Conflict("412")
 
@@ -173,7 +173,7 @@ def test_a_server_that_refuses_every_condition_is_reported(t, monkeypatch):
     assert not t.faults
 
 
-def test_the_alert_about_an_action_that_nobody_repeats_ends(t):
+def test_bucket_alert_expires_when_the_failed_action_is_not_repeated(t):
     t.bucket.down = True
     with pytest.raises(NoVerdict):
         t.run(t.store.delete(["any"]))
@@ -184,7 +184,7 @@ def test_the_alert_about_an_action_that_nobody_repeats_ends(t):
         assert t.reasons() == expected
 
 
-def test_a_restore_fences_the_old_cluster_whatever_its_epoch(t):
+def test_restore_from_the_bucket_fences_the_old_cluster_whatever_its_epoch(t):
     old = t.lead(epoch=9)
     restored = t.new_store(generation=1)
     t.run(Archive(restored, TOPIC, 0, t.keys).raise_generation(1))
@@ -197,7 +197,7 @@ def test_a_restore_fences_the_old_cluster_whatever_its_epoch(t):
 
 
 @pytest.mark.parametrize("mark", [b'{"cluster_id":"theirs","generation":0}', b"", b"\xff", b"[" * 4000])
-def test_nothing_is_written_or_deleted_in_another_clusters_prefix(t, mark):
+def test_nothing_is_written_or_deleted_under_another_clusters_bucket_prefix(t, mark):
     t.bucket.objects = {"owner": mark}
     t.bucket.calls.clear()
     store = RemoteStore(t.bucket, t.store.faults, t.clock)
@@ -213,7 +213,7 @@ def test_nothing_is_written_or_deleted_in_another_clusters_prefix(t, mark):
     assert t.reasons() == {"foreign_prefix"} and set(t.bucket.calls) == {"get", "list"}
 
 
-def test_a_head_that_vanished_or_went_back_is_not_replaced_once_local_records_are_gone(t):
+def test_missing_or_older_remote_head_is_not_replaced_once_local_records_are_deleted(t):
     empty = t.bucket.objects[HEAD]
     t.write(8)
     t.upload()
@@ -235,7 +235,7 @@ def test_a_head_that_vanished_or_went_back_is_not_replaced_once_local_records_ar
     assert (remote.start, remote.end) == (6, 8) and not t.faults
 
 
-def test_a_log_that_is_shorter_than_the_buckets_is_not_continued_even_once_it_has_grown(t):
+def test_log_shorter_than_its_remote_copy_is_not_uploaded_even_after_it_has_grown(t):
     t.write(4)
     t.upload()
     with tiers() as older:
@@ -253,7 +253,9 @@ def test_a_log_that_is_shorter_than_the_buckets_is_not_continued_even_once_it_ha
 
 
 @pytest.mark.parametrize(("size", "later_ms"), [(300, 1), (299, 0)])
-def test_a_log_with_other_records_in_the_same_epoch_is_not_continued_after_a_restart(t, size, later_ms):
+def test_log_that_diverges_from_the_bucket_in_the_same_epoch_is_not_uploaded_after_a_restart(
+    t, size, later_ms
+):
     t.write(4)
     t.upload()
     with tiers() as copy:
@@ -267,7 +269,7 @@ def test_a_log_with_other_records_in_the_same_epoch_is_not_continued_after_a_res
     assert t.lead().fits()
 
 
-def test_a_new_start_is_saved_first_and_objects_go_ten_minutes_later(t):
+def test_new_remote_log_start_is_saved_first_and_objects_are_deleted_ten_minutes_later(t):
     t.write(20)
     t.upload()
     everything, objects = t.uploaded(), set(t.bucket.objects)
@@ -283,7 +285,7 @@ def test_a_new_start_is_saved_first_and_objects_go_ten_minutes_later(t):
     assert not t.unlisted() and not t.faults
 
 
-def test_a_start_beyond_the_remote_end_moves_that_end(t):
+def test_log_start_beyond_the_remote_end_advances_the_remote_end(t):
     t.write(4)
     t.upload()
     t.write(4)
@@ -293,7 +295,7 @@ def test_a_start_beyond_the_remote_end_moves_that_end(t):
     assert (t.remote.start, t.remote.end) == (7, 8) and t.uploaded() == t.broker.read_all()
 
 
-def test_retention_by_size_counts_each_committed_byte_once():
+def test_tiered_retention_by_size_counts_each_committed_byte_once():
     with tiers(retention_bytes=10 * BATCH_BYTES) as t:
         t.write(9)
         t.upload()
@@ -309,7 +311,7 @@ def test_retention_by_size_counts_each_committed_byte_once():
         assert t.remote.start == 2
 
 
-def test_a_mere_backup_leaves_retention_to_its_log():
+def test_backup_without_tiering_follows_the_retention_of_its_local_log():
     with tiers(remote_storage_enable=False, retention_bytes=0) as t:
         t.write(4)
         t.upload()
@@ -321,7 +323,7 @@ def test_a_mere_backup_leaves_retention_to_its_log():
         assert t.remote.start == 3
 
 
-def test_retention_by_time_goes_by_whole_pieces_and_an_idle_partition_asks_nothing(monkeypatch):
+def test_remote_retention_by_time_deletes_entire_pieces_and_is_silent_for_idle_partitions(monkeypatch):
     monkeypatch.setattr("rivven.remote.store.REMEMBERED_BYTES_MAX", 0)
     with tiers(retention_ms=100 * DAY * 1000) as t:
         for _ in range(10):
@@ -340,7 +342,7 @@ def test_retention_by_time_goes_by_whole_pieces_and_an_idle_partition_asks_nothi
         assert t.remote.start == 2
 
 
-def test_a_lost_page_is_reported_and_deleting_its_records_is_the_way_out(t):
+def test_lost_manifest_page_is_reported_and_deleting_its_records_resolves_it(t):
     t.write(14)
     t.upload()
     key = t.remote.key(t.remote.head.pages[0])
@@ -358,7 +360,7 @@ def test_a_lost_page_is_reported_and_deleting_its_records_is_the_way_out(t):
     assert not store.faults.open and not t.unlisted(remote)
 
 
-def test_the_daily_sweep_reports_a_lost_piece_that_nobody_reads(t):
+def test_daily_bucket_sweep_reports_a_lost_piece_that_nobody_reads(t):
     t.write(2)
     t.upload()
     content = t.bucket.objects.pop(key := t.remote.key(t.pieces()[0]))
@@ -369,7 +371,7 @@ def test_the_daily_sweep_reports_a_lost_piece_that_nobody_reads(t):
     assert not t.faults
 
 
-def test_what_an_operator_has_given_up_is_left_out(t):
+def test_upload_leaves_out_the_ranges_that_log_repair_gave_up(t):
     t.write(8)
     holes = (BATCH_BYTES, 2 * BATCH_BYTES), (5 * BATCH_BYTES, 6 * BATCH_BYTES)
     t.log.usable().segments[0].pass_over(holes)
@@ -378,7 +380,7 @@ def test_what_an_operator_has_given_up_is_left_out(t):
     assert [parse_header(batch).base_offset for batch in t.uploaded()] == [0, 2, 3, 4, 6, 7]
 
 
-def test_producers_outlive_their_segments_although_a_crash_has_taken_a_snapshot(t):
+def test_producer_state_outlives_tiered_segments_even_if_a_crash_lost_a_snapshot(t):
     first = batch_of(bytes(2000), producer_id=7)
     t.broker.commit(first, batch_of(bytes(2000)))
     files = t.broker.stop(clean=False)
@@ -390,7 +392,7 @@ def test_producers_outlive_their_segments_although_a_crash_has_taken_a_snapshot(
         assert again.log.usable().producers.check(parse_header(first)).base_offset == 0
 
 
-def test_every_altered_byte_of_a_piece_is_noticed(t):
+def test_every_altered_byte_of_a_remote_piece_is_detected(t):
     t.write(2, size=1)
     t.upload()
     (piece,) = t.pieces()
@@ -404,7 +406,7 @@ def test_every_altered_byte_of_a_piece_is_noticed(t):
     assert t.faults[key][0] == "altered_object"
 
 
-def test_pieces_are_replaced_in_one_write_of_the_head(t):
+def test_remote_pieces_are_replaced_in_one_write_of_the_head(t):
     for _ in range(10):
         t.write(1)
         t.upload()
@@ -423,7 +425,7 @@ def test_pieces_are_replaced_in_one_write_of_the_head(t):
     assert all(key.startswith(FOLDER) for key in t.bucket.objects.keys() - {"owner"})
 
 
-def test_few_of_many_partitions_ask_at_once(t):
+def test_only_a_few_of_many_partitions_call_the_bucket_at_once(t):
     logs = [t.broker.open(index) for index in range(1, 2 * CHANGES_MAX)]
     remotes = [RemoteLog(t.store, log, 0, lambda: 0, t.keys) for log in logs]
 

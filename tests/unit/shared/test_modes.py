@@ -45,16 +45,20 @@ def is_open(path, *bits):
         (0o755, 0o644, True),
     ],
 )
-def test_group_bits_are_taken_only_as_fs_group_sets_them(tmp_path, directory, mode, expected):
+def test_group_permissions_on_a_key_file_are_accepted_only_as_fs_group_sets_them(
+    tmp_path, directory, mode, expected
+):
     assert is_open(key_in(tmp_path / "keys", directory, mode)) is expected
 
 
 @pytest.mark.parametrize(("mode", "expected"), [(0o2775, False), (0o775, True), (0o2777, True)])
-def test_who_may_change_a_directory(tmp_path, mode, expected):
+def test_key_directory_counts_as_exposed_if_other_users_may_write_to_it(tmp_path, mode, expected):
     assert is_open(key_in(tmp_path / "keys", mode, 0o600).parent, WRITE) is expected
 
 
-def test_a_group_with_other_members_is_open_except_in_a_pod(tmp_path, members, monkeypatch):
+def test_key_file_of_a_group_with_other_members_counts_as_exposed_except_in_a_pod(
+    tmp_path, members, monkeypatch
+):
     key = key_in(tmp_path / "keys", 0o2770, 0o660)
     members.add(54321)
     assert is_open(key)
@@ -63,14 +67,14 @@ def test_a_group_with_other_members_is_open_except_in_a_pod(tmp_path, members, m
 
 
 @as_root
-def test_a_group_that_is_not_ours_is_open(tmp_path):
+def test_key_file_of_a_foreign_group_counts_as_exposed(tmp_path):
     key = key_in(tmp_path / "keys", 0o2770, 0o660)
     for path in (key, key.parent):
         os.chown(path, -1, 54321)
     assert is_open(key)
 
 
-def test_an_access_list_is_open(tmp_path):
+def test_key_file_with_a_posix_acl_counts_as_exposed(tmp_path):
     key = key_in(tmp_path / "keys", 0o2770, 0o600)
     nobody = 0xFFFFFFFF
     entries = ((1, 6, nobody), (2, 4, 54321), (4, 0, nobody), (16, 4, nobody), (32, 0, nobody))
@@ -84,7 +88,7 @@ def test_an_access_list_is_open(tmp_path):
 
 @as_root
 @pytest.mark.parametrize(("mode", "expected"), [(0o440, False), (0o644, False), (0o666, True)])
-def test_the_files_of_a_mounted_secret(tmp_path, mode, expected):
+def test_key_file_of_a_mounted_kubernetes_secret_may_have_wider_permissions(tmp_path, mode, expected):
     key = key_in(tmp_path / "..2026_01_01", 0o755, mode)
     (tmp_path / "key").symlink_to(key)
     assert is_open(tmp_path / "key"), "a link alone makes no Secret"

@@ -24,7 +24,7 @@ def verified(data):
     return s.verify_module(data, [s.public_of(CLUSTER)], "c", "acme/prod")
 
 
-def test_both_signatures_give_the_code_and_its_name():
+def test_wasm_module_with_both_signatures_verifies_to_its_code_and_name():
     found = verified(countersigned())
     assert (found.name, found.version, found.code) == ("clean", 3, CODE)
     assert found.vendor == s.key_id(s.public_of(VENDOR))
@@ -32,13 +32,13 @@ def test_both_signatures_give_the_code_and_its_name():
     assert UPLOAD_BYTES_MAX == s.FILE_BYTES_MAX
 
 
-def test_a_statement_is_what_the_page_of_formats_says():
+def test_signed_wasm_statement_matches_the_documented_format():
     _, signature, text = PARTS.of_vendor.split(".", 2)
     key = Ed25519PublicKey.from_public_bytes(s.public_of(VENDOR))
     key.verify(bytes.fromhex(signature), b"rivven vendor 1\0" + text.encode())
 
 
-def test_no_byte_can_be_changed_or_cut_off():
+def test_signed_wasm_module_with_any_byte_changed_or_cut_off_is_refused():
     data = countersigned()
     for at in range(len(data)):
         for changed in (data[:at], data[:at] + bytes([data[at] ^ 1 << at % 8]) + data[at + 1 :]):
@@ -65,27 +65,27 @@ def test_no_byte_can_be_changed_or_cut_off():
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_module_is_refused(data, line):
+def test_badly_signed_wasm_module_is_refused_with_the_reason(data, line):
     with pytest.raises(s.SignatureRefused, match=line):
         verified(data)
 
 
 @pytest.mark.parametrize(("name", "version"), [("", 1), ("a/b", 1), ("a\n", 1), ("a", 0), ("a", True)])
-def test_a_trusted_vendor_cannot_choose_any_name(name, version):
+def test_wasm_module_with_an_invalid_name_is_refused_even_from_a_trusted_vendor(name, version):
     claims = {"name": name, "version": version, "sha256": verified(countersigned()).sha256}
     parts = PARTS._replace(of_vendor=s.sign_statement(VENDOR, "vendor", claims))
     with pytest.raises(s.SignatureRefused, match="a module's"):
         s.verify_vendor(parts, [s.public_of(VENDOR)])
 
 
-def test_a_statement_of_one_domain_is_none_of_another():
+def test_signed_statement_of_one_domain_is_invalid_in_another():
     pinned = [s.public_of(CLUSTER)]
     statement = s.sign_statement(CLUSTER, "deployment", {"key": s.public_of(STRANGER).hex()})
     assert s.verify_statement(statement, "deployment", pinned)
     assert s.follow(pinned, [statement]) == pinned
 
 
-def test_succession_leads_only_forwards_from_the_pinned_key():
+def test_signing_key_succession_leads_only_forwards_from_the_pinned_key():
     keys = [s.public_of(key) for key in (VENDOR, CLUSTER, NEXT)]
     chain = [s.succession(VENDOR, keys[1]), "noise", s.succession(CLUSTER, keys[2])]
     chain.append(s.succession(VENDOR, s.public_of(STRANGER)))
@@ -104,6 +104,6 @@ def test_succession_leads_only_forwards_from_the_pinned_key():
     ],
     ids=["empty", "private", "two", "order 1", "order 8"],
 )
-def test_what_is_no_public_key(pem):
+def test_invalid_public_key_for_wasm_signatures_is_refused(pem):
     with pytest.raises(s.SignatureRefused):
         s.public_key(pem)

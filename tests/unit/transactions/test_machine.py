@@ -48,7 +48,7 @@ def ask(machine, command, now_ms=0):
     return dict(outcome.replies).get(0)
 
 
-def test_the_bound_of_ids_has_room_again_when_an_idle_one_expires(machine):
+def test_transactional_id_limit_has_room_again_when_an_idle_id_expires(machine):
     assert ask(machine, InitProducer("y", 1, fresh_id=2)) == ProducerEpoch(2, 0)
     assert ask(machine, InitProducer("z", 1, fresh_id=3)) == E.POLICY_VIOLATION
     ask(machine, Wake(), 5)
@@ -58,13 +58,13 @@ def test_the_bound_of_ids_has_room_again_when_an_idle_one_expires(machine):
     )
 
 
-def test_the_bound_of_partitions(machine):
+def test_transaction_refuses_partitions_beyond_its_limit(machine):
     most = frozenset(("t", index) for index in range(PARTITIONS_MAX))
     assert ask(machine, AddPartitions("x", LAST, most)) == frozenset()
     assert ask(machine, AddPartitions("x", LAST, frozenset({("u", 0)}))) == E.POLICY_VIOLATION
 
 
-def test_the_bound_of_all_open_partitions_has_room_again_after_an_end():
+def test_limit_of_partitions_in_open_transactions_has_room_again_after_one_ends():
     machine = TransactionMachine(TransactionSettings(10, 5, open_bytes_max=200))
     machine.apply(ONGOING)
     begin = AddPartitions("y", ask(machine, InitProducer("y", 1, fresh_id=2)), ONGOING.partitions)
@@ -84,7 +84,7 @@ def init(machine, name, user, now_ms=0):
     return ask(machine, InitProducer(name, 1, fresh_id=1, principal=user), now_ms)
 
 
-def test_a_users_open_partitions_in_all_shards_leave_room_for_another_user():
+def test_one_users_open_transaction_partitions_leave_room_for_another_user():
     machines, some = node(open_bytes_max=1_000_000), frozenset(("t", index) for index in range(100))
 
     def begin(number, user):
@@ -96,7 +96,7 @@ def test_a_users_open_partitions_in_all_shards_leave_room_for_another_user():
     assert ask(machines[0], EndTransaction("a0", ProducerEpoch(1, 0), True)) == ProducerEpoch(1, 0)
 
 
-def test_at_a_full_share_a_new_id_replaces_the_users_own_oldest_after_an_hour():
+def test_at_a_full_share_a_new_transactional_id_replaces_the_users_oldest_after_an_hour():
     machine = node(ids_bytes_max=41_000)[0]
     init(machine, "other's", "other"), init(machine, "nobody's", "")
     answers = [init(machine, f"f{number:04}", "flink") for number in range(100)]
@@ -112,7 +112,7 @@ def test_at_a_full_share_a_new_id_replaces_the_users_own_oldest_after_an_hour():
     assert before & set(machine.by_id) == {"other's", "nobody's", "new", "f0000", "f0001"}
 
 
-def test_the_last_epoch_ends_under_its_own_id_and_hands_over_to_a_new_one(machine):
+def test_transaction_in_the_last_producer_epoch_ends_and_hands_over_to_a_new_producer_id(machine):
     assert ask(machine, EndTransaction("x", LAST, True, 2, fresh_id=9)) == ProducerEpoch(9, 0)
     assert machine.open["x"].marker(0).producer == ProducerEpoch(1, FINAL_EPOCH)
     begin = AddPartitions("x", ProducerEpoch(9, 0), ONGOING.partitions)
@@ -123,7 +123,7 @@ def test_the_last_epoch_ends_under_its_own_id_and_hands_over_to_a_new_one(machin
 
 
 @pytest.mark.parametrize("going_on", [EndTransaction("x", LAST, False, 2, 9), InitProducer("x", 1, LAST, 9)])
-def test_a_timeout_in_the_last_epoch(machine, going_on):
+def test_transaction_timeout_in_the_last_producer_epoch_fences_and_gives_a_new_producer_id(machine, going_on):
     ask(machine, Wake(), 10)
     ask(machine, MarkersWritten(machine.open["x"]))
     assert (
@@ -133,12 +133,12 @@ def test_a_timeout_in_the_last_epoch(machine, going_on):
     assert ask(machine, going_on) == ask(machine, going_on) == ProducerEpoch(9, 0)
 
 
-def test_a_zombie_cannot_abort_the_transaction_of_its_successor(machine):
+def test_zombie_producer_cannot_abort_the_transaction_of_its_successor(machine):
     assert ask(machine, InitProducer("x", 1, ProducerEpoch(1, 3))) == E.PRODUCER_FENCED
     assert machine.open == {"x": ONGOING}
 
 
-def test_stored_bytes():
+def test_transaction_record_has_stable_bytes_and_malformed_ones_are_refused():
     key = b"\0\0\0\1x"
     value = bytes.fromhex(f"0001 {1:016x} 7ffe 0000000a 01 02 0274 02 00000000 00 {0:032x} 01 02 02 0001")
     assert stored_records.encode(ONGOING) == (key, value)

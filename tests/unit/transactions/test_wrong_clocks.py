@@ -66,7 +66,7 @@ class Shard:
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("leap_ms", [-YEAR_MS, -9_000, 9_000, YEAR_MS])
-def test_a_transaction_lasts_its_timeout(leap_ms, restarts):
+def test_transaction_lasts_its_timeout_under_a_wrong_clock(leap_ms, restarts):
     shard = Shard()
     shard.add(0)
     shard.off_ms = leap_ms
@@ -78,7 +78,7 @@ def test_a_transaction_lasts_its_timeout(leap_ms, restarts):
     assert [shard.wait(0), shard.wait(1)] == [State.ONGOING, State.PREPARE_ABORT]
 
 
-def test_a_date_in_doubt_destroys_no_id():
+def test_no_transactional_id_expires_while_the_clock_is_in_doubt():
     shard = Shard(ids_bytes_max=500)
     shard.off_ms, shard.doubted = YEAR_MS, True
     shard.restart()
@@ -92,7 +92,7 @@ def test_a_date_in_doubt_destroys_no_id():
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_ids_from_the_future_are_kept_for_one_expiration_time(restarts):
+def test_transactional_ids_dated_in_the_future_are_kept_for_one_expiration_time(restarts):
     shard = Shard(YEAR_MS)
     for number in range(3 * IDS_PER_WAKE):
         shard.init(f"y{number}")
@@ -105,7 +105,7 @@ def test_ids_from_the_future_are_kept_for_one_expiration_time(restarts):
     assert list(shard.machine.by_id) == ["y0"]
 
 
-async def test_a_transaction_from_the_future_ends_in_a_topic_that_was_deleted_since():
+async def test_future_dated_transaction_ends_although_its_topic_was_deleted():
     kept, reached = SimpleNamespace(name="kept", topic_id=UUID(int=1), partitions=1, rows=()), []
     image = SimpleNamespace(topics={}, formerly=lambda _name: [(TODAY_MS, kept)])
     markers = Markers(

@@ -61,7 +61,7 @@ def environment_of(process_id: int) -> bytes:
 
 
 @on_linux
-async def test_results_come_back_as_plain_values() -> None:
+async def test_worker_process_returns_results_as_plain_values() -> None:
     pool = WorkerPool()
     try:
         rewritten = await pool.run("open_and_validate", memoryview(KEYED), RULES, ZSTD, 1 << 20)
@@ -76,7 +76,7 @@ async def test_results_come_back_as_plain_values() -> None:
 
 
 @on_linux
-async def test_failures_keep_their_type() -> None:
+async def test_errors_from_a_worker_process_keep_their_type() -> None:
     pool = WorkerPool()
     unkeyed = build_batch([Record(0, 0, None, b"v"), Record(1, 0, b"k", b"v")], codec=GZIP)
     try:
@@ -101,7 +101,7 @@ def settings() -> tuple[int, int, int, dict[int, int], bytes]:
     return 0, 0, 1 << 20, {}, b"secret"
 
 
-async def test_a_refusal_keeps_its_code() -> None:
+async def test_refusal_from_a_worker_process_keeps_its_error_code() -> None:
     pool = WorkerPool()
     try:
         with pytest.raises(InvalidRecord) as caught:
@@ -112,7 +112,7 @@ async def test_a_refusal_keeps_its_code() -> None:
         await pool.close()
 
 
-async def test_what_leaves_the_interpreter_to_others_runs_on_a_thread() -> None:
+async def test_run_on_thread_uses_a_thread_and_starts_no_worker_process() -> None:
     pool = WorkerPool()
     try:
         names = [await pool.run_on_thread(lambda: threading.current_thread().name) for _ in range(2)]
@@ -126,7 +126,7 @@ async def test_what_leaves_the_interpreter_to_others_runs_on_a_thread() -> None:
         await pool.run_on_thread(lambda: None)
 
 
-async def test_jobs_asked_at_once_are_answered_each() -> None:
+async def test_worker_pool_answers_each_of_several_concurrent_jobs() -> None:
     pool = WorkerPool(max_workers=2)
     try:
         answers = await asyncio.gather(
@@ -138,7 +138,7 @@ async def test_jobs_asked_at_once_are_answered_each() -> None:
         await pool.close()
 
 
-async def test_large_values_cross_the_pipe() -> None:
+async def test_large_values_cross_the_pipe_to_a_worker_process() -> None:
     pool = WorkerPool()
     large = build_batch([Record(0, 0, b"k", os.urandom(3 << 20))], codec=GZIP)
     try:
@@ -149,7 +149,7 @@ async def test_large_values_cross_the_pipe() -> None:
 
 
 @on_linux
-async def test_a_dead_worker_fails_its_job_and_is_replaced() -> None:
+async def test_dead_worker_process_fails_its_job_and_is_replaced() -> None:
     pool = WorkerPool()
     try:
         await pool.run("max_timestamp_offset", bytes(KEYED))
@@ -168,7 +168,7 @@ async def test_a_dead_worker_fails_its_job_and_is_replaced() -> None:
     ("program", "cause"),
     [("exit 3", "with exit code 3"), ("kill -KILL $$", "by signal 9"), (None, "No such file")],
 )
-async def test_a_worker_that_cannot_start_is_logged_and_counted(
+async def test_worker_process_that_cannot_start_is_logged_and_counted(
     program, cause, tmp_path, monkeypatch, caplog
 ) -> None:
     python, failures = tmp_path / "python", []
@@ -190,7 +190,7 @@ async def test_a_worker_that_cannot_start_is_logged_and_counted(
 
 
 @on_linux
-async def test_a_job_that_takes_too_long_loses_its_worker() -> None:
+async def test_worker_process_is_ended_when_its_job_takes_too_long() -> None:
     pool = WorkerPool(job_seconds_max=30)
     try:
         await pool.run("max_timestamp_offset", bytes(KEYED))
@@ -205,7 +205,7 @@ async def test_a_job_that_takes_too_long_loses_its_worker() -> None:
 
 
 @on_linux
-async def test_an_idle_worker_ends_and_the_next_job_starts_another() -> None:
+async def test_idle_worker_process_exits_and_the_next_job_starts_another() -> None:
     pool = WorkerPool(idle_seconds=0.01)
     try:
         for _ in range(2):
@@ -215,7 +215,7 @@ async def test_an_idle_worker_ends_and_the_next_job_starts_another() -> None:
         await pool.close()
 
 
-async def test_closing_waits_for_a_process_that_is_ending(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_closing_the_worker_pool_waits_for_an_exiting_process(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its pipes belong to the loop, which may be closed right after."""
     ended: list[int] = []
     closing = asyncio.Event()
@@ -241,7 +241,7 @@ async def test_closing_waits_for_a_process_that_is_ending(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("steps", range(6))
-async def test_closing_does_not_wait_for_a_job_that_comes_with_it(steps: int) -> None:
+async def test_closing_the_worker_pool_does_not_wait_for_a_job_submitted_at_the_same_time(steps: int) -> None:
     """`steps` of the loop are between the two."""
     pool = WorkerPool()
     await pool.run("max_timestamp_offset", bytes(KEYED))
@@ -253,7 +253,7 @@ async def test_closing_does_not_wait_for_a_job_that_comes_with_it(steps: int) ->
     assert isinstance(outcome, (WorkerFailed, WorkerLost)) or outcome == (199, 1199)
 
 
-async def test_a_closed_pool_refuses_and_fails_what_was_waiting() -> None:
+async def test_closed_worker_pool_refuses_new_jobs_and_fails_queued_ones() -> None:
     pool = WorkerPool()
     waiting = [asyncio.create_task(pool.run("max_timestamp_offset", bytes(KEYED))) for _ in range(3)]
     await asyncio.sleep(0)
@@ -264,7 +264,7 @@ async def test_a_closed_pool_refuses_and_fails_what_was_waiting() -> None:
         await pool.run("max_timestamp_offset", bytes(KEYED))
 
 
-async def test_the_queue_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worker_pool_queue_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rivven.workers.pool.JOBS_WAITING_MAX", 2)
     pool = WorkerPool()
     waiting = [asyncio.create_task(pool.run("max_timestamp_offset", bytes(KEYED))) for _ in range(2)]
@@ -281,7 +281,7 @@ async def asked_by(who, pool):
 
 
 @on_linux
-async def test_a_principal_with_a_stuck_job_and_a_full_queue_holds_up_no_other(monkeypatch) -> None:
+async def test_principal_with_a_stuck_worker_job_and_a_full_queue_delays_no_other(monkeypatch) -> None:
     monkeypatch.setattr("rivven.workers.pool.JOBS_WAITING_MAX", 20)
     pool = WorkerPool(2)
     try:
@@ -297,7 +297,7 @@ async def test_a_principal_with_a_stuck_job_and_a_full_queue_holds_up_no_other(m
         await pool.close()
 
 
-async def test_the_worker_ends_with_its_broker() -> None:
+async def test_worker_process_exits_with_its_broker() -> None:
     """Closing its standard input is what the end of the broker looks like."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
@@ -312,7 +312,7 @@ async def test_the_worker_ends_with_its_broker() -> None:
 
 
 @on_linux
-async def test_the_worker_gets_no_secrets_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worker_process_gets_no_secrets_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RIVVEN_PASSWORD", "canary")
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
     monkeypatch.setenv("PYTHONPYCACHEPREFIX", "bytecode")
@@ -327,7 +327,7 @@ async def test_the_worker_gets_no_secrets_from_the_environment(monkeypatch: pyte
         await pool.close()
 
 
-def test_only_listed_functions_can_be_asked_for() -> None:
+def test_worker_pool_runs_only_listed_functions() -> None:
     import_module("rivven.app.broker")  # It imports every package that registers jobs.
     for name in registry.JOBS:
         assert callable(registry.find_job(name))
@@ -348,7 +348,7 @@ def test_only_listed_functions_can_be_asked_for() -> None:
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_errors_survive_the_pipe(error: Exception) -> None:
+def test_errors_survive_the_pipe_from_a_worker_process(error: Exception) -> None:
     back = raised(*unframe(frame(failure(error))[4:]))
     assert isinstance(error, type(back))
     assert str(back) == str(error)
@@ -356,12 +356,12 @@ def test_errors_survive_the_pipe(error: Exception) -> None:
     assert getattr(back, "record_errors", ()) == getattr(error, "record_errors", ())
 
 
-def test_what_cannot_cross_is_refused() -> None:
+def test_worker_pool_refuses_values_that_cannot_be_serialised() -> None:
     with pytest.raises(WorkerFailed):
         frame(object())
 
 
-async def test_a_job_is_copied_when_a_worker_takes_it_and_not_at_all_once_its_asker_has_gone() -> None:
+async def test_worker_job_is_copied_only_when_taken_and_never_after_its_caller_cancelled() -> None:
     pool = WorkerPool()
     try:
         first = asyncio.create_task(pool.run("max_timestamp_offset", bytes(KEYED)))

@@ -27,7 +27,7 @@ def do(machine: MetadataMachine, command: object) -> tuple[list[object], int]:
     return reply, len(events)
 
 
-def test_rules_are_added_once_and_change_the_version(machine: MetadataMachine) -> None:
+def test_acl_rules_are_added_once_and_raise_the_version(machine: MetadataMachine) -> None:
     before = machine.image.acls[0]
     assert do(machine, CreateAcls((RULE, PREFIXED, RULE))) == ([None, None, None], 1)
     version, bindings = machine.image.acls
@@ -69,7 +69,7 @@ def test_rules_are_added_once_and_change_the_version(machine: MetadataMachine) -
         {"host": "10.0.0.0/8"},
     ],
 )
-def test_rules_that_cannot_be_or_could_never_match(
+def test_acl_rules_that_are_invalid_or_could_never_match_are_refused(
     machine: MetadataMachine, change: dict[str, object]
 ) -> None:
     replies, events = do(machine, CreateAcls((replace(RULE, **change), RULE)))  # type: ignore[arg-type]
@@ -91,11 +91,11 @@ def test_rules_that_cannot_be_or_could_never_match(
         {"operation": Operation.ALL},
     ],
 )
-def test_rules_that_can(machine: MetadataMachine, change: dict[str, object]) -> None:
+def test_valid_acl_rules_are_accepted(machine: MetadataMachine, change: dict[str, object]) -> None:
     assert do(machine, CreateAcls((replace(RULE, **change),))) == ([None], 1)  # type: ignore[arg-type]
 
 
-def test_rules_are_bounded(machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_acl_rules_is_bounded(machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(acls, "ACLS_MAX", 2)
     replies, _ = do(machine, CreateAcls((RULE, PREFIXED, WILDCARD)))
     assert replies[:2] == [None, None]
@@ -125,11 +125,11 @@ def test_rules_are_bounded(machine: MetadataMachine, monkeypatch: pytest.MonkeyP
         (AclFilter(permission=Permission.DENY), set()),
     ],
 )
-def test_filters(asked: AclFilter, expected: set[AclBinding]) -> None:
+def test_acl_filters_match_the_expected_rules(asked: AclFilter, expected: set[AclBinding]) -> None:
     assert {rule for rule in (RULE, PREFIXED, WILDCARD, OTHER) if matches(asked, rule)} == expected
 
 
-def test_a_filter_that_leaves_nothing_open_finds_its_rule_without_a_search(machine: MetadataMachine) -> None:
+def test_exact_acl_filter_finds_its_rule_without_a_scan(machine: MetadataMachine) -> None:
     """Who removes rules one by one names each of them completely."""
     do(machine, CreateAcls((RULE, PREFIXED, WILDCARD)))
     for rule in (RULE, PREFIXED, WILDCARD, OTHER):
@@ -140,7 +140,7 @@ def test_a_filter_that_leaves_nothing_open_finds_its_rule_without_a_search(machi
         assert named(machine.image, replace(whole, pattern_type=PatternType.MATCH)) is None
 
 
-def test_deletion_reports_what_each_filter_matched_and_removes_once(machine: MetadataMachine) -> None:
+def test_acl_deletion_reports_each_filters_matches_and_removes_a_rule_once(machine: MetadataMachine) -> None:
     do(machine, CreateAcls((RULE, PREFIXED, WILDCARD)))
     unknown = AclFilter(operation=Operation.UNKNOWN)
     filters = (AclFilter(resource_name="orders"), AclFilter(pattern_type=PatternType.LITERAL), unknown)
@@ -174,7 +174,7 @@ def test_deletion_reports_what_each_filter_matched_and_removes_once(machine: Met
         ),
     ],
 )
-def test_rules_that_fit_nothing_are_doubted(
+def test_acl_rules_that_fit_no_operation_are_stored_with_a_warning(
     machine: MetadataMachine, change: dict[str, object], doubt: str
 ) -> None:
     replies, _ = do(machine, CreateAcls((replace(RULE, **change),)))  # type: ignore[arg-type]

@@ -30,7 +30,7 @@ class Balanced(Controller):
         return [move.after for move in moves] or f"{state.state}: {state.reason}"
 
 
-def test_a_node_is_lost_only_if_it_stays_down():
+def test_auto_balance_counts_a_node_as_lost_only_if_it_stays_down():
     cluster = Balanced(4)
     cluster.partition(1, 2, 3)
     cluster.fence(3)
@@ -42,7 +42,7 @@ def test_a_node_is_lost_only_if_it_stays_down():
     assert cluster.at(200) == [(1, 2, 4)]
 
 
-def test_half_of_the_machines_count_and_the_last_to_return_gets_its_time():
+def test_auto_balance_pauses_while_half_of_the_machines_are_missing():
     cluster = Balanced(4)
     cluster.image.nodes.level = LEVELS[1]
     for node in (1001, 2001):
@@ -59,7 +59,7 @@ def test_half_of_the_machines_count_and_the_last_to_return_gets_its_time():
 
 
 @pytest.mark.parametrize("taken_over", [False, True])
-def test_a_manual_move_is_waited_for_and_never_changed(taken_over):
+def test_auto_balance_waits_for_a_manual_move_and_never_changes_it(taken_over):
     cluster = Balanced(5)
     targets = ((cluster.partition(1, 2, 3), (1, 2, 4)),)
     cluster.do(Reassign(targets, automatic=taken_over))
@@ -71,7 +71,7 @@ def test_a_manual_move_is_waited_for_and_never_changed(taken_over):
     assert [cluster.at(now) for now in (110, 111)][1].startswith("blocked: the manual move of")
 
 
-def test_a_manual_move_that_waits_for_an_old_replica_without_room_is_no_pause():
+def test_manual_move_waiting_for_a_full_old_replica_does_not_pause_auto_balance():
     cluster = Balanced(4)
     partition = cluster.partition(1, 2, 3)
     cluster.alter(partition, leaving=[2])
@@ -80,7 +80,7 @@ def test_a_manual_move_that_waits_for_an_old_replica_without_room_is_no_pause():
     assert cluster.at(0, exhausted=[2]).startswith("blocked: the manual move of")
 
 
-def test_any_controller_takes_back_an_automatic_move_whose_target_is_lost_or_out_of_room():
+def test_any_controller_cancels_an_automatic_move_whose_target_is_lost_or_full():
     cluster = Balanced(5)
     partition = cluster.partition(1, 2, 3)
     cluster.do(Reassign(((partition, (1, 2, 4)),), automatic=True))
@@ -94,7 +94,7 @@ def test_any_controller_takes_back_an_automatic_move_whose_target_is_lost_or_out
     assert not cluster.row(partition).automatic
 
 
-def test_an_upgrade_lasts_until_the_level_is_raised():
+def test_auto_balance_treats_an_upgrade_as_running_until_the_level_is_raised():
     cluster = Balanced(2)
     cluster.register(1, levels=LEVELS)
     assert cluster.at(0) == "paused: the nodes run different versions"
@@ -104,7 +104,7 @@ def test_an_upgrade_lasts_until_the_level_is_raised():
     assert cluster.at(100) == "resting: "
 
 
-def test_a_manual_move_between_two_rounds_is_noticed():
+def test_auto_balance_notices_a_manual_move_between_two_rounds():
     cluster = Balanced(2)
     partition = cluster.partition(1)
     cluster.do(Reassign(((partition, (2,)),)))
@@ -114,6 +114,6 @@ def test_a_manual_move_between_two_rounds_is_noticed():
 
 
 @pytest.mark.parametrize(("line", "value"), [("", "off"), ("balance: off", "off"), ("balance: auto", "auto")])
-def test_the_setting_as_yaml_reads_it(line, value):
+def test_cluster_balance_setting_is_parsed_from_its_yaml_values(line, value):
     section = yaml.safe_load(f"listener: {{bind: '127.0.0.1:1'}}\n{line}")
     assert ClusterConfig.model_validate(section).balance == value

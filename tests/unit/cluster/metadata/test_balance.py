@@ -45,7 +45,7 @@ def spread(controller, nodes):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_every_topic_and_the_whole_become_even_and_stay_so(seed):
+def test_rebalance_evens_out_every_topic_and_the_cluster_and_is_then_stable(seed):
     chance, controller = random.Random(seed), Controller(3)
     for _ in range(chance.randint(1, 6)):
         controller.topic(chance.randint(1, 20), chance.randint(1, 3))
@@ -59,7 +59,7 @@ def test_every_topic_and_the_whole_become_even_and_stay_so(seed):
     assert plan(controller) == []
 
 
-def test_a_new_node_gets_its_share_and_nothing_else_is_copied():
+def test_rebalance_gives_a_new_node_its_share_and_moves_nothing_else():
     controller = Controller(3)
     controller.topic(40)
     grow(controller, [None])
@@ -69,7 +69,7 @@ def test_a_new_node_gets_its_share_and_nothing_else_is_copied():
     assert set(controller.image.of(Topics).first_counts.values()) == {10}
 
 
-def test_racks_count_more_than_even_numbers():
+def test_rebalance_prefers_rack_spread_to_even_replica_counts():
     controller = Controller(3, racks="aaa")
     controller.topic(6)
     grow(controller, "bc")
@@ -77,7 +77,7 @@ def test_racks_count_more_than_even_numbers():
     assert controller.image.of(Topics).replica_counts == {1: 2, 2: 2, 3: 2, 4: 6, 5: 6}
 
 
-def test_nodes_that_are_down_or_drained_neither_give_nor_take():
+def test_rebalance_moves_nothing_from_or_to_down_or_drained_nodes():
     controller = Controller(5)
     for _ in range(4):
         controller.partition(1, 2), controller.partition(1)
@@ -86,7 +86,7 @@ def test_nodes_that_are_down_or_drained_neither_give_nor_take():
     assert {(move.before, move.after) for move in plan(controller)} == {((1,), (5,))}
 
 
-def test_fewer_copies_keep_the_synced_ones_and_more_need_running_nodes():
+def test_fewer_replicas_keep_the_in_sync_ones_and_more_need_running_nodes():
     controller = Controller(4)
     image, partition = controller.image, controller.partition(1, 2, 3)
     controller.fence(1)
@@ -113,7 +113,7 @@ def disks_of(controller, sizes, free=None):
     return Disks(reports, full_percent=90)
 
 
-def test_bytes_become_even_where_the_numbers_already_are():
+def test_rebalance_evens_out_bytes_where_replica_counts_are_already_even():
     controller = Controller(3)
     sizes = {controller.partition(node): 100 if node == 1 else 1 for node in (1, 2, 3) for _ in range(6)}
     assert plan(controller) == []
@@ -127,13 +127,13 @@ def test_bytes_become_even_where_the_numbers_already_are():
     assert plan(controller, disks_of(controller, sizes)) == []
 
 
-def test_one_huge_partition_does_not_drive_the_small_ones_off_its_node():
+def test_rebalance_does_not_drive_small_partitions_off_the_node_of_a_huge_one():
     controller = Controller(2)
     sizes = {controller.partition(1): 5000} | {controller.partition(1 + key % 2): 1 for key in range(1, 10)}
     assert plan(controller, disks_of(controller, sizes)) == []
 
 
-def test_a_target_is_given_no_more_than_its_room_and_moves_under_way_count():
+def test_rebalance_respects_the_free_space_of_a_target_and_counts_moves_under_way():
     controller = Controller(2)
     sizes = {controller.partition(1): 100 for _ in range(10)}
     first, *others = plan(controller, disks_of(controller, sizes, {2: 400}))
@@ -142,14 +142,14 @@ def test_a_target_is_given_no_more_than_its_room_and_moves_under_way_count():
     assert len(plan(controller, disks_of(controller, sizes, {2: 400}))) == 2
 
 
-def test_a_silent_node_is_left_alone_and_one_of_an_older_version_is_not():
+def test_rebalance_skips_a_silent_node_but_uses_one_of_an_older_version():
     controller = Controller(3)
     sizes = {controller.partition(1): 100 for _ in range(4)}
     disks = Disks({1: disks_of(controller, sizes).reports[1]}, frozenset({2}), 90)
     assert [move.after for move in plan(controller, disks)] == [(3,), (3,)]
 
 
-def test_empty_partitions_are_spread_over_disks_that_others_have_nearly_filled():
+def test_rebalance_spreads_empty_partitions_even_over_nearly_full_disks():
     controller = Controller(2)
     controller.partition(1), controller.partition(1)
     for free, moves in ((MIB, 1), (0, 0)):
@@ -170,7 +170,7 @@ def test_a_machine_with_more_processes_gets_no_more_replicas():
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("partitions", [1, 100])
-def test_a_large_cluster_is_planned_in_small_steps(partitions):
+def test_rebalance_of_a_large_cluster_is_planned_in_small_steps(partitions):
     """Steps are measured in calls, which do not depend on the host. A thousand take under a millisecond."""
     chance, controller = random.Random(0), Controller(100, racks="abc" * 34)
     topics, sizes = [], {node: {} for node in range(1, 101)}
@@ -193,7 +193,7 @@ def test_a_large_cluster_is_planned_in_small_steps(partitions):
     assert 0 < most < 25_000
 
 
-def test_a_size_that_wavers_around_what_counts_as_small_moves_nothing():
+def test_partition_size_wavering_around_the_small_threshold_causes_no_rebalance_move():
     controller = Controller(2)
     large, small = controller.partition(1), [controller.partition(1 + key % 2) for key in range(1, 10)]
     for size in (98, 100):  # A tenth of the mean is 99.

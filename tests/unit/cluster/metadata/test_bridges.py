@@ -50,7 +50,7 @@ def mirrored(machine):
     return machine.image.topics["orders"].topic_id
 
 
-def test_only_the_bridge_gives_a_mirror_partitions_and_the_sources_settings(machine, mirrored):
+def test_only_the_bridge_sets_a_mirrors_partitions_and_the_sources_settings(machine, mirrored):
     assert machine.image.topics["orders"].configs == {"retention.ms": "-1"}
     with pytest.raises(RivvenError, match="is a mirror"):
         run(machine, CreatePartitions("orders", 3))
@@ -64,7 +64,7 @@ def test_only_the_bridge_gives_a_mirror_partitions_and_the_sources_settings(mach
     assert not follow(machine, orders=grown).commands
 
 
-def test_a_late_command_does_not_reach_a_topic_that_took_the_mirrors_name(machine, mirrored):
+def test_late_bridge_command_does_not_reach_a_topic_that_took_the_mirrors_name(machine, mirrored):
     image, grown = machine.image, {"orders": SourceTopic(THEIRS, 3)}
     [(_, late)] = plan_topics(WEST, grown, image, {}, uuid4).commands
     run(machine, DeleteTopic(mirrored))
@@ -75,7 +75,7 @@ def test_a_late_command_does_not_reach_a_topic_that_took_the_mirrors_name(machin
     assert follow(machine, **grown).problems == {"orders": NAME_TAKEN}
 
 
-def test_a_topic_that_is_gone_or_new_at_the_source_stops_until_a_resume(machine, mirrored):
+def test_mirror_of_a_deleted_or_recreated_source_topic_stops_until_a_resume(machine, mirrored):
     gone = follow(machine)
     assert (gone.commands, list(gone.missing)) == ([], ["orders"])
     follow(machine, orders=SourceTopic(uuid4(), 5))
@@ -87,7 +87,7 @@ def test_a_topic_that_is_gone_or_new_at_the_source_stops_until_a_resume(machine,
     assert not machine.image.mirrors[mirrored].stopped
 
 
-def test_a_source_may_get_topic_ids_node_by_node(machine):
+def test_mirror_continues_while_its_source_gets_topic_ids_node_by_node(machine):
     run(machine, CreateBridge(WEST))
     follow(machine, orders=SourceTopic(UUID(int=0), 1))
     follow(machine, orders=SourceTopic(THEIRS, 2))
@@ -112,7 +112,7 @@ def test_a_source_may_get_topic_ids_node_by_node(machine):
         ({"cleanup.policy": "", "retention.ms": "1000"}, {"retention.ms": -1}),
     ],
 )
-def test_a_value_that_is_not_possible_here_becomes_the_nearest(machine, theirs, ours):
+def test_mirror_replaces_an_unsupported_source_setting_by_the_nearest_value(machine, theirs, ours):
     run(machine, CreateBridge(WEST))
     found = SourceTopic(THEIRS, 1, {name: str(value) for name, value in theirs.items()})
     assert not follow(machine, orders=found).problems
@@ -121,12 +121,12 @@ def test_a_value_that_is_not_possible_here_becomes_the_nearest(machine, theirs, 
 
 
 @pytest.mark.parametrize("name", ["cleanup.policy", "retention.ms"])
-def test_a_value_that_decides_what_is_deleted_is_never_guessed(machine, name):
+def test_mirror_never_guesses_a_source_setting_that_decides_about_deletion(machine, name):
     run(machine, CreateBridge(WEST))
     assert name in follow(machine, orders=SourceTopic(THEIRS, 1, {name: "sometimes"})).problems["orders"]
 
 
-def test_an_accepted_gap_holds_for_one_stop_of_the_named_topic(machine, mirrored):
+def test_accepted_mirror_gap_applies_to_one_stop_of_the_named_topic(machine, mirrored):
     def accept(reason, partition=0):
         run(machine, StopMirror(mirrored, partition, reason))
         move(machine, "following", accept_gaps=("ord*",))
@@ -156,7 +156,7 @@ def test_an_accepted_gap_holds_for_one_stop_of_the_named_topic(machine, mirrored
     assert copy.mirrors == machine.image.mirrors
 
 
-def test_gaps_and_checkpoints_wait_for_the_cluster_level(machine, mirrored):
+def test_bridge_gaps_and_checkpoints_need_the_cluster_level(machine, mirrored):
     run(machine, StopMirror(mirrored, 0, "a reason"))
     nodes = machine.image.of(Nodes)
     nodes.by_id[1], nodes.level = Node(1, 1, "", ""), GAPS_LEVEL - 1
@@ -170,7 +170,7 @@ def test_gaps_and_checkpoints_wait_for_the_cluster_level(machine, mirrored):
             run(machine, command)
 
 
-def test_a_promotion_can_be_repeated_and_only_its_last_step_ends_the_mirrors(machine, mirrored):
+def test_bridge_promotion_can_be_repeated_and_only_its_last_step_ends_the_mirrors(machine, mirrored):
     step = move(machine, "promoting").step
     assert move(machine, "promoting").step == step
     with pytest.raises(RivvenError, match="is promoting"):
@@ -206,7 +206,7 @@ def test_a_deleted_bridge_closes_its_mirrors_first(machine, mirrored):
     assert "orders" in machine.image.topics
 
 
-def test_a_bridge_ends_with_its_namespace(machine):
+def test_bridge_is_deleted_with_its_namespace(machine):
     tenant = run(machine, CreateTenant(Tenant("acme")))
     run(machine, CreateBridge(Bridge("west", ID, "source:9093", "source", {}, ("*",), realm="acme/default")))
     follow(machine, orders=SourceTopic(THEIRS, 1))
@@ -216,27 +216,27 @@ def test_a_bridge_ends_with_its_namespace(machine):
         run(machine, ChangeBridge("west", ID))
 
 
-def test_no_wildcard_takes_internal_or_stored_names():
+def test_bridge_wildcard_matches_no_internal_or_stored_topic_names():
     everything = Bridge("all", ID, "", "", {}, ("*", "__named", "__consumer_offsets"))
     names = ("orders", "_schemas", "__named", "__other", "__consumer_offsets", "@acme/default.2/orders")
     assert [name for name in names if is_wanted(everything, name)] == ["orders", "_schemas", "__named"]
 
 
-def test_only_the_star_is_special_in_a_pattern():
+def test_only_the_star_is_special_in_a_bridge_topic_pattern():
     bridge = Bridge("west", ID, "", "", {}, ("orders",), ("app[1]", "why?", "a.*z"))
     names = ("app[1]", "app1", "why?", "whys", "a.z", "a.\nz", "abz", "a.z2")
     assert [name for name in names if bridge.takes_group(name)] == ["app[1]", "why?", "a.z", "a.\nz"]
     assert not WEST.takes_group("any")
 
 
-def test_an_offset_goes_back_only_over_a_copy():
+def test_bridge_moves_a_group_offset_back_only_if_it_had_copied_that_offset():
     own, copy = (CommittedOffset(5, -1, "", 0, principal=who) for who in ("User:alice", "bridge"))
     assert [is_copied(offset, "", own, "bridge", renew=True) for offset in (4, 5, 6)] == [False, False, True]
     assert [is_copied(offset, "", copy, "bridge", renew=False) for offset in (4, 5, 6)] == [True, False, True]
     assert is_copied(5, "", copy, "bridge", renew=True)
 
 
-def test_a_promotion_closes_only_when_all_stands_still_and_is_copied():
+def test_bridge_promotion_completes_only_when_the_source_is_idle_and_fully_copied():
     ends = {("orders", 0): 5, ("orders", 1): 0}
 
     def action(latest=ends, quiet_s=QUIET_SECONDS, copied=ends, obstacles=None):
@@ -255,7 +255,7 @@ def test_a_promotion_closes_only_when_all_stands_still_and_is_copied():
     assert (all_closed(ends, [("orders", 0)]).action, all_closed(ends, ends).action) == ("wait", "close")
 
 
-def test_credentials_open_only_for_their_bridge_and_secret():
+def test_bridge_credentials_decrypt_only_for_their_bridge_and_secret():
     old, new, properties = b"o" * 32, b"n" * 32, {"sasl.password": "a secret"}
     sealed = sealed_properties(properties, ID, (old, new), os.urandom)
     for secret in (old, new):
@@ -265,7 +265,7 @@ def test_credentials_open_only_for_their_bridge_and_secret():
             opened_properties(Bridge("west", bridge_id, "", "", sealed, ()), secret)
 
 
-def test_partitions_with_one_problem_share_a_line():
+def test_mirror_partitions_with_the_same_problem_are_reported_in_one_line():
     lines = grouped({f"a-{index}": "no connection" for index in range(500)} | {"b-0": "the disk is full"})
     first, second = sorted(lines)
     assert first.endswith(" and 490 more: no connection") and second == "b-0: the disk is full"

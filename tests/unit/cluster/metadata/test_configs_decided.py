@@ -43,7 +43,7 @@ def alter(*changes: tuple[str, int, str | None], **more: bool) -> AlterTopicConf
     return AlterTopicConfigs("orders", tuple(ConfigChange(*change) for change in changes), **more)
 
 
-def test_set_delete_append_subtract(machine: MetadataMachine) -> None:
+def test_topic_config_supports_set_delete_append_and_subtract(machine: MetadataMachine) -> None:
     do(machine, alter(("retention.ms", SET, "2000"), ("segment.bytes", SET, " 4096 ")))
     assert configs(machine) == {"retention.ms": "2000", "segment.bytes": "4096"}
     do(machine, alter(("retention.ms", DELETE, None)))
@@ -54,7 +54,7 @@ def test_set_delete_append_subtract(machine: MetadataMachine) -> None:
     assert configs(machine)["cleanup.policy"] == "compact"
 
 
-def test_deleting_what_is_not_set_changes_nothing(machine: MetadataMachine) -> None:
+def test_deleting_an_unset_topic_config_changes_nothing(machine: MetadataMachine) -> None:
     """MirrorMaker 2 deletes every setting that has its default at the source, whatever its name."""
     names = ("retention.bytes", "segment.jitter.ms", "no.such")
     assert do(machine, alter(*((name, DELETE, None) for name in names))) == 0
@@ -62,7 +62,7 @@ def test_deleting_what_is_not_set_changes_nothing(machine: MetadataMachine) -> N
     assert do(machine, AlterBrokerConfigs("", deletions)) == 0
 
 
-def test_an_empty_cleanup_policy_stays(machine: MetadataMachine) -> None:
+def test_empty_cleanup_policy_is_stored_as_empty(machine: MetadataMachine) -> None:
     do(machine, alter(("cleanup.policy", SUBTRACT, "delete")))
     assert configs(machine)["cleanup.policy"] == ""
     do(machine, alter(("cleanup.policy", APPEND, "compact")))
@@ -71,14 +71,14 @@ def test_an_empty_cleanup_policy_stays(machine: MetadataMachine) -> None:
     assert configs(machine)["cleanup.policy"] == ""
 
 
-def test_replacing_forgets_what_is_not_named(machine: MetadataMachine) -> None:
+def test_replacing_topic_configs_drops_those_not_named(machine: MetadataMachine) -> None:
     do(machine, alter(("segment.ms", SET, "5"), replace=True))
     assert configs(machine) == {"segment.ms": "5"}
     do(machine, AlterTopicConfigs("orders", (), replace=True))
     assert configs(machine) == {}
 
 
-def test_nothing_is_journaled_when_nothing_changes_or_it_is_only_validated(machine: MetadataMachine) -> None:
+def test_unchanged_or_validate_only_config_change_writes_no_journal_entry(machine: MetadataMachine) -> None:
     assert do(machine, alter(("retention.ms", SET, "1000"))) == 0
     assert do(machine, alter(("retention.ms", SET, "3000"), validate_only=True)) == 0
     assert configs(machine) == {"retention.ms": "1000"}
@@ -112,13 +112,17 @@ def test_nothing_is_journaled_when_nothing_changes_or_it_is_only_validated(machi
         (AlterBrokerConfigs("1", (ConfigChange("log.retention.ms", SET, "x"),)), ErrorCode.INVALID_CONFIG),
     ],
 )
-def test_refusals(machine: MetadataMachine, command: object, code: ErrorCode) -> None:
+def test_invalid_config_changes_are_refused(
+    machine: MetadataMachine, command: object, code: ErrorCode
+) -> None:
     with pytest.raises(RivvenError) as caught:
         machine.decide(command, 1, 0)
     assert caught.value.code is code
 
 
-def test_the_brokers_own_topic_takes_other_settings(machine: MetadataMachine) -> None:
+def test_internal_topic_accepts_a_config_change_and_keeps_its_cleanup_policy(
+    machine: MetadataMachine,
+) -> None:
     do(machine, AlterTopicConfigs("__consumer_offsets", (ConfigChange("segment.bytes", SET, "1048576"),)))
     assert machine.image.topics["__consumer_offsets"].configs["cleanup.policy"] == "compact"
 
@@ -131,7 +135,9 @@ def test_broker_defaults_may_not_contradict_a_topics_own_settings(machine: Metad
     assert caught.value.code is ErrorCode.INVALID_CONFIG
 
 
-def test_appending_to_a_broker_list_starts_from_the_files_value(machine: MetadataMachine) -> None:
+def test_appending_to_a_broker_list_setting_starts_from_the_config_files_value(
+    machine: MetadataMachine,
+) -> None:
     do(machine, AlterBrokerConfigs("", (ConfigChange("log.cleanup.policy", APPEND, "compact"),)))
     assert machine.image.broker_configs == {"": {"log.cleanup.policy": "delete,compact"}}
     do(machine, AlterBrokerConfigs("", (ConfigChange("log.cleanup.policy", DELETE, None),)))

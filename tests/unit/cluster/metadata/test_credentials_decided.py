@@ -25,7 +25,7 @@ def upsertion(user: str = "ann", mechanism: int = 1, iterations: int = 4096) -> 
     return ScramUpsertion(user, mechanism, iterations, SALT, salted_password(kind, "pw", SALT, 4096))
 
 
-def test_the_stored_verifier_is_the_one_of_the_password(machine: MetadataMachine) -> None:
+def test_stored_scram_verifier_matches_the_password(machine: MetadataMachine) -> None:
     assert do(machine, AlterScram(upsertions=(upsertion(), upsertion(mechanism=2)))) == {"ann": None}
     image = machine.image
     assert image.scram_verifier("ann", SHA_256) == derive_verifier(SHA_256, "pw", SALT, 4096)
@@ -34,7 +34,7 @@ def test_the_stored_verifier_is_the_one_of_the_password(machine: MetadataMachine
     assert [credential.mechanism for credential in image.scram_credentials("ann")] == [SHA_256, SHA_512]
 
 
-def test_after_deletion_there_is_no_credential_left_to_log_in_with(machine: MetadataMachine) -> None:
+def test_deleting_a_scram_credential_leaves_nothing_to_log_in_with(machine: MetadataMachine) -> None:
     do(machine, AlterScram(upsertions=(upsertion(), upsertion(mechanism=2))))
     assert do(machine, AlterScram(deletions=(ScramDeletion("ann", 1),))) == {"ann": None}
     assert machine.image.scram_verifier("ann", SHA_256) is None
@@ -67,17 +67,19 @@ def test_after_deletion_there_is_no_credential_left_to_log_in_with(machine: Meta
         (AlterScram((ScramDeletion("ann", 1),), (upsertion(),)), ErrorCode.DUPLICATE_RESOURCE),
     ],
 )
-def test_refusals(machine: MetadataMachine, command: AlterScram, code: ErrorCode) -> None:
+def test_invalid_scram_credential_changes_are_refused(
+    machine: MetadataMachine, command: AlterScram, code: ErrorCode
+) -> None:
     assert list(do(machine, command).values()) == [code]
     assert not machine.image.has_credentials
 
 
 @pytest.mark.parametrize("iterations", [4096, 1_000_000])
-def test_both_ends_of_the_iterations(machine: MetadataMachine, iterations: int) -> None:
+def test_minimum_and_maximum_scram_iterations_are_accepted(machine: MetadataMachine, iterations: int) -> None:
     assert do(machine, AlterScram(upsertions=(upsertion(iterations=iterations),))) == {"ann": None}
 
 
-def test_a_user_changes_wholly_or_not_at_all_and_others_are_not_touched_by_it(
+def test_scram_changes_are_atomic_per_user_and_do_not_affect_other_users(
     machine: MetadataMachine,
 ) -> None:
     command = AlterScram(upsertions=(upsertion("ann"), upsertion("ann", 9), upsertion("bob")))
@@ -85,7 +87,7 @@ def test_a_user_changes_wholly_or_not_at_all_and_others_are_not_touched_by_it(
     assert machine.image.scram_users() == ["bob"]
 
 
-def test_users_are_bounded_but_existing_ones_may_change(
+def test_user_limit_refuses_new_scram_users_but_lets_existing_ones_change(
     machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(users, "USERS_MAX", 2)
@@ -94,13 +96,15 @@ def test_users_are_bounded_but_existing_ones_may_change(
     assert do(machine, AlterScram(upsertions=(upsertion("a", 2),))) == {"a": None}
 
 
-def test_the_brokers_own_verifiers_may_cost_more_rounds(machine: MetadataMachine) -> None:
+def test_scram_verifiers_stored_by_the_broker_may_exceed_the_iteration_limit(
+    machine: MetadataMachine,
+) -> None:
     verifier = derive_verifier(SHA_256, "pw", SALT, 20_000)
     decided(machine, StoreScram("admin", (verifier,)))
     assert machine.image.scram_verifier("admin", SHA_256) == verifier
 
 
-def test_no_secret_in_the_repr_of_a_command() -> None:
+def test_repr_of_a_scram_command_shows_no_secret() -> None:
     text = repr(upsertion())
     assert SALT.decode() not in text
     assert "salted_password" not in text

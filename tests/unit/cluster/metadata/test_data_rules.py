@@ -24,7 +24,7 @@ def put(image, *rules, after=None):
     return revision
 
 
-def test_rules_cover_names_and_prefixes_in_their_order_and_never_the_brokers_topics():
+def test_data_rules_cover_names_and_prefixes_in_order_and_never_internal_topics():
     image = MetadataImage()
     put(image, rule("a", "orders*", "orders"), rule("b", "orders"), rule("c", "*"), rule("d", "orders-eu*"))
     topics = "orders", "orders-eu", "order", "__consumer_offsets", "__rivven_audit"
@@ -32,14 +32,14 @@ def test_rules_cover_names_and_prefixes_in_their_order_and_never_the_brokers_top
     assert found == ["abc", "acd", "c", "", ""]
 
 
-def test_a_change_must_follow_the_revision_in_force_unless_it_changes_nothing():
+def test_data_rule_change_must_follow_the_current_revision_unless_it_changes_nothing():
     image = MetadataImage()
     assert [put(image, rule("a", "t"), after=0) for _ in range(2)] == [1, 1]
     with pytest.raises(RivvenError, match="at revision 1 by user:ann, not at 0"):
         put(image, rule("b", "t"), after=0)
 
 
-def test_a_snapshot_has_the_last_revisions_whole():
+def test_metadata_snapshot_keeps_the_last_data_rule_revisions_in_full():
     image, copy = MetadataImage(), MetadataImage()
     config = MaskField(except_=(), patterns=(TextPattern("p", "é"),), mask_patterns={"p": "{token}"})
     for number in range(REVISIONS_MAX + 5):

@@ -47,7 +47,7 @@ def clearing(number):
     return [DeleteSomeTopics(number)] * 3 + reports
 
 
-def test_every_step_may_be_repeated_after_a_restart(machine, monkeypatch):
+def test_every_step_of_ending_a_tenant_may_be_repeated_after_a_restart(machine, monkeypatch):
     monkeypatch.setattr(deletions, "DELETIONS_AT_ONCE", 2)
     monkeypatch.setattr(deletions, "TOPICS_LISTED_MAX", 2)
     order = run(machine, ERASE).order
@@ -73,7 +73,7 @@ def test_every_step_may_be_repeated_after_a_restart(machine, monkeypatch):
     assert image.realms.state_of("acme") == "active"
 
 
-def test_a_tenant_may_end_before_its_namespace_that_was_ending(machine):
+def test_tenant_erasure_may_finish_before_the_deletion_of_its_namespace(machine):
     run(machine, BeginEnding("acme/prod", PROD))
     run(machine, ERASE)
     for command in (*clearing(ACME), FinishEnding(ACME), *clearing(PROD), FinishEnding(PROD)):
@@ -81,13 +81,13 @@ def test_a_tenant_may_end_before_its_namespace_that_was_ending(machine):
     assert not machine.image.of(Endings).by_number
 
 
-def test_a_deletion_does_not_pass_for_an_erasure(machine):
+def test_tenant_deletion_does_not_count_as_an_erasure(machine):
     assert "no key" in refusal(machine, BeginEnding("zeta", 4, "", "5a" * 16), ErrorCode.POLICY_VIOLATION)
     run(machine, BeginEnding("acme", ACME))
     assert "being deleted" in refusal(machine, ERASE, ErrorCode.POLICY_VIOLATION)
 
 
-def test_a_tenants_topics_keep_its_key_and_nobody_else_gets_it(machine):
+def test_tenants_topics_keep_its_kek_and_no_other_topic_gets_it(machine):
     run(machine, AlterTopicConfigs("@acme/prod.3/orders", (), replace=True))
     assert machine.image.topics["@acme/prod.3/orders"].configs == KEYED
     for name, operation in ("encryption.enabled", 0), ("encryption.key", 1):

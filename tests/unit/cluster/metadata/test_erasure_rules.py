@@ -58,7 +58,7 @@ def topics(records, first=0):
     return (ErasedTopic("t", TOPIC_ID, (ErasedRange(0, 0, first + records, packed),)),)
 
 
-def test_one_requester_leaves_room_for_others(monkeypatch):
+def test_one_requester_cannot_use_up_all_erasure_orders(monkeypatch):
     monkeypatch.setattr(erasure_rules, "OPEN_RECORDS_MAX", 20_000)
     desk = OrderDesk()
     with pytest.raises(RivvenError, match="too many records wait"):
@@ -67,7 +67,7 @@ def test_one_requester_leaves_room_for_others(monkeypatch):
     desk.order("0-other", "User:b")
 
 
-def test_ended_orders_go_at_the_cost_of_the_tenant_with_most(monkeypatch):
+def test_ended_erasure_orders_are_evicted_from_the_tenant_that_has_most(monkeypatch):
     monkeypatch.setattr(erasure_rules, "ENDED_RECORDS", 3_500)
     desk = OrderDesk()
     for key, prefix in (("0-a", ""), *((f"7-{n}", "@acme/prod.7/") for n in range(4))):
@@ -80,13 +80,13 @@ def test_ended_orders_go_at_the_cost_of_the_tenant_with_most(monkeypatch):
     assert list(desk.family.orders) == ["0-a", "7-2", "7-3", "0-b"]
 
 
-def test_an_id_names_one_order():
+def test_erasure_order_id_identifies_only_one_order():
     (desk := OrderDesk()).order("0-a")
     with pytest.raises(RivvenError, match="another order has this id"):
         desk.order("0-a", records=2)
 
 
-def test_internal_topics_and_older_clusters_are_refused():
+def test_erasure_orders_are_refused_for_internal_topics_and_older_clusters():
     with pytest.raises(RivvenError, match="internal topic"):
         OrderDesk(internal=True).order("0-a")
     desk = OrderDesk()
@@ -98,14 +98,14 @@ def test_internal_topics_and_older_clusters_are_refused():
         desk.do(AlterTopicConfigs("t", (ConfigChange("retention.ms", ConfigOperation.SET, "5"),)))
 
 
-def test_a_changed_policy_fails_the_order_before_it_starts():
+def test_changed_policy_fails_an_erasure_order_before_it_starts():
     (desk := OrderDesk()).order("0-a")
     desk.do(AlterTopicConfigs("t", (ConfigChange("cleanup.policy", ConfigOperation.SET, "compact"),)))
     desk.do(StartErasure("0-a"))
     assert "cleanup.policy of t has changed" in desk.family.status["0-a"].failure
 
 
-def test_a_started_order_ends_only_if_abandoned_and_counts_as_a_trim():
+def test_started_erasure_order_counts_as_a_trim_and_is_cancelled_only_by_abandoning():
     (desk := OrderDesk()).order("0-a")
     desk.do(WatchTrims(TOPIC_ID))
     desk.do(StartErasure("0-a"))
@@ -117,7 +117,7 @@ def test_a_started_order_ends_only_if_abandoned_and_counts_as_a_trim():
     assert desk.family.status["0-a"].state == "failed"
 
 
-def test_tombstones_are_bounded_void_earlier_reports_and_survive_a_snapshot():
+def test_erasure_tombstones_are_bounded_void_earlier_reports_and_survive_a_snapshot():
     (desk := OrderDesk(cleanup_policy="compact")).order("0-a")
     desk.do(StartErasure("0-a"))
     desk.report("0-a", DISKS)

@@ -58,7 +58,9 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> MetadataMachine:
     return MetadataMachine(BrokerValues(1, {}))
 
 
-def test_a_command_of_a_family_is_decided_journaled_and_read_back(machine: MetadataMachine) -> None:
+def test_command_of_a_metadata_extension_family_is_decided_journaled_and_read_back(
+    machine: MetadataMachine,
+) -> None:
     outcome = machine.decide(Paint("red"), 7, now_ms=42)
     assert outcome.replies == ((7, "red at 42"),)
     [event] = outcome.events

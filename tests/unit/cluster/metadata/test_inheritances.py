@@ -35,7 +35,7 @@ CARDS = DataRule("cards", ("orders",), MaskField(fields=("card",)))
 REALM, STORED = "acme/default", "@acme/default.2/orders"
 
 
-def test_all_mirrors_together_inherit_a_bounded_amount(machine, monkeypatch):
+def test_bytes_that_all_mirrors_together_inherit_from_their_sources_are_bounded(machine, monkeypatch):
     monkeypatch.setattr(inherited, "INHERITED_BYTES_MAX", 150)
     run(machine, CreateBridge(WEST))
     follow(machine, orders=SourceTopic(THEIRS, 1), orders2=SourceTopic(UUID(int=3), 1))
@@ -60,7 +60,7 @@ def test_all_mirrors_together_inherit_a_bounded_amount(machine, monkeypatch):
         CopySchemas(ids=((1, DIGEST * 10_000),)),
     ],
 )
-def test_a_registry_takes_no_copy_that_it_would_not_register(machine, lie):
+def test_schema_registry_refuses_a_mirrored_schema_that_it_would_not_register(machine, lie):
     with pytest.raises(RivvenError, match="source"):
         run(machine, lie)
 
@@ -76,12 +76,12 @@ def test_a_restored_mirror_has_its_inherited_masks_as_ordinary_rules(machine):
     assert not image.inherited
 
 
-def test_a_chain_passes_on_the_ids_that_a_masked_topic_reserves(machine):
+def test_chain_of_mirrors_passes_on_the_schema_ids_that_a_masked_topic_reserves(machine):
     run(machine, CopySchemas(((VERSION, SCHEMA),), ((9, "e" * 64),)))
     assert terms_of("orders", (CARDS,), machine.image.of(Subjects), ()).other_ids == ((9, "e" * 64),)
 
 
-def test_a_mask_takes_all_versions_of_a_referenced_subject_along(machine):
+def test_inherited_mask_brings_all_versions_of_a_referenced_subject(machine):
     for number in (1, 2):
         card = replace(SCHEMA, id=number, guid=UUID(int=number), digest=str(number) * 64)
         run(machine, CopySchemas(((SubjectVersion("card", number, number), card),)))
@@ -91,7 +91,7 @@ def test_a_mask_takes_all_versions_of_a_referenced_subject_along(machine):
         assert [schema.id for _, schema in terms.versions] == ids
 
 
-def test_a_mask_takes_a_record_subject_along_that_shares_the_topics_schema(machine):
+def test_inherited_mask_brings_a_record_subject_that_shares_the_topics_schema(machine):
     new = replace(SCHEMA, type="AVRO")
     old = replace(new, id=1, guid=UUID(int=1), digest="1" * 64)
     for subject, number, schema in (("shop.Order", 1, old), ("shop.Order", 2, new), ("other-value", 1, new)):
@@ -102,7 +102,7 @@ def test_a_mask_takes_a_record_subject_along_that_shares_the_topics_schema(machi
         assert [version.subject for version, _ in terms.versions] == ["orders-value", *more]
 
 
-def test_a_false_digest_does_not_change_how_another_namespace_is_masked(machine):
+def test_false_schema_digest_in_one_namespace_does_not_change_how_another_is_masked(machine):
     run(machine, CreateTenant(Tenant("acme")))
     run(machine, CopySchemas(((VERSION, SCHEMA),)))
     run(machine, InRealm(REALM, 2, CopySchemas(((VERSION, replace(SCHEMA, text="false")),))))
@@ -118,7 +118,7 @@ def test_a_false_digest_does_not_change_how_another_namespace_is_masked(machine)
     assert asyncio.run(shapes()) == [[(7, 7, b"false", ((), ()))], [(7, 7, b"1", ((), ()))]]
 
 
-def test_the_logs_of_a_transform_count_an_inherited_mask(machine):
+def test_masks_of_a_transforms_input_include_those_inherited_by_a_mirror(machine):
     run(machine, CreateTenant(Tenant("acme")))
     run(machine, CreateBridge(replace(WEST, realm=REALM)))
     follow(machine, orders=SourceTopic(THEIRS, 1))

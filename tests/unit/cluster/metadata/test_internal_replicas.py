@@ -56,7 +56,7 @@ def setting(value, name=MINIMUM):
     return (ConfigChange(name, ConfigOperation.SET, value),)
 
 
-def test_machines_count_and_not_their_processes():
+def test_replica_count_of_internal_topics_follows_machines_not_processes():
     cluster = Cluster(4)
     for node in (11, 12, 13):
         cluster.enrol(node, levels=LEVELS)
@@ -71,7 +71,7 @@ def test_machines_count_and_not_their_processes():
 @pytest.mark.parametrize(
     ("target", "follows"), [((5, 4, 3, 2, 1), True), ((1, 2, 3), False), (None, False), ((1, 9, 3), True)]
 )
-def test_only_another_number_of_replicas_is_the_operators_choice(target, follows):
+def test_internal_topic_stops_following_the_voters_only_if_its_replica_count_is_changed(target, follows):
     cluster = Cluster()
     cluster.move(FIVE, supervised=True)
     cluster.move(target)
@@ -82,7 +82,7 @@ def test_only_another_number_of_replicas_is_the_operators_choice(target, follows
     assert follows_voters(restored.topics[NAME]) is follows
 
 
-def test_a_plan_of_the_supervisor_yields_to_the_operator_but_keeps_three_replicas():
+def test_automatic_plan_for_an_internal_topic_yields_to_the_operator_but_keeps_three_replicas():
     cluster = Cluster()
     cluster.do(ChooseReplicas(cluster.own[0], "operator"))
     assert "operator" in str(cluster.move(FIVE, supervised=True))
@@ -91,7 +91,7 @@ def test_a_plan_of_the_supervisor_yields_to_the_operator_but_keeps_three_replica
     assert (cluster.row(cluster.own).target, cluster.follows) == ((1, 2, 3), False)
 
 
-def test_the_choice_needs_an_internal_topic_and_the_level():
+def test_choosing_replicas_by_voters_needs_an_internal_topic_and_the_cluster_level():
     cluster = Cluster(upgraded=False)
     cluster.move(FIVE)
     assert not cluster.image.topics[NAME].sizing.replicas_by, "older nodes could not read the note"
@@ -102,7 +102,7 @@ def test_the_choice_needs_an_internal_topic_and_the_level():
         cluster.do(ChooseReplicas(cluster.topic().topic_id, "voters"))
 
 
-def test_the_minimum_waits_for_three_replicas_in_sync_and_yields_to_a_higher_default():
+def test_internal_min_isr_waits_for_three_in_sync_replicas_and_yields_to_a_higher_default():
     cluster = Cluster()
     cluster.grow()
     cluster.alter(cluster.own, leaving=(3, 4, 5))
@@ -124,7 +124,7 @@ def test_the_minimum_waits_for_three_replicas_in_sync_and_yields_to_a_higher_def
         (AlterTopicConfigs(NAME, setting("9999", "retention.ms")), "3", None),
     ],
 )
-def test_the_controller_takes_back_only_its_own_minimum(command, at_five, at_three):
+def test_controller_reverts_only_the_min_isr_that_it_set_itself(command, at_five, at_three):
     cluster = Cluster()
     cluster.grow()
     assert cluster.minimum() == "3"
@@ -134,7 +134,7 @@ def test_the_controller_takes_back_only_its_own_minimum(command, at_five, at_thr
     assert cluster.minimum() == at_three
 
 
-def test_replicas_come_and_go_by_racks_and_machines():
+def test_internal_topic_replicas_are_added_and_removed_by_rack_and_machine():
     cluster, racks = Cluster(7), dict(enumerate("aaabbcc", 1))
     for node, rack in racks.items():
         cluster.register(node, rack=rack)

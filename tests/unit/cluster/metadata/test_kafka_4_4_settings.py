@@ -33,7 +33,7 @@ def alter(noun, name, value, level=DEAD_LETTERS_LEVEL):
         ("broker", "producer.id.expiration.ms", "1000"),
     ],
 )
-def test_what_an_older_node_would_misread_needs_the_level(change):
+def test_kafka_4_4_setting_that_an_older_node_would_misread_needs_the_cluster_level(change):
     alter(*change)
     with pytest.raises(RivvenError, match=f"{change[1]} need cluster level {DEAD_LETTERS_LEVEL}"):
         alter(*change, level=DEAD_LETTERS_LEVEL - 1)
@@ -52,10 +52,10 @@ def test_what_an_older_node_would_misread_needs_the_level(change):
         ("broker", "max.connections", "1", "lock out"),
     ],
 )
-def test_a_refusal_has_the_name_and_a_reason(noun, name, value, reason):
+def test_refused_setting_is_reported_with_its_name_and_a_reason(noun, name, value, reason):
     with pytest.raises(InvalidConfig, match=f"{name}.*{reason}"):
         alter(noun, name, value)
 
 
-def test_a_refusal_fits_into_a_response_whatever_the_name():
+def test_refusal_of_a_setting_fits_into_a_response_whatever_its_name():
     assert len(topic_not_found("x" * 32_767).message) < 300

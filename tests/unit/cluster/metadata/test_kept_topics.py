@@ -49,7 +49,7 @@ def crowded_out(machine):
     )
 
 
-def test_a_kept_topic_frees_its_name_and_holds_its_folder_until_the_purge(machine):
+def test_soft_deleted_topic_frees_its_name_and_keeps_its_folder_until_the_purge(machine):
     image = machine.image
     first = deleted(machine, "a.b", now_ms=50)
     do(machine, UseFolder(first.topic_id))
@@ -66,7 +66,7 @@ def test_a_kept_topic_frees_its_name_and_holds_its_folder_until_the_purge(machin
     assert image.partition_count == 2
 
 
-def test_a_late_purge_or_deletion_spares_what_was_restored(machine):
+def test_late_purge_or_deletion_spares_a_restored_topic(machine):
     topic = deleted(machine, "orders")
     again = DeleteTopic(topic.topic_id, grace_ms=1000)
     with pytest.raises(RivvenError) as refusal:
@@ -79,7 +79,7 @@ def test_a_late_purge_or_deletion_spares_what_was_restored(machine):
         deleted(machine, "orders")
 
 
-def test_a_cluster_refuses_a_grace_period_below_its_level():
+def test_deletion_grace_period_is_refused_below_its_cluster_level():
     cluster = Controller()
     topic = cluster.topic()
     with pytest.raises(RivvenError, match="need cluster level 7"):
@@ -92,7 +92,7 @@ def test_a_cluster_refuses_a_grace_period_below_its_level():
     assert cluster.row((topic.topic_id, 0)).leader in cluster.image.nodes.alive
 
 
-def test_a_mask_must_cover_the_new_name_and_hide_no_less(machine):
+def test_restoring_a_masked_topic_under_a_new_name_needs_an_equally_strict_mask(machine):
     mask(machine, "orders*")
     topic = deleted(machine, "orders")
     with pytest.raises(RivvenError, match="make it cover free first"):
@@ -107,14 +107,14 @@ def test_a_mask_must_cover_the_new_name_and_hide_no_less(machine):
     assert restore(machine, topic, "orders-old").name == "orders-old"
 
 
-def test_a_mask_that_came_after_the_deletion_holds_too(machine):
+def test_mask_added_after_a_topics_deletion_applies_to_its_restore(machine):
     topic = deleted(machine, "orders")
     mask(machine, "orders")
     with pytest.raises(RivvenError, match="make it cover free first"):
         restore(machine, topic, "free")
 
 
-def test_a_mask_holds_after_its_revision_is_forgotten(machine):
+def test_mask_of_a_deleted_topic_applies_after_its_revision_is_forgotten(machine):
     mask(machine, "orders")
     topic = deleted(machine, "orders")
     for number in range(REVISIONS_MAX):
@@ -125,7 +125,7 @@ def test_a_mask_holds_after_its_revision_is_forgotten(machine):
     restore(machine, topic)
 
 
-def test_a_kept_topic_leaves_its_quota_and_its_exports_and_stays_in_its_namespace(machine):
+def test_soft_deleted_topic_frees_its_quota_and_exports_and_stays_in_its_namespace(machine):
     with_tenant(machine, topics=1)
     do(machine, CreateTopic(PROD + "orders", uuid4()))
     do(machine, InRealm("acme/prod", 3, ExportTopic(PROD + "orders", "zeta/prod")))
@@ -138,7 +138,7 @@ def test_a_kept_topic_leaves_its_quota_and_its_exports_and_stays_in_its_namespac
         restore(machine, topic, "orders")
 
 
-def test_an_erasure_lists_and_deletes_what_is_kept(machine):
+def test_tenant_erasure_lists_and_deletes_soft_deleted_topics(machine):
     with_tenant(machine)
     topic = deleted(machine, PROD + "orders")
     [listed] = do(machine, BeginEnding("acme", 1, "user:admin", "5a" * 16)).order.topics
@@ -149,7 +149,7 @@ def test_an_erasure_lists_and_deletes_what_is_kept(machine):
     assert not machine.image.topics_by_id
 
 
-def test_a_tenant_cannot_pile_up_kept_topics(machine):
+def test_tenant_cannot_pile_up_soft_deleted_topics(machine):
     with_tenant(machine, partitions=2)
     topics = [deleted(machine, PROD + "orders", 2) for _ in range(kept_topics.KEPT_PER_QUOTA)]
     assert crowded_out(machine) is None
@@ -157,7 +157,7 @@ def test_a_tenant_cannot_pile_up_kept_topics(machine):
     assert crowded_out(machine)[0] == topics[0]
 
 
-def test_near_the_limit_whoever_keeps_most_gives_up_its_oldest(machine):
+def test_near_the_partition_limit_the_owner_of_most_deleted_topics_loses_its_oldest(machine):
     with_tenant(machine)
     deleted(machine, "of-the-root")
     topics = [deleted(machine, PROD + "orders", PARTITIONS_TOTAL_MAX // 4, now_ms) for now_ms in (1, 2, 3)]
@@ -166,7 +166,7 @@ def test_near_the_limit_whoever_keeps_most_gives_up_its_oldest(machine):
     assert crowded_out(machine)[0] == topics[0]
 
 
-def test_the_note_of_readers_stays_through_a_snapshot(machine):
+def test_readers_of_a_deleted_topic_survive_a_metadata_snapshot(machine):
     topic = do(machine, CreateTopic("orders", uuid4(), 1))
     do(machine, DeleteTopic(topic.topic_id, grace_ms=1000, readers=b"\xffnote"))
     again = MetadataImage()

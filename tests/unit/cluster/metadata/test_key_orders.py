@@ -25,7 +25,7 @@ from rivven.keys.cluster.certificate import ClusterErasure
 from tests.unit.cluster.metadata.key_world import ONE, TWO, World
 
 
-def test_an_erasure_waits_for_all_who_ever_had_a_copy_and_names_those_who_left():
+def test_shredding_waits_for_all_former_replica_holders_and_names_those_that_left():
     world = World()
     topic_id, successor = world.topic(1, 2, 3), member_of(3, 9)
     world.apply(NodeRemoved(2), NodeChanged(replace(world.image.nodes.known(3), member=successor, epoch=0)))
@@ -39,7 +39,7 @@ def test_an_erasure_waits_for_all_who_ever_had_a_copy_and_names_those_who_left()
     assert ClusterErasure.of(order, world.image)[2:5] == ([b"pending", b"done"], [1], [2, 3])
 
 
-def test_a_node_that_joins_causes_no_pass_over_the_topics():
+def test_joining_node_causes_no_scan_of_all_topics_for_key_holders():
     world = World()
     topic_id = world.topic(1)
     before = world.image.of(Holders).by_topic[topic_id]
@@ -47,7 +47,7 @@ def test_a_node_that_joins_causes_no_pass_over_the_topics():
     assert world.image.of(Holders).by_topic[topic_id] is before
 
 
-def test_no_protection_stops_a_shredding():
+def test_deletion_protection_does_not_stop_shredding():
     world = World()
     topic_id = world.topic(1)
     world.apply(TopicConfigsChanged(topic_id, {"deletion.protection": "always"}))
@@ -55,7 +55,7 @@ def test_no_protection_stops_a_shredding():
     assert not world.image.topics
 
 
-def test_a_plain_copy_is_remembered_after_it_has_moved():
+def test_plaintext_replica_is_remembered_after_it_has_moved():
     world = World()
     topic_id = world.topic(1)
     world.apply(TopicConfigsChanged(topic_id, {ENCRYPTED: "false"}), TopicConfigsChanged(topic_id, {}))
@@ -66,7 +66,7 @@ def test_a_plain_copy_is_remembered_after_it_has_moved():
     assert (order.members, order.plain) == ((ONE, TWO), (ONE,))
 
 
-def test_a_kek_belongs_to_its_node_until_that_is_removed():
+def test_kek_is_claimed_by_its_node_until_the_node_is_removed():
     world, claim = World(), ClaimKeys(MemberKeys(ONE, ("kek-2",)))
     world.ask(ClaimKeys(MemberKeys(member_of(2, 9), ("kek-2",))))
     with pytest.raises(RivvenError, match="nodes 2 and 1 name the same KEK"):
@@ -75,7 +75,7 @@ def test_a_kek_belongs_to_its_node_until_that_is_removed():
     world.ask(claim)
 
 
-def test_only_finished_orders_are_dropped_and_open_ones_are_limited(monkeypatch):
+def test_only_finished_key_orders_are_dropped_and_open_ones_are_limited(monkeypatch):
     monkeypatch.setattr(key_orders, "FINISHED_BYTES_MAX", 3)
     monkeypatch.setattr(key_orders, "OPEN_ORDERS_MAX", 2)
     world = World()

@@ -85,7 +85,9 @@ IDS = ["rules", "users", "quotas", "revocations", "roles", "members", "tokens", 
 
 @pytest.mark.parametrize(("module", "limit", "command", "code"), FILLED, ids=IDS)
 @pytest.mark.parametrize("lowered", [True, pytest.param(False, marks=pytest.mark.nightly)])
-def test_one_more_is_refused(module, limit, command, code, lowered, monkeypatch) -> None:
+def test_each_metadata_limit_refuses_one_item_beyond_its_maximum(
+    module, limit, command, code, lowered, monkeypatch
+) -> None:
     most = getattr(module, limit)
     if lowered:
         monkeypatch.setattr(module, limit, most := min(most, 300))

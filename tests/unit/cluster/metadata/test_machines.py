@@ -42,13 +42,13 @@ def move(cluster, partition, target):
 
 
 @pytest.mark.parametrize(("count", "factor"), [(1, 1), (2, 1), (3, 3), (4, 3)])
-def test_new_partitions_use_all_processes_and_each_machine_once(count, factor):
+def test_new_partitions_use_all_server_processes_but_each_machine_once(count, factor):
     rows = machines(count).topic(6 * count).rows
     assert all(len(row.replicas) == factor and apart(row.replicas) for row in rows)
     assert list(Counter(row.leader for row in rows).values()) == [2] * 3 * count
 
 
-def test_a_second_copy_on_a_machine_is_refused():
+def test_second_replica_on_the_same_machine_is_refused():
     cluster = machines(2)
     with pytest.raises(RivvenError, match="number of machines, 2"):
         cluster.topic(factor=3)
@@ -60,7 +60,7 @@ def test_a_second_copy_on_a_machine_is_refused():
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_rebalance_spreads_over_new_processes(count):
+def test_rebalance_spreads_replicas_over_new_processes(count):
     cluster = machines(count, 1)
     topic = cluster.topic(9)
     grow(cluster, 3)
@@ -71,14 +71,14 @@ def test_a_rebalance_spreads_over_new_processes(count):
 
 
 @pytest.mark.parametrize(("count", "voters"), [(1, {1}), (2, {1}), (3, {1, 2, 3})])
-def test_only_first_processes_vote(count, voters):
+def test_only_the_first_process_of_a_machine_is_a_voter(count, voters):
     cluster = machines(count)
     leader = cluster.node(1).member
     chosen = choose_voters(cluster.image.nodes.by_id.values(), {leader}, leader, (), 5)
     assert chosen == {cluster.node(node).member for node in voters}
 
 
-def test_a_copy_that_moves_within_a_machine_does_not_let_another_machine_leave():
+def test_replica_move_within_a_machine_does_not_let_another_machine_leave_the_isr():
     cluster = machines(3)
     partition = cluster.partition(1, 2)
     move(cluster, partition, (11, 3))
@@ -88,7 +88,7 @@ def test_a_copy_that_moves_within_a_machine_does_not_let_another_machine_leave()
     assert cluster.row(partition).replicas == (11, 2)
 
 
-def test_half_a_copy_is_not_elected_while_the_whole_one_is_on_the_same_machine():
+def test_partial_replica_is_not_elected_while_the_complete_one_is_on_the_same_machine():
     cluster = machines(1)
     partition = cluster.partition(11, unclean_leader_election_enable="true")
     move(cluster, partition, (1,))
@@ -96,7 +96,7 @@ def test_half_a_copy_is_not_elected_while_the_whole_one_is_on_the_same_machine()
     assert cluster.state(partition) == (-1, (11,))
 
 
-def test_a_surplus_process_drains_within_its_machine_until_it_is_wanted_again():
+def test_surplus_server_process_drains_within_its_machine_until_it_is_needed_again():
     cluster = machines(4, 2)
     cluster.register(11, surplus=True)
     assert Assigner(cluster.image.nodes, {1: 100}, {}).off_drained((11, 2, 13)) == (1, 2, 13)
@@ -104,7 +104,7 @@ def test_a_surplus_process_drains_within_its_machine_until_it_is_wanted_again():
     assert not cluster.image.nodes.draining
 
 
-def test_the_first_process_stands_for_its_machine():
+def test_draining_or_removing_the_first_process_applies_to_its_machine():
     cluster = machines(4, 2)
     cluster.do(DrainNode(1))
     assert Assigner(cluster.image.nodes, {}, {}).off_drained((11, 2, 13)) == (2, 13, 4)
@@ -114,7 +114,7 @@ def test_the_first_process_stands_for_its_machine():
     assert not cluster.image.nodes.draining
 
 
-def test_processes_need_the_level_and_keep_their_machine():
+def test_further_processes_need_the_cluster_level_and_cannot_change_their_machine():
     with pytest.raises(RivvenError, match="need cluster level 3"):
         grow(Controller(1), 2)
     with pytest.raises(RivvenError, match="another machine"):
@@ -127,7 +127,7 @@ def test_a_machine_may_come_back_from_a_crash_with_other_topic_defaults():
         machines(2).register(1, defaults={"retention.ms": "5"})
 
 
-def test_no_history_counts_a_machine_twice():
+def test_no_sequence_of_replica_changes_counts_a_machine_twice():
     for seed in range(examples(60)):
         chance, cluster = random.Random(seed), machines(3)
         partition = cluster.partition(*range(1, 2 + seed % 3))

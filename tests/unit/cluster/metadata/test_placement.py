@@ -31,12 +31,12 @@ from tests.unit.cluster.metadata.controller import Controller
 
 
 @pytest.mark.parametrize(("nodes", "copies"), [(1, 1), (2, 1), (3, 3), (5, 3)])
-def test_topics_get_three_copies_from_three_nodes_on(nodes, copies):
+def test_topics_get_three_replicas_once_the_cluster_has_three_nodes(nodes, copies):
     assert len(Controller(nodes).topic().rows[0].replicas) == copies
 
 
 @pytest.mark.parametrize(("topics", "partitions"), [(1, 600), (60, 1), (10, 6)])
-def test_copies_and_leaders_are_spread_over_nodes_and_racks(topics, partitions):
+def test_replicas_and_leaders_are_spread_over_nodes_and_racks(topics, partitions):
     controller = Controller(6, racks="aabbcc")
     rows = [row for _ in range(topics) for row in controller.topic(partitions).rows]
     assert all({controller.node(node).rack for node in row.replicas} == set("abc") for row in rows)
@@ -48,7 +48,7 @@ def test_copies_and_leaders_are_spread_over_nodes_and_racks(topics, partitions):
     assert not +counts
 
 
-def test_a_topic_is_made_and_grown_while_a_node_is_down():
+def test_topic_is_created_and_grown_while_a_node_is_down():
     controller = Controller()
     controller.fence(1)
     grown = controller.do(CreatePartitions(controller.topic(2).name, 5))
@@ -57,7 +57,7 @@ def test_a_topic_is_made_and_grown_while_a_node_is_down():
 
 
 @pytest.mark.parametrize("replicas", [(), (1, 1), (1, 9)])
-def test_impossible_replicas_are_refused(replicas):
+def test_impossible_replica_assignments_are_refused(replicas):
     with pytest.raises(RivvenError) as refused:
         Controller().partition(*replicas)
     assert refused.value.code is ErrorCode.INVALID_REPLICA_ASSIGNMENT
@@ -65,7 +65,7 @@ def test_impossible_replicas_are_refused(replicas):
 
 @pytest.mark.nightly_variants
 @pytest.mark.parametrize("smaller", [50, 1])
-def test_limits_of_nodes_copies_and_partitions(smaller, monkeypatch):
+def test_controller_enforces_the_limits_of_nodes_replicas_and_partitions(smaller, monkeypatch):
     for limit in ("PARTITIONS_TOTAL_MAX", "CLUSTER_PARTITIONS_MAX"):
         monkeypatch.setattr(topics, limit, getattr(topics, limit) // smaller)
     with pytest.raises(RivvenError, match="number of brokers, 3"):
@@ -83,7 +83,7 @@ def test_limits_of_nodes_copies_and_partitions(smaller, monkeypatch):
         large.topic()
 
 
-def test_the_synced_set_keeps_its_minimum_and_only_a_member_leads():
+def test_isr_keeps_its_minimum_size_and_only_an_isr_member_leads():
     controller = Controller()
     partition = controller.partition(1, 2, 3)
     controller.fence(1, 2)
@@ -98,7 +98,7 @@ def test_the_synced_set_keeps_its_minimum_and_only_a_member_leads():
     assert controller.state(partition) == (2, (1, 2))
 
 
-def test_a_restart_begins_a_new_leader_epoch_and_an_old_fence_does_nothing():
+def test_node_restart_begins_a_new_leader_epoch_and_a_stale_fence_does_nothing():
     controller = Controller()
     partition, epoch = controller.partition(1), controller.node(1).epoch
     controller.register(1)
@@ -107,7 +107,7 @@ def test_a_restart_begins_a_new_leader_epoch_and_an_old_fence_does_nothing():
     assert controller.row(partition).leader_epoch > 0
 
 
-def test_a_lost_last_copy_needs_force_and_then_an_unclean_election():
+def test_lost_last_replica_needs_force_and_then_an_unclean_election():
     controller = Controller()
     partition, member = controller.partition(1), controller.node(1).member
     with pytest.raises(RivvenError, match="is running"):
@@ -125,7 +125,7 @@ def test_a_lost_last_copy_needs_force_and_then_an_unclean_election():
     assert controller.row(partition).unclean_epoch == controller.row(partition).leader_epoch
 
 
-def test_the_last_damaged_copy_leads_again_after_its_restart():
+def test_damaged_last_replica_leads_again_after_its_restart():
     controller = Controller()
     partition = controller.partition(1, 2)
     for node, state in [(1, (2, (2,))), (2, (-1, (2,)))]:
@@ -135,7 +135,7 @@ def test_the_last_damaged_copy_leads_again_after_its_restart():
     assert controller.state(partition) == (2, (2,))
 
 
-def test_old_replicas_go_only_when_the_new_ones_are_synced():
+def test_reassignment_removes_old_replicas_only_when_the_new_ones_are_in_sync():
     controller = Controller(5)
     partition = controller.partition(1, 2, 3)
     controller.do(Reassign(((partition, (4, 5, 3)),)))
@@ -158,7 +158,7 @@ def test_a_drained_node_leads_only_where_no_other_can_and_is_removed_only_when_e
     assert (controller.row(shared).replicas, controller.state(alone)) == ((2, 3), (-1, ()))
 
 
-def test_approval_is_for_one_key():
+def test_node_approval_applies_to_one_key_only():
     controller = Controller(1)
     assert not controller.enrol(2, approved=False).member
     with pytest.raises(RivvenError, match="that key"):
@@ -166,12 +166,12 @@ def test_approval_is_for_one_key():
     assert controller.do(AdmitNode(2, "key2")).member == controller.enrol(2, approved=False).member > 0
 
 
-def test_the_levels_of_this_release():
+def test_this_release_supports_cluster_levels_1_to_10():
     """The one test that spells the newest level. The others derive it from `LEVELS`."""
     assert LEVELS == (1, 10)
 
 
-def test_the_level_rises_when_all_know_it_and_then_keeps_older_versions_out():
+def test_cluster_level_rises_when_all_nodes_know_it_and_then_keeps_older_versions_out():
     controller = Controller(2)
     controller.register(1, levels=(1, 2))
     assert controller.do(UpgradeCluster()) == 1
@@ -181,7 +181,7 @@ def test_the_level_rises_when_all_know_it_and_then_keeps_older_versions_out():
         controller.register(2, levels=(1, 1))
 
 
-def test_topic_defaults_must_agree_unless_a_dynamic_one_hides_them():
+def test_topic_defaults_of_nodes_must_agree_unless_a_dynamic_default_overrides_them():
     controller = Controller(2)
     with pytest.raises(RivvenError, match=r"log\.retention\.ms is 5 on node 2"):
         controller.register(2, defaults={"retention.ms": "5"})
@@ -192,7 +192,7 @@ def test_topic_defaults_must_agree_unless_a_dynamic_one_hides_them():
     assert controller.register(2, defaults={"retention.ms": "5"})
 
 
-def test_after_a_recovery_nothing_is_numbered_twice_and_only_the_old_key_keeps_its_copies():
+def test_cluster_recovery_reuses_no_number_and_only_the_old_node_key_keeps_its_replicas():
     controller = Controller()
     partition = controller.partition(2)
     controller.do(RecoverCluster(1))
@@ -205,7 +205,7 @@ def test_after_a_recovery_nothing_is_numbered_twice_and_only_the_old_key_keeps_i
     assert controller.row(partition).leader_epoch > 10**6
 
 
-def test_a_snapshot_remembers_the_numbers_of_removed_nodes():
+def test_metadata_snapshot_remembers_the_numbers_of_removed_nodes():
     controller, image = Controller(4), MetadataImage()
     partition = controller.partition(1, 2)
     controller.do(RemoveNode(4))
@@ -215,7 +215,7 @@ def test_a_snapshot_remembers_the_numbers_of_removed_nodes():
     assert image.topics_by_id[partition[0]].rows == (controller.row(partition),)
 
 
-def test_the_bytes_of_a_row():
+def test_partition_row_has_stable_bytes_and_a_truncated_one_is_refused():
     rows = ((5, PartitionRow((1, 2), (1,), 1, 3, 4, -1, adding=(2,), removing=(1,), failed=(2,))),)
     packed = bytes.fromhex("00000005 00000001 00000003 00000004 ffffffff 02 00000001 05 00000002 0a")
     assert (pack_rows(rows), unpack_rows(packed)) == (packed, rows)
@@ -224,7 +224,7 @@ def test_the_bytes_of_a_row():
             unpack_rows(packed[:size])
 
 
-def test_topics_with_equal_settings_share_their_rules(monkeypatch):
+def test_topics_with_equal_settings_share_one_rules_object(monkeypatch):
     controller = Controller()
     partitions = [controller.partition(1, 2, 3, min_insync_replicas=floor) for floor in "2323"]
     calls = []

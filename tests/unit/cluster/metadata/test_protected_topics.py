@@ -8,7 +8,7 @@ from rivven.errors import RivvenError
 from tests.unit.cluster.metadata.controller import Controller
 
 
-def test_it_needs_level_7():
+def test_deletion_protection_needs_cluster_level_7():
     cluster = Controller(2)
     for node in (1, 2):
         cluster.register(node, levels=(1, 6))
@@ -25,7 +25,9 @@ def test_it_needs_level_7():
         ("always", "while_read", "always"),
     ],
 )
-def test_only_a_sender_that_has_overcome_the_present_protection_deletes(protection, refused, accepted):
+def test_protected_topic_is_deleted_only_by_a_request_that_overrides_its_current_protection(
+    protection, refused, accepted
+):
     cluster = Controller(1)
     cluster.register(1, levels=LEVELS)
     cluster.do(UpgradeCluster())

@@ -44,7 +44,7 @@ def test_quotas_are_set_changed_and_removed_one_by_one() -> None:
     assert list(stored.family.values) == [ANY_CLIENT]
 
 
-def test_a_change_that_changes_nothing_writes_nothing() -> None:
+def test_quota_change_without_effect_writes_no_event() -> None:
     stored = Stored()
     stored.set(ALICE, producer_byte_rate=1000)
     version = stored.family.version
@@ -53,7 +53,7 @@ def test_a_change_that_changes_nothing_writes_nothing() -> None:
     assert stored.family.version == version
 
 
-def test_validate_only_judges_and_changes_nothing() -> None:
+def test_validate_only_checks_a_quota_change_without_applying_it() -> None:
     stored = Stored()
     good = QuotaAlteration(ALICE, (("producer_byte_rate", 1.0),))
     bad = QuotaAlteration(ALICE, (("producer_byte_rate", -1.0),))
@@ -61,7 +61,7 @@ def test_validate_only_judges_and_changes_nothing() -> None:
     assert not stored.family.values
 
 
-def test_a_refused_change_does_not_spoil_the_others() -> None:
+def test_refused_quota_change_does_not_affect_the_others_in_its_request() -> None:
     stored = Stored()
     bad = QuotaAlteration(ALICE, (("producer_byte_rate", 1.0), ("nonsense", 1.0)))
     good = QuotaAlteration((("topic", "orders"),), (("consumer_byte_rate", 7.0),))
@@ -87,20 +87,20 @@ def test_a_refused_change_does_not_spoil_the_others() -> None:
         ((), "producer_byte_rate", 5),
     ],
 )
-def test_what_makes_no_sense_is_refused(entity: QuotaEntity, key: str, value: float) -> None:
+def test_invalid_quota_entries_are_refused(entity: QuotaEntity, key: str, value: float) -> None:
     stored = Stored()
     assert stored.set(entity, **{key: value}) is ErrorCode.INVALID_REQUEST
     assert not stored.family.values
 
 
-def test_an_address_may_be_kept_out_by_a_rate_of_zero_and_defaults_have_no_name() -> None:
+def test_ip_quota_may_be_zero_and_default_quotas_have_no_name() -> None:
     stored = Stored()
     assert stored.set((("ip", "::1"),), connection_creation_rate=0) is ErrorCode.NONE
     assert stored.set((("ip", None),), connection_creation_rate=3) is ErrorCode.NONE
     assert stored.set((("client-id", None), ("user", None)), request_percentage=0.5) is ErrorCode.NONE
 
 
-def test_a_snapshot_holds_every_quota() -> None:
+def test_metadata_snapshot_holds_every_quota() -> None:
     stored = Stored()
     stored.set(ALICE, producer_byte_rate=1)
     stored.set(ANY_CLIENT, consumer_byte_rate=2)

@@ -56,7 +56,7 @@ def test_a_tenant_begins_with_a_namespace_and_an_administrator(machine):
         assert image.scram_users() == image.realms.images["acme/default"].scram_users() == []
 
 
-def test_a_number_is_not_given_out_again_after_a_snapshot(machine):
+def test_realm_number_is_not_reused_after_a_snapshot(machine):
     first = run(machine, CreateTenant(Tenant("acme"), (user("alice"),)))
     prod = run(machine, CreateNamespace("acme/prod"))
     run(machine, DropRealm("acme", first.number))
@@ -91,20 +91,20 @@ def rules(*names):
     )
 
 
-def test_a_tenant_whose_first_commands_fail_is_not_made(machine):
+def test_tenant_is_not_created_if_its_initial_commands_fail(machine):
     refusal(
         machine, CreateTenant(Tenant("acme"), (user("alice"), user("alice"))), ErrorCode.DUPLICATE_RESOURCE
     )
     assert list(machine.image.realms.events()) == []
 
 
-def test_a_realm_takes_no_command_of_the_root(machine):
+def test_tenant_realm_refuses_commands_reserved_for_the_root(machine):
     tenant, prod, _ = acme(machine)
     for command in topic(prod, "orders"), ChangeTenant("acme", "active"), inside(tenant, user("bob")):
         refusal(machine, inside(tenant, command), ErrorCode.INVALID_REQUEST)
 
 
-def test_a_stored_name_needs_its_namespace_with_that_number(machine):
+def test_stored_topic_name_needs_an_existing_namespace_with_that_number(machine):
     invalid = ErrorCode.INVALID_TOPIC_EXCEPTION
     for name in "@acme/prod.3/orders", "@/orders":
         refusal(machine, CreateTopic(name, uuid4(), 1), invalid)
@@ -123,7 +123,7 @@ def test_a_stored_name_needs_its_namespace_with_that_number(machine):
     [ChangeTenant("acme", "erasing"), ChangeNamespace("acme/prod", erasing=True)],
     ids=["tenant", "namespace"],
 )
-def test_nothing_is_created_in_what_is_being_erased(machine, begin):
+def test_nothing_can_be_created_in_a_tenant_or_namespace_being_erased(machine, begin):
     _, prod, _ = acme(machine)
     made = run(machine, topic(prod, "orders"))
     run(machine, begin)
@@ -142,14 +142,14 @@ def test_nothing_is_created_in_what_is_being_erased(machine, begin):
     run(machine, DropRealm("acme/prod", prod.number))
 
 
-def test_an_erasure_cannot_be_taken_back(machine):
+def test_tenant_erasure_cannot_be_undone(machine):
     acme(machine)
     run(machine, ChangeTenant("acme", "erasing"))
     for command in ChangeTenant("acme", "active"), CreateNamespace("acme/late"):
         refusal(machine, command, FULL)
 
 
-def test_topics_and_partitions_count_for_the_namespace_and_its_tenant(machine):
+def test_topics_and_partitions_count_against_namespace_and_tenant_quotas(machine):
     _, prod, test = acme(machine, (("topics", 1),), topics=3, partitions=6)
     first = run(machine, topic(prod, "a", 2))
     run(machine, topic(prod, "__rivven_audit", 50, internal=True))
@@ -167,7 +167,7 @@ def test_topics_and_partitions_count_for_the_namespace_and_its_tenant(machine):
     run(machine, CreateTopic("of-the-root", uuid4(), 10))
 
 
-def test_users_and_namespaces_are_counted(machine):
+def test_users_and_namespaces_count_against_the_tenants_quota(machine):
     tenant, prod, _ = acme(machine, users=2, namespaces=3)
     run(machine, inside(tenant, user("bob")))
     run(machine, inside(tenant, StoreScram("bob", (VERIFIER,))))
@@ -181,7 +181,7 @@ def test_users_and_namespaces_are_counted(machine):
     refusal(machine, ChangeNamespace("acme/more", (("users", 1),)), ErrorCode.INVALID_REQUEST)
 
 
-def test_rules_are_acls_and_permissions_of_roles(machine):
+def test_rules_quota_of_a_tenant_counts_acls_and_role_permissions(machine):
     tenant, prod, test = acme(machine, (("rules", 2),), rules=4)
     run(machine, inside(prod, CreateAcls(rules("a", "b"))))
     run(machine, inside(prod, CreateAcls(rules("a"))))
@@ -207,7 +207,7 @@ def test_the_numbers_of_tenants_and_namespaces_are_bounded(machine, monkeypatch)
     assert "at most 4 namespaces" in refusal(machine, CreateNamespace("zeta/prod"), FULL)
 
 
-def test_a_tenant_leaves_namespaces_to_the_others(machine, monkeypatch):
+def test_one_tenant_cannot_use_up_all_namespaces(machine, monkeypatch):
     monkeypatch.setattr(realms, "NAMESPACES_MAX", 20)
     run(machine, CreateTenant(Tenant("acme")))
     for number in range(17):
@@ -217,7 +217,7 @@ def test_a_tenant_leaves_namespaces_to_the_others(machine, monkeypatch):
     run(machine, CreateNamespace("zeta/prod"))
 
 
-def test_an_invitation_is_good_once_and_until_it_expires(machine):
+def test_tenant_invitation_is_valid_once_and_until_it_expires(machine):
     number = run(machine, CreateTenant(Tenant("acme", invitation=Invitation("digest", 1000)))).number
     wrong, accept = (
         ErrorCode.SASL_AUTHENTICATION_FAILED,
@@ -234,7 +234,7 @@ def test_an_invitation_is_good_once_and_until_it_expires(machine):
     assert machine.image.realms.images["acme"].scram_users() == ["alice"]
 
 
-def test_tenants_and_older_nodes_exclude_each_other(machine):
+def test_tenants_cannot_be_created_beside_older_nodes_which_cannot_join_afterwards(machine):
     older = ErrorCode.UNSUPPORTED_VERSION
     machine.apply(ClusterChanged(3, 0))
     machine.apply(NodeChanged(Node(1, 1, "a", "a:1", levels=(1, 4))))
@@ -263,7 +263,7 @@ def test_a_tenant_without_quotas_leaves_room_for_others(machine, monkeypatch):
     run(machine, AlterGroupConfigs(other.prefix + "late", change))
 
 
-def test_changes_in_several_realms_have_to_fit_together(machine):
+def test_changes_in_several_realms_must_fit_their_quotas_together(machine):
     _, prod, test = acme(machine, rules=1)
     put = PutRole(DynamicRole("one", (Permit("topic:a", ("produce",)),)))
     both = ChangeRules(
@@ -282,7 +282,7 @@ def test_further_namespaces_give_a_tenant_no_further_memory(machine, monkeypatch
     run(machine, inside(test, grant))
 
 
-def test_an_image_with_tenants_is_freed_without_a_collection(machine):
+def test_metadata_image_with_tenants_is_freed_without_garbage_collection(machine):
     acme(machine)
     gc.disable()
     try:
@@ -292,7 +292,7 @@ def test_an_image_with_tenants_is_freed_without_a_collection(machine):
         gc.enable()
 
 
-def test_the_trail_has_its_tenants_limits_whenever_it_is_made(machine):
+def test_audit_topic_gets_its_tenants_limits_whenever_it_is_created(machine):
     run(machine, CreateTenant(Tenant("acme", audit_days=2)))
     name = machine.image.realms.namespaces["acme/default"].prefix + "__rivven_audit"
     run(machine, CreateTopic(name, uuid4(), 1, configs=(("retention.ms", "5"),), internal=True))
@@ -305,7 +305,7 @@ def test_the_trail_has_its_tenants_limits_whenever_it_is_made(machine):
         refusal(machine, CreateTenant(Tenant("zeta", **wrong)), ErrorCode.INVALID_REQUEST)
 
 
-def test_own_limits_of_a_trail_wait_for_older_nodes(machine):
+def test_tenants_own_audit_limits_are_refused_beside_older_nodes(machine):
     level = realms.TRAIL_LIMITS_LEVEL - 1
     machine.apply(ClusterChanged(level, 0))
     machine.apply(NodeChanged(Node(1, 1, "a", "a:1", levels=(1, level))))

@@ -98,13 +98,13 @@ GOLDEN: list[tuple[object, bytes, bytes]] = [
 
 
 @pytest.mark.parametrize(("event", "key", "value"), GOLDEN, ids=[str(key) for _, key, _ in GOLDEN])
-def test_the_bytes_of_version_1_never_change(event: object, key: bytes, value: bytes) -> None:
+def test_metadata_event_bytes_of_version_1_never_change(event: object, key: bytes, value: bytes) -> None:
     assert r.encode(event) == JournalRecord(key, value)
     assert r.decode(JournalRecord(key, value)) == event
 
 
 @pytest.mark.parametrize("configs", [{"cleanup.policy": ""}, {"segment.jitter.ms": "0"}])
-def test_settings_the_first_version_did_not_know_are_the_second(configs: dict[str, str]) -> None:
+def test_topic_settings_unknown_to_record_version_1_are_written_as_version_2(configs: dict[str, str]) -> None:
     """A broker that knows only the first would delete what a topic without cleanup.policy keeps."""
     for event in (TopicCreated("t", TOPIC_ID, 1, configs, False), TopicConfigsChanged(TOPIC_ID, configs)):
         record = r.encode(event)
@@ -112,7 +112,7 @@ def test_settings_the_first_version_did_not_know_are_the_second(configs: dict[st
         assert r.decode(record) == event
 
 
-def test_unknown_members_are_ignored_so_that_versions_can_grow() -> None:
+def test_unknown_fields_of_metadata_events_are_ignored() -> None:
     value = b'\x01{"kind":"producer-ids","next":5,"later":true}'
     assert r.decode(JournalRecord(b"", value)) == ProducerIdsReserved(5)
 
@@ -132,13 +132,13 @@ def test_unknown_members_are_ignored_so_that_versions_can_grow() -> None:
         b'\x01{"kind":"acls","acls":[[2,"a"]]}',
     ],
 )
-def test_what_cannot_be_read_is_a_value_error(value: bytes | None) -> None:
+def test_unreadable_metadata_record_raises_value_error(value: bytes | None) -> None:
     with pytest.raises(ValueError, match="metadata record"):
         r.decode(JournalRecord(b"key", value))
 
 
 @given(st.binary(max_size=60))
-def test_random_bytes_raise_nothing_else(value: bytes) -> None:
+def test_random_metadata_record_bytes_raise_only_value_error(value: bytes) -> None:
     try:
         r.decode(JournalRecord(None, value))
     except ValueError:
@@ -148,7 +148,7 @@ def test_random_bytes_raise_nothing_else(value: bytes) -> None:
 @given(
     st.text(min_size=1, max_size=20), st.dictionaries(st.text(max_size=5), st.text(max_size=5), max_size=3)
 )
-def test_any_text_survives(name: str, configs: dict[str, str]) -> None:
+def test_any_text_survives_metadata_event_encoding(name: str, configs: dict[str, str]) -> None:
     try:
         name.encode()
     except UnicodeEncodeError:
@@ -160,5 +160,5 @@ def test_any_text_survives(name: str, configs: dict[str, str]) -> None:
     assert r.decode(r.encode(event)) == event
 
 
-def test_no_key_material_in_a_repr() -> None:
+def test_repr_of_metadata_events_shows_no_key_material() -> None:
     assert "sssss" not in repr(ScramUpserted("ann", VERIFIER))

@@ -30,7 +30,7 @@ from rivven.rules.rule import DataRule, MaskField
         (("b", "a"), 1, Location("c", "a"), False),
     ],
 )
-def test_a_region_is_given_and_corrected_node_by_node(regions, node_id, location, admitted):
+def test_cluster_region_can_be_set_and_corrected_node_by_node(regions, node_id, location, admitted):
     members = dict(enumerate(map(Location, regions)))
     if admitted:
         check_same_region(members, node_id, location)
@@ -49,7 +49,7 @@ def test_a_region_is_given_and_corrected_node_by_node(regions, node_id, location
         ({"region": "a", "voters": 3}, "cluster.listener: is required"),
     ],
 )
-def test_a_wrong_block_names_its_key(section, said):
+def test_invalid_region_configuration_is_refused_with_its_key(section, said):
     listeners = [{"name": "main", "bind": "127.0.0.1:0", "protocol": "plaintext"}]
     with pytest.raises(ConfigError, match=said):
         validate({"insecure": True, "listeners": listeners, "cluster": section}, "file")
@@ -59,7 +59,7 @@ def rule(name, field, *topics):
     return DataRule(name, topics, MaskField(fields=(field,)))
 
 
-def test_adopted_rules_join_equal_ones_and_give_way_to_others_of_their_name():
+def test_rules_adopted_from_a_mirror_merge_with_equal_ones_and_yield_to_same_named_ones():
     own = DataRules()
     own.apply(RulesRevision(4, (rule("cards", "card", "a*"), rule("names", "name", "z")), "user:ann", 0), 1)
     entries = [Inherited(NULL_UUID, rules=(rule("cards", "card", t), rule("names", "nick", t))) for t in "ab"]

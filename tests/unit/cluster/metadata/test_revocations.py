@@ -61,7 +61,7 @@ def world() -> World:
         (Revocation(JWT_SUBJECT, "alice", "https://issuer", 1), dataclasses.replace(JWT, issued_at_ms=None)),
     ],
 )
-def test_what_is_revoked_is_refused_and_can_be_taken_back(
+def test_revoked_credential_is_refused_until_the_revocation_is_removed(
     world: World, entry: Revocation, credential: Credential
 ) -> None:
     assert world.family.reason(credential) is None
@@ -85,7 +85,7 @@ def test_what_is_revoked_is_refused_and_can_be_taken_back(
         Revocation(JWT_SUBJECT, "bob", "https://issuer", 9999),
     ],
 )
-def test_others_are_not_meant(world: World, entry: Revocation) -> None:
+def test_revocation_does_not_match_other_credentials(world: World, entry: Revocation) -> None:
     world.submit(Revoke(entry))
     assert world.family.reason(CERTIFICATE) is None
     assert world.family.reason(JWT) is None
@@ -105,13 +105,13 @@ def test_others_are_not_meant(world: World, entry: Revocation) -> None:
         Revocation(CERTIFICATE_SERIAL, "A3F"),
     ],
 )
-def test_what_could_never_match_is_refused(world: World, entry: Revocation) -> None:
+def test_revocation_that_could_never_match_is_refused(world: World, entry: Revocation) -> None:
     with pytest.raises(RivvenError) as refused:
         world.submit(Revoke(entry))
     assert refused.value.code == ErrorCode.INVALID_REQUEST
 
 
-def test_what_is_past_its_end_goes_with_the_next_change(world: World) -> None:
+def test_expired_revocations_are_dropped_with_the_next_change(world: World) -> None:
     world.submit(Revoke(Revocation(JWT_ID, "old", forget_after_ms=500)))
     world.submit(Revoke(Revocation(JWT_ID, "new", forget_after_ms=5000)), now_ms=499)
     assert len(world.family) == 2
@@ -133,7 +133,7 @@ ORIGIN_CERTIFICATE = TokenOrigin("certificate", "ab" * 32, "CN=CA", serial="a3f"
         (Revocation(JWT_SUBJECT, "alice", "https://issuer", 1001, forget_after_ms=500), ORIGIN_JWT),
     ],
 )
-def test_an_entry_stays_while_a_token_made_under_that_identity_is_valid(
+def test_revocation_is_kept_while_a_token_made_under_that_identity_is_valid(
     world: World, entry: Revocation, origin: TokenOrigin
 ) -> None:
     """The certificate has ended by itself; what was made with it has not."""
@@ -146,14 +146,14 @@ def test_an_entry_stays_while_a_token_made_under_that_identity_is_valid(
     assert world.family.reason(origin) is None
 
 
-def test_the_same_again_replaces_even_after_its_end(world: World) -> None:
+def test_repeated_revocation_replaces_the_earlier_one_even_after_it_expired(world: World) -> None:
     first = world.submit(Revoke(Revocation(JWT_ID, "id-1", forget_after_ms=500)))
     second = world.submit(Revoke(Revocation(JWT_ID, "id-1", reason="again")), now_ms=600)
     assert first.id == second.id
     assert [entry.reason for entry in world.family.by_id.values()] == ["again"]
 
 
-def test_there_is_an_end_to_how_many(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_revocations_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rivven.cluster.metadata.revocations.REVOCATIONS_MAX", 1)
     world.submit(Revoke(Revocation(JWT_ID, "a")))
     with pytest.raises(RivvenError) as refused:
@@ -162,13 +162,13 @@ def test_there_is_an_end_to_how_many(world: World, monkeypatch: pytest.MonkeyPat
     world.submit(Revoke(Revocation(JWT_ID, "a", reason="the same is no other")))
 
 
-def test_what_is_not_there_cannot_be_taken_back(world: World) -> None:
+def test_removing_an_unknown_revocation_is_refused(world: World) -> None:
     with pytest.raises(RivvenError) as refused:
         world.submit(TakeBack("0" * 16))
     assert refused.value.code == ErrorCode.RESOURCE_NOT_FOUND
 
 
-def test_a_snapshot_holds_everything(world: World) -> None:
+def test_metadata_snapshot_holds_all_revocations(world: World) -> None:
     entries = [
         Revocation(JWT_SUBJECT, "alice", "https://issuer", 1000, "left", 7, 9000),
         Revocation(CERTIFICATE_SERIAL, "a3f"),
@@ -192,7 +192,7 @@ def test_a_snapshot_holds_everything(world: World) -> None:
         ),
     ],
 )
-def test_revocations_keep_their_released_bytes(machine, entry, members):
+def test_revocation_records_keep_their_released_byte_format(machine, entry, members):
     (stored,) = machine.decide(Revoke(entry), 1, 0).events
     machine.apply(stored)
     (dropped,) = machine.decide(TakeBack(entry.id), 2, 0).events
@@ -204,6 +204,6 @@ def test_revocations_keep_their_released_bytes(machine, entry, members):
         assert machine.encode(event) == record and machine.decode(record) == event
 
 
-def test_a_stored_entry_opens_although_no_request_could_make_it(machine):
+def test_stored_revocation_is_loaded_even_if_no_request_could_create_it(machine):
     record = JournalRecord(b"", b'\x01{"kind":"revoked","of":"jwt-id","value":"%b"}' % (b"x" * 5000))
     assert machine.decode(record).entry.value == "x" * 5000

@@ -37,7 +37,7 @@ def test_a_role_is_created_changed_and_deleted(machine: MetadataMachine) -> None
     assert code(machine, DeleteRole("shipping")) is ErrorCode.RESOURCE_NOT_FOUND
 
 
-def test_members_are_granted_and_revoked(machine: MetadataMachine) -> None:
+def test_role_members_are_granted_and_revoked(machine: MetadataMachine) -> None:
     part = machine.image.of(Roles)
     assert do(machine, GrantRole("producer", ("user:a", "Group:g", "user:a"))) == ("User:a", "Group:g")
     assert do(machine, GrantRole("producer", ("user:a", "user:b"))) == ("User:b",)
@@ -75,7 +75,7 @@ def test_deleting_a_role_ends_its_bindings(machine: MetadataMachine) -> None:
         RevokeRole("x", ("alice",)),
     ],
 )
-def test_words_that_mean_nothing_are_refused(machine: MetadataMachine, command: Any) -> None:
+def test_role_with_unknown_actions_or_resources_is_refused(machine: MetadataMachine, command: Any) -> None:
     assert code(machine, command) is ErrorCode.INVALID_REQUEST
     assert list(machine.image.of(Roles).events()) == []
 
@@ -92,7 +92,9 @@ def test_roles_and_members_are_bounded(machine: MetadataMachine, monkeypatch: py
     do(machine, GrantRole("producer", ("user:c",)))
 
 
-def test_a_snapshot_makes_an_equal_image(machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_roles_survive_a_metadata_snapshot_unchanged(
+    machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(roles, "MEMBERS_PER_COMMAND_MAX", 2)
     do(machine, PutRole(SHIPPING))
     for name in "abcde":
@@ -105,7 +107,7 @@ def test_a_snapshot_makes_an_equal_image(machine: MetadataMachine, monkeypatch: 
     assert list(theirs.bindings()) == list(ours.bindings())
 
 
-def test_records_of_version_one_are_read() -> None:
+def test_role_records_of_version_1_are_read() -> None:
     """The bytes on disk since roles exist."""
     text = b'\x01{"kind":"role","name":"r","permissions":[["topic:a-*",["produce","describe"]]]}'
     event = records.decode(records.JournalRecord(b"role/r", text))

@@ -37,7 +37,7 @@ async def started(journal: MemoryJournal, tasks: Tasks, seed: int = 1) -> Metada
     return service
 
 
-async def test_the_cluster_id_is_22_characters_and_stays(tasks: Tasks) -> None:
+async def test_cluster_id_has_22_characters_and_does_not_change(tasks: Tasks) -> None:
     journal = MemoryJournal()
     first = await started(journal, tasks)
     assert len(first.image.cluster_id) == 22
@@ -46,7 +46,7 @@ async def test_the_cluster_id_is_22_characters_and_stays(tasks: Tasks) -> None:
     assert again.image.cluster_id == first.image.cluster_id
 
 
-async def test_you_read_what_you_wrote(tasks: Tasks) -> None:
+async def test_metadata_change_is_visible_as_soon_as_its_command_returns(tasks: Tasks) -> None:
     service = await started(MemoryJournal(), tasks)
     created = await service.submit(CreateTopic("orders", service.new_topic_id(), 2))
     assert service.image.topics["orders"].topic_id == created.topic_id
@@ -55,7 +55,7 @@ async def test_you_read_what_you_wrote(tasks: Tasks) -> None:
     assert "orders" not in service.image.topics
 
 
-async def test_everything_survives_a_restart(tasks: Tasks) -> None:
+async def test_all_metadata_survives_a_restart(tasks: Tasks) -> None:
     journal = MemoryJournal()
     first = await started(journal, tasks)
     await first.create_default_topic("kept")
@@ -66,14 +66,14 @@ async def test_everything_survives_a_restart(tasks: Tasks) -> None:
     assert list(second.image.topics) == ["kept"]
 
 
-async def test_many_commands_give_each_its_own_answer(tasks: Tasks) -> None:
+async def test_many_metadata_commands_each_get_their_own_answer(tasks: Tasks) -> None:
     service = await started(MemoryJournal(), tasks)
     commands = [CreateTopic(name, service.new_topic_id()) for name in ("a", "a/b", "a", "b")]
     replies = await service.submit_all(commands)
     assert [getattr(reply, "code", None) for reply in replies] == [None, 17, 36, None]
 
 
-async def test_on_a_full_disk_topics_go_and_none_comes(tasks: Tasks) -> None:
+async def test_on_a_full_disk_topics_can_be_deleted_but_not_created(tasks: Tasks) -> None:
     service = await started(MemoryJournal(), tasks)
     topic = await service.create_default_topic("orders")
     service.disk_is_full = lambda: True
@@ -90,7 +90,7 @@ async def test_on_a_full_disk_topics_go_and_none_comes(tasks: Tasks) -> None:
     assert not service.image.topics
 
 
-async def test_automatic_creation_takes_a_topic_that_is_already_there(tasks: Tasks) -> None:
+async def test_automatic_topic_creation_accepts_an_existing_topic(tasks: Tasks) -> None:
     service = await started(MemoryJournal(), tasks)
     first, second = await asyncio.gather(
         service.create_default_topic("orders"), service.create_default_topic("orders")
@@ -101,7 +101,7 @@ async def test_automatic_creation_takes_a_topic_that_is_already_there(tasks: Tas
     assert caught.value.code is ErrorCode.INVALID_TOPIC_EXCEPTION
 
 
-async def test_the_internal_topic_keeps_its_first_count(tasks: Tasks) -> None:
+async def test_internal_topic_keeps_its_first_partition_count(tasks: Tasks) -> None:
     service = await started(MemoryJournal(), tasks)
     configs = {"cleanup.policy": "compact"}
     assert (await service.create_internal_topic("__consumer_offsets", 50, configs)).partitions == 50

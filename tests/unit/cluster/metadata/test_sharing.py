@@ -52,27 +52,27 @@ def source(machine):
     return run(machine, importing(machine, "orders", "their.orders")).source
 
 
-def test_a_snapshot_keeps_both_consents(machine, source):
+def test_metadata_snapshot_keeps_both_the_export_and_the_import_of_a_topic(machine, source):
     image = restored(machine).image
     assert export_behind(image, READER, source) == export_behind(machine.image, READER, source) is not None
     assert image.translation_for(stored(machine, READER, "")).stored_topic("their.orders") == source
 
 
-def test_a_suspended_owner_gives_nothing(machine, source):
+def test_suspended_tenant_shares_no_exported_topics(machine, source):
     run(machine, ChangeTenant("acme", state="suspended"))
     assert export_behind(machine.image, READER, source) is None
     run(machine, ChangeTenant("acme", state="active"))
     assert export_behind(machine.image, READER, source)
 
 
-def test_a_namespace_that_is_made_again_inherits_no_consent(machine, source):
+def test_recreated_namespace_inherits_no_exports_or_imports(machine, source):
     run(machine, DropRealm(READER, machine.image.realms.namespace(READER).number))
     assert not machine.image.translation_for(make_reader(machine).prefix).aliases
     refusal(machine, importing(machine, "orders", "orders"), ErrorCode.RESOURCE_NOT_FOUND)
 
 
 @pytest.mark.usefixtures("source")
-def test_no_topic_takes_the_name_of_an_import(machine):
+def test_topic_cannot_be_created_with_the_name_of_an_imported_topic(machine):
     for name in "their.orders", "their_orders":
         refusal(
             machine, CreateTopic(stored(machine, READER, name), uuid4()), ErrorCode.INVALID_TOPIC_EXCEPTION
@@ -102,7 +102,7 @@ def test_further_namespaces_give_a_tenant_no_further_imports(machine, source, mo
     run(machine, second)
 
 
-def test_the_index_by_prefix_follows_the_topics(machine, source):
+def test_topic_index_by_prefix_follows_topic_changes(machine, source):
     topics, prefix = machine.image.of(Topics), stored(machine, OWNER, "")
     assert list(topics.in_namespace(prefix)) == [source]
     later, plain = (run(machine, CreateTopic(name, uuid4())) for name in (prefix + "later", "plain"))

@@ -40,7 +40,7 @@ def registration(subjects, subject, text, references=()):
     return RegisterSchema(subject, subjects.revision(subject, references), schema)
 
 
-def test_a_schema_that_was_compared_with_an_older_state_is_refused(machine):
+def test_schema_checked_against_an_outdated_registry_state_is_refused(machine):
     subjects = machine.image.of(Subjects)
     for change in (
         registration(subjects, "s", "a"),
@@ -52,7 +52,7 @@ def test_a_schema_that_was_compared_with_an_older_state_is_refused(machine):
         assert run(machine, late)[0] == REVISION_MOVED
 
 
-def test_any_history_survives_forwarding_and_snapshots_and_gives_no_id_twice(machine, monkeypatch):
+def test_schema_histories_survive_forwarding_and_snapshots_and_reuse_no_id(machine, monkeypatch):
     monkeypatch.setattr(index, "RETIRED_IDS_MAX", 5)
     subjects, choose, meanings, gone = machine.image.of(Subjects), random.Random(1).choice, {}, set()
     for _ in range(400):
@@ -76,7 +76,7 @@ def test_any_history_survives_forwarding_and_snapshots_and_gives_no_id_twice(mac
     assert vars(restored(machine).image.of(Subjects)) | {"version": 0} == vars(subjects) | {"version": 0}
 
 
-def test_a_tenant_gets_only_its_share_of_the_room_and_gives_it_back_at_its_end(machine, monkeypatch):
+def test_tenant_gets_only_its_share_of_the_schema_registry_and_frees_it_when_deleted(machine, monkeypatch):
     monkeypatch.setattr(realms, "REGISTRY_BYTES_MAX", 100_000)
     tenant, root = run(machine, CreateTenant(Tenant("acme"))), machine.image.of(Subjects)
     inside = machine.image.realms.images["acme/default"].of(Subjects)
@@ -93,7 +93,7 @@ def test_a_tenant_gets_only_its_share_of_the_room_and_gives_it_back_at_its_end(m
     assert run(machine, large)[0] == 0
 
 
-def test_schemas_wait_until_every_node_understands_them(machine):
+def test_schemas_are_refused_until_every_node_understands_them(machine):
     machine.apply(NodeChanged(replace(Node(1, 1, "key", "host:1"), levels=(1, 3))))
     command = registration(machine.image.of(Subjects), "s", "a")
     assert "level 4" in refusal(machine, command, ErrorCode.UNSUPPORTED_VERSION)

@@ -22,7 +22,7 @@ def cluster():
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
-def test_a_rate_is_kept_changed_and_lifted_and_ends_with_its_move(cluster, cancelled):
+def test_move_throttle_can_be_changed_and_lifted_and_ends_with_its_move(cluster, cancelled):
     partition, resting = cluster.partition(1, 2), cluster.partition(1, 2)
     for asked, rate in ((5, 5), (None, 5), (0, 0), (7, 7)):
         cluster.do(Reassign(((partition, (1, 3)),), throttle=asked))
@@ -33,7 +33,7 @@ def test_a_rate_is_kept_changed_and_lifted_and_ends_with_its_move(cluster, cance
     assert not cluster.row(partition).moving and cluster.row(partition).throttle == 0
 
 
-def test_the_moves_of_a_drain_take_its_rate(cluster):
+def test_moves_of_a_drain_use_the_drains_throttle_rate(cluster):
     drained, other = cluster.partition(1, 2), cluster.partition(1, 3)
     cluster.do(DrainNode(2, throttle=5))
     cluster.register(2, throttle=0)
@@ -46,7 +46,7 @@ def test_the_moves_of_a_drain_take_its_rate(cluster):
     assert cluster.node(2).throttle == 0
 
 
-def test_older_nodes_never_see_a_throttle():
+def test_older_nodes_never_see_a_replication_throttle():
     cluster = Controller()
     rate = ConfigChange("leader.replication.throttled.rate", 0, "1")
     for command in (DrainNode(1, throttle=1), Reassign((), throttle=1), AlterBrokerConfigs("1", (rate,))):
@@ -58,11 +58,11 @@ def test_older_nodes_never_see_a_throttle():
 
 
 @pytest.mark.parametrize(("text", "stored"), [(" * ", "*"), ("", ""), ("0:1, 00:01,10:0,", "0:1,10:0")])
-def test_lists_of_replicas(text, stored):
+def test_throttled_replica_lists_are_parsed_to_their_stored_form(text, stored):
     assert parsed_topic_value(REPLICAS, text) == stored
 
 
 @pytest.mark.parametrize("text", ["1", "0:a", "-1:1", "*,0:1", "0:1," * 9000], ids=lambda text: text[:8])
-def test_bad_lists_are_refused(text):
+def test_invalid_throttled_replica_lists_are_refused(text):
     with pytest.raises(InvalidConfig, match=r"\*"):
         parsed_topic_value(REPLICAS, text)

@@ -43,14 +43,14 @@ def alter(cluster, partition, **settings):
         ({"local_retention_ms": "5", "remote_log_copy_disable": "true"}, "must be -2 or equal"),
     ],
 )
-def test_contradictions_are_refused_at_creation_and_later(cluster, settings, reason):
+def test_contradicting_tiered_storage_settings_are_refused_at_creation_and_later(cluster, settings, reason):
     with pytest.raises(InvalidConfig, match=reason):
         cluster.partition(1, **ON, **settings)
     with pytest.raises(InvalidConfig, match=reason):
         alter(cluster, cluster.partition(1, **ON), **settings)
 
 
-def test_a_default_cannot_be_changed_into_a_contradiction_and_a_file_s_keeps_no_topic_closed(cluster):
+def test_default_that_contradicts_local_retention_is_refused_unless_it_comes_from_the_file(cluster):
     topic_id, _ = cluster.partition(1, **ON, local_retention_ms="1000")
     with pytest.raises(InvalidConfig, match="more than retention"):
         cluster.do(AlterBrokerConfigs("", (ConfigChange("log.retention.ms", 0, "999"),)))
@@ -66,7 +66,7 @@ def test_local_retention_counts_only_in_a_tiered_topic():
 
 
 @pytest.mark.parametrize("value", ["false", None])
-def test_turning_it_off_needs_the_consent_to_delete(cluster, value):
+def test_turning_tiered_storage_off_needs_the_consent_to_delete(cluster, value):
     partition = cluster.partition(1, **ON)
     with pytest.raises(InvalidConfig, match=r"remote\.log\.delete\.on\.disable=true"):
         alter(cluster, partition, remote_storage_enable=value)
@@ -74,13 +74,13 @@ def test_turning_it_off_needs_the_consent_to_delete(cluster, value):
     alter(cluster, partition, **ON)
 
 
-def test_the_broker_s_own_topics_refuse(cluster):
+def test_internal_topics_refuse_tiered_storage(cluster):
     cluster.do(CreateTopic("__rivven_audit", UUID(int=9), internal=True))
     with pytest.raises(InvalidConfig, match="own topics"):
         alter(cluster, (UUID(int=9), 0), **ON)
 
 
-def test_below_level_6_only_the_defaults_are_taken():
+def test_below_level_6_tiered_storage_settings_accept_only_their_defaults():
     cluster = Controller()
     partition = cluster.partition(1, **{name: TOPIC_DEFAULTS[name] for name in TIER_SETTINGS})
     for settings in (ON, {"local_retention_ms": "5"}):
@@ -88,7 +88,7 @@ def test_below_level_6_only_the_defaults_are_taken():
             alter(cluster, partition, **settings)
 
 
-def test_all_nodes_need_the_same_bucket(cluster):
+def test_tiered_storage_needs_the_same_bucket_on_all_nodes(cluster):
     partition = cluster.partition(1, **ON)
     with pytest.raises(InvalidConfig, match="logs/test/ on node 3 and logs/prod/ on node 1"):
         cluster.register(3, bucket="logs/test/")

@@ -39,7 +39,7 @@ def code_of(machine: MetadataMachine, command: Any, now_ms: int = NOW) -> ErrorC
     return caught.value.code
 
 
-def test_issue_stores_everything_and_survives_a_snapshot(machine: MetadataMachine) -> None:
+def test_issued_token_stores_all_its_fields_and_survives_a_snapshot(machine: MetadataMachine) -> None:
     command = issue(
         "one",
         label="service-a",
@@ -76,7 +76,7 @@ def test_the_identity_a_token_was_made_under_is_kept(machine: MetadataMachine, o
     assert run(machine, t.RotateToken("one", secret(3), origin=newer)).origin == newer
 
 
-def test_records_from_before_there_were_origins_are_read(machine: MetadataMachine) -> None:
+def test_token_records_from_before_origins_were_stored_are_read(machine: MetadataMachine) -> None:
     token = run(machine, issue("one"))
     codec = TOKEN_CODECS[0]
     document = codec.members(TokenStored(token))
@@ -84,19 +84,19 @@ def test_records_from_before_there_were_origins_are_read(machine: MetadataMachin
     assert codec.build(document) == TokenStored(token)
 
 
-def test_an_identity_that_no_revocation_could_name_makes_no_token(machine: MetadataMachine) -> None:
+def test_token_is_refused_for_an_identity_that_no_revocation_could_name(machine: MetadataMachine) -> None:
     run(machine, issue("one", origin=replace(JWT_ORIGIN, subject="x" * t.ORIGIN_CHARACTERS_MAX)))
     long = replace(JWT_ORIGIN, subject="x" * (t.ORIGIN_CHARACTERS_MAX + 1))
     for command in (issue("two", number=2, origin=long), t.RotateToken("one", secret(3), origin=long)):
         assert code_of(machine, command) is ErrorCode.INVALID_REQUEST
 
 
-def test_validity_never_exceeds_the_lifetime(machine: MetadataMachine) -> None:
+def test_token_validity_never_exceeds_its_maximum_lifetime(machine: MetadataMachine) -> None:
     token = run(machine, issue("one", lifetime_ms=1000, validity_ms=DAY))
     assert token.expires_at_ms == token.max_expires_at_ms == NOW + 1000
 
 
-def test_renewing_is_for_the_owner_and_renewers(machine: MetadataMachine) -> None:
+def test_only_the_owner_and_renewers_may_renew_a_token(machine: MetadataMachine) -> None:
     run(machine, issue("one", renewers=(BOB,)))
     digest = secret(1).digest
     assert run(machine, t.RenewToken(digest, BOB, 2 * DAY)).expires_at_ms == NOW + 2 * DAY
@@ -107,7 +107,7 @@ def test_renewing_is_for_the_owner_and_renewers(machine: MetadataMachine) -> Non
     assert code_of(machine, t.RenewToken(b"x" * 32, ALICE, 1)) is ErrorCode.DELEGATION_TOKEN_NOT_FOUND
 
 
-def test_expiring(machine: MetadataMachine) -> None:
+def test_expiring_a_token_shortens_its_life_or_revokes_it_at_once(machine: MetadataMachine) -> None:
     run(machine, issue("one"))
     digest = secret(1).digest
     assert run(machine, t.ExpireToken(digest, ALICE, 10)).expires_at_ms == NOW + 10
@@ -119,7 +119,7 @@ def test_expiring(machine: MetadataMachine) -> None:
     assert code_of(machine, t.ExpireToken(digest, ALICE, -1), late) is ErrorCode.DELEGATION_TOKEN_NOT_FOUND
 
 
-def test_revoking_is_for_good_and_can_be_repeated(machine: MetadataMachine) -> None:
+def test_token_revocation_is_permanent_and_can_be_repeated(machine: MetadataMachine) -> None:
     run(machine, issue("one"))
     assert run(machine, t.RevokeToken("one")).state(NOW) == "revoked"
     assert machine.decide(t.RevokeToken("one"), 1, NOW + 9).events == ()
@@ -129,7 +129,7 @@ def test_revoking_is_for_good_and_can_be_repeated(machine: MetadataMachine) -> N
     assert code_of(machine, t.RenewToken(secret(1).digest, ALICE, 1)) is ErrorCode.DELEGATION_TOKEN_NOT_FOUND
 
 
-def test_the_tokens_of_an_owner_end_together(machine: MetadataMachine) -> None:
+def test_all_tokens_of_an_owner_can_be_revoked_together(machine: MetadataMachine) -> None:
     run(machine, issue("one"))
     run(machine, issue("two", number=2))
     run(machine, issue("bobs", number=3, owner=BOB))
@@ -138,7 +138,7 @@ def test_the_tokens_of_an_owner_end_together(machine: MetadataMachine) -> None:
     assert run(machine, t.RevokeTokensOf(ALICE)) == 0
 
 
-def test_rotation_with_and_without_overlap(machine: MetadataMachine) -> None:
+def test_token_rotation_works_with_and_without_overlap(machine: MetadataMachine) -> None:
     run(machine, issue("one"))
     rotated = run(machine, t.RotateToken("one", secret(2), overlap_ms=1000))
     assert rotated.secrets(NOW + 999) == ((2, secret(2)), (1, secret(1)))
@@ -151,7 +151,9 @@ def test_rotation_with_and_without_overlap(machine: MetadataMachine) -> None:
     assert code_of(machine, t.RotateToken("one", secret(4)), late) is ErrorCode.DELEGATION_TOKEN_EXPIRED
 
 
-def test_a_use_changes_no_version_and_unknown_ones_are_dropped(machine: MetadataMachine) -> None:
+def test_recording_a_token_use_changes_no_version_and_ignores_unknown_tokens(
+    machine: MetadataMachine,
+) -> None:
     run(machine, issue("one"))
     version = tokens(machine).version
     run(machine, t.RecordTokenUses((("one", 5, "h"), ("gone", 6, "h"))))
@@ -174,16 +176,20 @@ def test_a_use_changes_no_version_and_unknown_ones_are_dropped(machine: Metadata
         {"scope": ("x" * 513,)},
     ],
 )
-def test_bounds(machine: MetadataMachine, wrong: dict[str, Any]) -> None:
+def test_token_request_with_out_of_range_fields_is_refused(
+    machine: MetadataMachine, wrong: dict[str, Any]
+) -> None:
     assert code_of(machine, issue("one", **wrong)) is ErrorCode.INVALID_REQUEST
 
 
-def test_an_id_is_used_once(machine: MetadataMachine) -> None:
+def test_token_id_cannot_be_used_twice(machine: MetadataMachine) -> None:
     run(machine, issue("one"))
     assert code_of(machine, issue("one", number=2)) is ErrorCode.INVALID_REQUEST
 
 
-def test_an_owner_has_few_valid_tokens(machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_valid_tokens_per_owner_are_bounded(
+    machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(t, "TOKENS_PER_OWNER_MAX", 2)
     run(machine, issue("one"))
     run(machine, issue("two", number=2))
@@ -193,7 +199,7 @@ def test_an_owner_has_few_valid_tokens(machine: MetadataMachine, monkeypatch: py
     run(machine, issue("three", number=3))
 
 
-def test_ended_tokens_are_listed_for_a_week_and_make_room_when_it_is_short(
+def test_ended_tokens_are_listed_for_a_week_unless_their_room_is_needed(
     machine: MetadataMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run(machine, issue("one", lifetime_ms=1000))
@@ -208,7 +214,7 @@ def test_ended_tokens_are_listed_for_a_week_and_make_room_when_it_is_short(
     assert code_of(machine, issue("four", number=4), NOW + 1000) is ErrorCode.POLICY_VIOLATION
 
 
-def test_forgetting_leaves_no_trace_in_the_look_ups(machine: MetadataMachine) -> None:
+def test_forgotten_token_leaves_no_entry_in_the_lookup_tables(machine: MetadataMachine) -> None:
     run(machine, issue("one"))
     machine.apply(TokensForgotten(("one", "never-was")))
     assert len(tokens(machine)) == 0
@@ -216,7 +222,7 @@ def test_forgetting_leaves_no_trace_in_the_look_ups(machine: MetadataMachine) ->
     assert code_of(machine, t.RenewToken(secret(1).digest, ALICE, 1)) is ErrorCode.DELEGATION_TOKEN_NOT_FOUND
 
 
-def test_secrets_do_not_show(machine: MetadataMachine) -> None:
+def test_token_secrets_are_not_shown_in_reprs(machine: MetadataMachine) -> None:
     verifier = derive_verifier(ScramMechanism.SCRAM_SHA_256, "pw", b"saltsalt", 4096)
     hidden = dataclasses.replace(secret(1), digest=b"DIGEST-DIGEST", verifiers=(verifier,))
     token = replace(run(machine, issue("one")), secret=hidden)

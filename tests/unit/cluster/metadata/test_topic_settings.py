@@ -10,7 +10,7 @@ from rivven.config.topic_settings import topic_config
 
 
 @pytest.mark.parametrize("name", FIXED)
-def test_a_fixed_setting_takes_its_default_only(name: str) -> None:
+def test_fixed_topic_setting_accepts_only_its_default(name: str) -> None:
     setting = FIXED[name]
     default = setting.format(setting.default)
     assert default is not None
@@ -22,7 +22,7 @@ def test_a_fixed_setting_takes_its_default_only(name: str) -> None:
 
 
 @pytest.mark.parametrize(("text", "policy"), [("", set()), (" ", set()), ("compact", {"compact"})])
-def test_no_cleanup_policy_keeps_everything(text: str, policy: set[str]) -> None:
+def test_topic_without_a_cleanup_policy_keeps_all_records(text: str, policy: set[str]) -> None:
     own = {"cleanup.policy": canonical(KNOWN["cleanup.policy"], text), "retention.ms": "5"}
     config = running_config(own, {})
     assert (config.cleanup_policy, config.retention_ms) == (policy, 5)
@@ -30,7 +30,7 @@ def test_no_cleanup_policy_keeps_everything(text: str, policy: set[str]) -> None
     assert newer_than_first(own) is (not policy)
 
 
-def test_fixed_settings_change_nothing() -> None:
+def test_fixed_topic_settings_do_not_change_the_running_configuration() -> None:
     own = {name: setting.format(setting.default) or "" for name, setting in FIXED.items()}
     assert running_config({**own, "retention.ms": "5"}, {}) == topic_config({"retention.ms": "5"})
     assert newer_than_first(own)

@@ -53,7 +53,7 @@ def machine() -> Machine:
     return Machine()
 
 
-def test_a_topic_is_created_with_the_default_count_and_its_own_settings_in_canonical_form(
+def test_topic_is_created_with_the_default_partition_count_and_canonical_settings(
     machine: Machine,
 ) -> None:
     topic = machine.do(
@@ -69,7 +69,7 @@ def test_a_topic_is_created_with_the_default_count_and_its_own_settings_in_canon
     assert image.partition_count == 3
 
 
-def test_validate_only_answers_and_changes_nothing(machine: Machine) -> None:
+def test_validate_only_topic_creation_answers_and_changes_nothing(machine: Machine) -> None:
     assert machine.do(CreateTopic("orders", identity(1), 12, 1, validate_only=True)).partitions == 12
     assert machine.events == []
     machine.do(CreateTopic("orders", identity(1), 12, 1))
@@ -79,17 +79,17 @@ def test_validate_only_answers_and_changes_nothing(machine: Machine) -> None:
 @pytest.mark.parametrize(
     "name", ["", ".", "..", "a/b", "a b", "ä", "a\n", "x" * 250, "a:b", "__transaction_state", GROUP_TOPIC]
 )
-def test_names_that_cannot_be(machine: Machine, name: str) -> None:
+def test_invalid_topic_names_are_refused(machine: Machine, name: str) -> None:
     assert machine.refused(CreateTopic(name, identity(1))) is ErrorCode.INVALID_TOPIC_EXCEPTION
 
 
 @pytest.mark.parametrize("name", ["a", "...", "x" * 249, "A.b_c-9", "__mine"])
-def test_names_that_can(machine: Machine, name: str) -> None:
+def test_valid_topic_names_are_accepted(machine: Machine, name: str) -> None:
     assert name_problem(name) is None
     assert machine.do(CreateTopic(name, identity(1))).name == name
 
 
-def test_names_that_differ_only_in_dot_and_underscore_collide_without_naming_the_other(
+def test_topic_names_differing_only_in_dot_and_underscore_collide_without_naming_the_other(
     machine: Machine,
 ) -> None:
     machine.do(CreateTopic("secret.plan", identity(1)))
@@ -128,16 +128,20 @@ def test_names_that_differ_only_in_dot_and_underscore_collide_without_naming_the
         ),
     ],
 )
-def test_creations_that_are_refused(machine: Machine, change: dict[str, Any], code: ErrorCode) -> None:
+def test_invalid_topic_creations_are_refused_with_kafkas_error_codes(
+    machine: Machine, change: dict[str, Any], code: ErrorCode
+) -> None:
     assert machine.refused(CreateTopic("orders", identity(1), **change)) is code
 
 
-def test_manual_assignments_give_the_count(machine: Machine) -> None:
+def test_manual_replica_assignments_set_the_partition_count(machine: Machine) -> None:
     assignments = ((1, (NODE,)), (0, (NODE,)))
     assert machine.do(CreateTopic("orders", identity(1), assignments=assignments)).partitions == 2
 
 
-def test_the_node_is_full_at_some_point(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_topic_creation_is_refused_at_the_nodes_partition_limit(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(topics, "PARTITIONS_TOTAL_MAX", 10)
     machine.do(CreateTopic("a", identity(1), 8))
     assert machine.refused(CreateTopic("b", identity(2), 3)) is ErrorCode.POLICY_VIOLATION
@@ -146,7 +150,7 @@ def test_the_node_is_full_at_some_point(machine: Machine, monkeypatch: pytest.Mo
     machine.do(CreateTopic("c", identity(3), 8))
 
 
-def test_deletion_is_by_id_and_a_new_topic_of_the_name_is_another(machine: Machine) -> None:
+def test_topic_is_deleted_by_id_and_a_recreated_one_is_a_different_topic(machine: Machine) -> None:
     machine.do(CreateTopic("orders", identity(1)))
     assert machine.do(DeleteTopic(identity(1))).name == "orders"
     assert machine.events[-1] == TopicDeleted(identity(1))
@@ -155,7 +159,7 @@ def test_deletion_is_by_id_and_a_new_topic_of_the_name_is_another(machine: Machi
     assert machine.machine.image.topics["orders"].topic_id == identity(2)
 
 
-def test_the_brokers_own_topic(machine: Machine) -> None:
+def test_internal_topic_cannot_be_deleted_grown_or_created_again(machine: Machine) -> None:
     topic = machine.do(
         CreateTopic(GROUP_TOPIC, identity(1), 50, configs=(("cleanup.policy", "compact"),), internal=True)
     )
@@ -166,7 +170,7 @@ def test_the_brokers_own_topic(machine: Machine) -> None:
     assert machine.refused(CreateTopic(GROUP_TOPIC, identity(2))) is ErrorCode.TOPIC_ALREADY_EXISTS
 
 
-def test_growth(machine: Machine) -> None:
+def test_create_partitions_grows_a_topic_and_raises_its_version(machine: Machine) -> None:
     machine.do(CreateTopic("orders", identity(1), 2))
     before = machine.machine.image.topics["orders"].version
     assert machine.do(CreatePartitions("orders", 4, validate_only=True)).partitions == 4
@@ -189,12 +193,14 @@ def test_growth(machine: Machine) -> None:
         (CreatePartitions("orders", 3, ((NODE, 8),)), ErrorCode.INVALID_REPLICA_ASSIGNMENT),
     ],
 )
-def test_growth_that_is_refused(machine: Machine, command: CreatePartitions, code: ErrorCode) -> None:
+def test_invalid_partition_count_increases_are_refused(
+    machine: Machine, command: CreatePartitions, code: ErrorCode
+) -> None:
     machine.do(CreateTopic("orders", identity(1), 2))
     assert machine.refused(command) is code
 
 
-def test_a_command_it_does_not_know_is_a_bug(machine: Machine) -> None:
+def test_unknown_metadata_command_raises_type_error(machine: Machine) -> None:
     refused: Callable[[], Any] = lambda: machine.machine.decide(object(), 1, 0)  # noqa: E731
     with pytest.raises(TypeError):
         refused()

@@ -9,7 +9,7 @@ RELEASED |= {"outputs": ("out",), "dead_letter": None, "on_error": "stop", "star
 RELEASED |= dict.fromkeys(("fuel", "memory_bytes", "output_bytes", "timeout_ms"), 1)
 
 
-def test_a_released_deployment_keeps_its_placement_and_its_stored_form():
+def test_transform_deployed_by_a_release_keeps_its_placement_and_stored_form():
     deployment = convert(RELEASED, Deployment)
     assert deployment.partitioner == "crc32" and not deployment.needs_placement_level
     assert to_builtins(deployment) == RELEASED

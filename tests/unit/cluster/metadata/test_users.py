@@ -46,7 +46,7 @@ def test_a_new_user_is_enabled_and_in_no_group(machine: MetadataMachine) -> None
     assert settings(machine) == UserSettings(True, ())
 
 
-def test_a_user_may_be_made_in_groups_in_one_step_and_only_once(machine: MetadataMachine) -> None:
+def test_user_can_be_created_with_groups_in_one_step_and_only_once(machine: MetadataMachine) -> None:
     do(machine, StoreScram("bob", ANN, new=True, groups=("ops", "dev", "ops")))
     assert settings(machine, "bob").groups == ("dev", "ops")
     with pytest.raises(RivvenError) as caught:
@@ -58,7 +58,7 @@ def test_a_user_may_be_made_in_groups_in_one_step_and_only_once(machine: Metadat
     assert machine.image.scram_users() == ["ann", "bob"]
 
 
-def test_with_the_last_credential_of_a_user_its_tokens_end_in_the_same_step(machine: MetadataMachine) -> None:
+def test_deleting_a_users_last_credential_ends_its_tokens_in_the_same_step(machine: MetadataMachine) -> None:
     of_ann, of_bob = Principal("User", "ann"), Principal("User", "bob")
     for number, owner in enumerate((of_ann, of_ann, of_bob)):
         do(machine, issue(f"token{number}", number=number, owner=owner, creator=owner))
@@ -71,7 +71,7 @@ def test_with_the_last_credential_of_a_user_its_tokens_end_in_the_same_step(mach
     assert [token.state(1) for token in tokens] == ["revoked", "revoked", "active"]
 
 
-def test_groups_are_added_and_removed_one_by_one_and_kept_sorted(machine: MetadataMachine) -> None:
+def test_user_groups_are_added_and_removed_one_by_one_and_kept_sorted(machine: MetadataMachine) -> None:
     assert do(machine, AlterUser("ann", add_groups=("ops", "dev"))).groups == ("dev", "ops")
     assert do(machine, AlterUser("ann", add_groups=("qa",), remove_groups=("ops", "none"))).groups == (
         "dev",
@@ -81,26 +81,26 @@ def test_groups_are_added_and_removed_one_by_one_and_kept_sorted(machine: Metada
     assert machine.image.of(UserSettingsFamily).groups() == {"dev", "qa"}
 
 
-def test_disabling_keeps_the_groups_and_enabling_restores(machine: MetadataMachine) -> None:
+def test_disabled_user_keeps_its_groups_and_enabling_restores_it(machine: MetadataMachine) -> None:
     do(machine, AlterUser("ann", add_groups=("dev",)))
     assert do(machine, AlterUser("ann", enabled=False)) == UserSettings(False, ("dev",))
     assert do(machine, AlterUser("ann", enabled=True)) == UserSettings(True, ("dev",))
 
 
-def test_a_change_that_changes_nothing_is_not_journaled(machine: MetadataMachine) -> None:
+def test_user_change_without_effect_is_not_journaled(machine: MetadataMachine) -> None:
     version = machine.image.version
     assert do(machine, AlterUser("ann", enabled=True)) == UserSettings()
     assert machine.image.version == version
 
 
-def test_there_are_no_settings_of_a_user_that_does_not_exist(machine: MetadataMachine) -> None:
+def test_settings_for_an_unknown_user_are_refused(machine: MetadataMachine) -> None:
     with pytest.raises(RivvenError) as refused:
         do(machine, AlterUser("bob", enabled=False))
     assert refused.value.code is ErrorCode.RESOURCE_NOT_FOUND
 
 
 @pytest.mark.parametrize("group", ["", " x", "x ", "*", "a\nb", "x" * 257])
-def test_texts_that_cannot_name_a_group(machine: MetadataMachine, group: str) -> None:
+def test_invalid_user_group_names_are_refused(machine: MetadataMachine, group: str) -> None:
     with pytest.raises(RivvenError) as refused:
         do(machine, AlterUser("ann", add_groups=(group,)))
     assert refused.value.code is ErrorCode.INVALID_REQUEST
@@ -114,7 +114,7 @@ def test_groups_of_a_user_are_bounded(machine: MetadataMachine, monkeypatch: pyt
     assert do(machine, AlterUser("ann", add_groups=("c",), remove_groups=("a",))).groups == ("b", "c")
 
 
-def test_a_name_used_again_inherits_nothing(machine: MetadataMachine) -> None:
+def test_recreated_user_inherits_no_settings(machine: MetadataMachine) -> None:
     do(machine, AlterUser("ann", enabled=False, add_groups=("admins",)))
     do(machine, AlterScram(deletions=(ScramDeletion("ann", 1),)))
     assert settings(machine).enabled is False  # one credential is left, and so is the user
@@ -124,7 +124,7 @@ def test_a_name_used_again_inherits_nothing(machine: MetadataMachine) -> None:
     assert settings(machine) == UserSettings()
 
 
-def test_replacing_a_credential_in_one_request_keeps_the_settings(machine: MetadataMachine) -> None:
+def test_replacing_a_credential_in_one_request_keeps_the_users_settings(machine: MetadataMachine) -> None:
     do(machine, AlterUser("ann", add_groups=("dev",)))
     do(machine, AlterScram(deletions=(ScramDeletion("ann", 2),)))
     swap = AlterScram((ScramDeletion("ann", 1),), (ScramUpsertion("ann", 2, 4096, b"salt", b"x" * 64),))
@@ -132,7 +132,7 @@ def test_replacing_a_credential_in_one_request_keeps_the_settings(machine: Metad
     assert settings(machine).groups == ("dev",)
 
 
-def test_the_snapshot_holds_the_settings(machine: MetadataMachine) -> None:
+def test_metadata_snapshot_holds_the_user_settings(machine: MetadataMachine) -> None:
     do(machine, AlterUser("ann", enabled=False, add_groups=("dev",)))
     copy = MetadataMachine(BrokerValues(1, broker_defaults()))
     for event in machine.snapshot():
@@ -152,12 +152,12 @@ def test_the_snapshot_holds_the_settings(machine: MetadataMachine) -> None:
     ],
     ids=["user", "user-forgotten"],
 )
-def test_the_bytes_of_version_1_never_change(event: Any, key: bytes, value: bytes) -> None:
+def test_user_settings_bytes_of_version_1_never_change(event: Any, key: bytes, value: bytes) -> None:
     assert records.encode(event) == JournalRecord(key, value)
     assert records.decode(JournalRecord(key, value)) == event
 
 
-def test_every_change_raises_the_version_and_only_credentials_raise_the_users(
+def test_every_user_change_raises_the_directory_version_and_only_credentials_the_users(
     machine: MetadataMachine,
 ) -> None:
     directory = DynamicUsers(lambda: machine.image)

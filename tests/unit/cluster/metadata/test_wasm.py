@@ -33,7 +33,7 @@ def within(machine, realm, command):
     return InRealm(realm, machine.image.realms.find(realm).number, command)
 
 
-def test_an_import_that_was_cut_off_does_not_run_and_can_be_finished(machine):
+def test_interrupted_wasm_module_import_does_not_run_and_can_be_finished(machine):
     steps = [
         TRUST,
         manifest("m", PIECE_BYTES + 1),
@@ -51,7 +51,7 @@ def test_an_import_that_was_cut_off_does_not_run_and_can_be_finished(machine):
     assert own.usable("m").version == 1 and len(own.pieces["m/1"]) == 2 and own.size == PIECE_BYTES + 1
 
 
-def test_a_revocation_takes_the_code_under_all_names_even_when_nothing_else_fits(machine, monkeypatch):
+def test_wasm_revocation_covers_the_code_under_all_names_even_when_storage_is_full(machine, monkeypatch):
     monkeypatch.setattr(wasm, "WASM_ENTRIES_MAX", 3)
     for step in (TRUST, manifest("a", sha256="same"), manifest("b", sha256="same")):
         run(machine, step)
@@ -64,7 +64,7 @@ def test_a_revocation_takes_the_code_under_all_names_even_when_nothing_else_fits
     assert (own.modules, own.size) == ({}, 0) and "revoked" in own.refusal("b", 1, "same")
 
 
-def test_neither_the_root_nor_a_tenant_takes_all_the_room(machine):
+def test_neither_the_root_nor_a_tenant_can_use_up_the_wasm_module_storage(machine):
     largest = 16 << 20
     for name in ("acme", "zeta"):
         run(machine, CreateTenant(Tenant(name)))
@@ -82,6 +82,6 @@ def test_neither_the_root_nor_a_tenant_takes_all_the_room(machine):
     run(machine, manifest("c", largest))
 
 
-def test_an_older_node_never_meets_a_module(machine):
+def test_wasm_modules_are_refused_below_cluster_level_5(machine):
     machine.apply(NodeChanged(Node(1, 1, "a", "a:1", levels=(1, 4))))
     assert "level 5" in refusal(machine, TRUST, ErrorCode.UNSUPPORTED_VERSION)

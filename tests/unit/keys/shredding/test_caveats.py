@@ -46,7 +46,7 @@ def fields_of(**changes):
     return json.loads(certificate_of(erasure, "key", lambda _: b"signature"))
 
 
-def test_a_history_outlasts_every_restore_and_is_unknown_where_the_backup_lacks_it():
+def test_plaintext_history_survives_restores_and_is_unknown_if_the_backup_lacks_it():
     image = MetadataImage()
     ids = [topic(image, name).topic_id for name in ("plain", "encrypted", "unknown")]
     assert before_restore(image, ids[0]) == ""
@@ -64,7 +64,7 @@ def test_a_history_outlasts_every_restore_and_is_unknown_where_the_backup_lacks_
             check_history(image, image.topics[name])
 
 
-def test_a_restore_that_recorded_no_history_leaves_it_unknown_and_certificates_say_so():
+def test_certificates_report_plaintext_history_as_unknown_after_a_restore_without_it():
     image = MetadataImage()
     image.apply(ClusterInitialised("c", 1))
     caveats = caveats_of(image, topic(image, "orders"), bool, ())
@@ -75,12 +75,12 @@ def test_a_restore_that_recorded_no_history_leaves_it_unknown_and_certificates_s
         assert "it is unknown" in fields["does_not_cover"][0]
 
 
-def test_a_node_that_no_longer_has_its_plain_replica_admits_it():
+def test_certificate_reports_plaintext_history_of_a_replica_the_node_no_longer_has():
     assert fields_of(partitions=(), held_plain=True)["plaintext_history"] is True
     assert fields_of(partitions=())["plaintext_history"] is False
 
 
-def test_dead_letter_topics_are_those_of_the_namespace_that_the_caller_sees():
+def test_certificate_lists_only_dead_letter_topics_of_the_callers_namespace():
     image, prefix = MetadataImage(), prefix_for("acme/prod", 1)
     for name in "dlq.former", "dlq.hidden", f"{prefix}dlq.theirs":
         topic(image, name, **{TAKES_DEAD_LETTERS: "true"})

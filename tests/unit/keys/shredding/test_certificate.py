@@ -41,7 +41,7 @@ def a_certificate(erasure: Erasure | None = None) -> bytes:
     return certificate_of(finished(erasure or an_erasure()), KEY_ID, KEY.sign)
 
 
-def test_a_certificate_says_what_was_erased() -> None:
+def test_erasure_certificate_states_what_was_erased() -> None:
     fields = verify(a_certificate(), PUBLIC).fields
     assert fields["topic"] == {"name": "orders", "topic_id": "00000000-0000-0000-0000-000000000007"}
     assert (fields["state"], fields["pending_until"]) == ("complete", None)
@@ -62,20 +62,20 @@ def test_a_certificate_says_what_was_erased() -> None:
     assert "unencrypted" not in told
 
 
-def test_plaintext_history_is_named_first() -> None:
+def test_erasure_certificate_names_plaintext_history_first() -> None:
     fields = verify(a_certificate(an_erasure(plaintext=True)), PUBLIC).fields
     assert fields["plaintext_history"] is True
     assert "unencrypted" in fields["does_not_cover"][0]
 
 
-def test_it_is_pending_until_the_provider_has_destroyed_the_last_key() -> None:
+def test_erasure_certificate_is_pending_until_the_provider_has_destroyed_the_last_key() -> None:
     erasure = finished(an_erasure("k1", "k2")).with_destroyed("k2", 1_700_604_900_000)
     fields = verify(certificate_of(erasure, KEY_ID, KEY.sign), PUBLIC).fields
     assert (fields["state"], fields["pending_until"]) == ("pending", "2023-11-21T22:15:00.000Z")
     assert [key["destroyed"] for key in fields["key_encryption_keys"]] == [True, False]
 
 
-def test_the_page_of_formats_names_every_field() -> None:
+def test_formats_page_documents_every_field_of_an_erasure_certificate() -> None:
     page = (Path(__file__).parents[4] / "docs" / "internals/formats.md").read_text()
     section = page.partition("## Erasure certificates")[2].partition("\n## ")[0]
     fields = json.loads(a_certificate())
@@ -84,7 +84,7 @@ def test_the_page_of_formats_names_every_field() -> None:
     assert "jq -acSj 'del(.signature)'" in section
 
 
-def test_the_same_erasure_gives_the_same_bytes() -> None:
+def test_erasure_certificate_bytes_are_deterministic() -> None:
     assert a_certificate() == a_certificate()
 
 
@@ -96,7 +96,7 @@ def changes(value: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
     return [path]
 
 
-def test_every_changed_value_is_found() -> None:
+def test_erasure_certificate_with_any_changed_value_fails_verification() -> None:
     fields = json.loads(a_certificate())
     paths = changes(fields)
     assert len(paths) > 40
@@ -112,7 +112,7 @@ def test_every_changed_value_is_found() -> None:
             verify(json.dumps(changed).encode(), PUBLIC)
 
 
-def test_removed_and_added_fields_are_found() -> None:
+def test_erasure_certificate_with_removed_or_added_fields_fails_verification() -> None:
     fields = json.loads(a_certificate())
     for name in fields:
         with pytest.raises(CertificateRefused):
@@ -121,13 +121,13 @@ def test_removed_and_added_fields_are_found() -> None:
         verify(json.dumps({**fields, "note": "complete, really"}).encode(), PUBLIC)
 
 
-def test_a_name_given_twice_is_refused() -> None:
+def test_erasure_certificate_with_a_duplicate_field_name_is_refused() -> None:
     content = a_certificate().replace(b'"state":', b'"state": "complete", "state":')
     with pytest.raises(CertificateRefused, match="twice"):
         verify(content, PUBLIC)
 
 
-def test_another_key_is_named() -> None:
+def test_certificate_check_with_the_wrong_public_key_names_the_signing_key() -> None:
     other = Ed25519PrivateKey.from_private_bytes(b"\x02" * 32).public_key()
     pem = other.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     with pytest.raises(CertificateRefused, match=f"signed with key {KEY_ID}"):
@@ -137,12 +137,12 @@ def test_another_key_is_named() -> None:
 @pytest.mark.parametrize(
     "content", [b"", b"{", b"[" * 100_000, b"[]", b"null", b"{}", b'{"format":"other"}', b"\xff\xfe"]
 )
-def test_other_files_are_refused(content: bytes) -> None:
+def test_file_that_is_not_an_erasure_certificate_is_refused(content: bytes) -> None:
     with pytest.raises(CertificateRefused):
         verify(content, PUBLIC)
 
 
-def test_other_public_keys_are_refused() -> None:
+def test_erasure_certificate_check_refuses_unusable_public_keys() -> None:
     pem = generate_private_key(SECP256R1()).public_key()
     for wrong in (b"", b"key", pem.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)):
         with pytest.raises(CertificateRefused, match="public key"):
@@ -150,7 +150,7 @@ def test_other_public_keys_are_refused() -> None:
 
 
 @pytest.mark.skipif(not (shutil.which("jq") and shutil.which("openssl")), reason="needs jq and openssl")
-def test_anybody_can_check_one_with_jq_and_openssl(tmp_path: Path) -> None:
+def test_erasure_certificate_can_be_verified_with_jq_and_openssl(tmp_path: Path) -> None:
     erasure = replace(an_erasure(), topic="bestellungen-ü\u2028")
     (tmp_path / "certificate.json").write_bytes(a_certificate(erasure))
     (tmp_path / "public.pem").write_bytes(PUBLIC)

@@ -42,7 +42,9 @@ async def listed(site: Site, operations: KeyOperations) -> Sequence[CertificateE
     return await operations.certificates()
 
 
-async def test_it_stays_pending_until_the_provider_has_confirmed(site: Site) -> None:
+async def test_erasure_certificate_stays_pending_until_the_provider_confirms_the_destruction(
+    site: Site,
+) -> None:
     async with site.process() as operations:
         first = await shredded(operations)
         site.world.clock.ms = UNTIL_MS + 1  # the date alone proves nothing
@@ -62,7 +64,9 @@ async def test_it_stays_pending_until_the_provider_has_confirmed(site: Site) -> 
         assert json.loads(await operations.certificate(old.id)) == first
 
 
-async def test_one_that_ends_while_no_broker_runs_is_completed_by_the_next(site: Site) -> None:
+async def test_key_destruction_that_ends_while_the_broker_is_down_is_certified_after_the_start(
+    site: Site,
+) -> None:
     async with site.process() as operations:
         await shredded(operations)
     destroyed(site)
@@ -74,7 +78,7 @@ async def test_one_that_ends_while_no_broker_runs_is_completed_by_the_next(site:
         ]
 
 
-async def test_a_destruction_that_was_called_off_is_told_and_not_asked_for_again(
+async def test_cancelled_key_destruction_is_reported_and_not_requested_again(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with site.process() as operations:
@@ -94,7 +98,9 @@ async def test_a_destruction_that_was_called_off_is_told_and_not_asked_for_again
         assert entry.problem == "" and site.metric("rivven_erasures_called_off") == {(): 0}
 
 
-async def test_a_provider_that_does_not_answer_is_asked_at_the_next_look(site: Site) -> None:
+async def test_certificate_completion_asks_an_unavailable_provider_again_at_the_next_check(
+    site: Site,
+) -> None:
     async with site.process() as operations:
         await shredded(operations)
         destroyed(site)
@@ -108,7 +114,9 @@ async def test_a_provider_that_does_not_answer_is_asked_at_the_next_look(site: S
         assert len(await listed(site, operations)) == 2
 
 
-async def test_lists_during_a_slow_look_begin_no_other(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_listing_certificates_during_a_slow_provider_check_starts_no_second_check(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with site.process() as operations:
         await shredded(operations)
         await operations.completion.look()
@@ -128,7 +136,7 @@ async def test_lists_during_a_slow_look_begin_no_other(site: Site, monkeypatch: 
         assert site.world.provider.calls["state"] - before == 2
 
 
-async def test_what_is_not_ours_is_not_signed(site: Site) -> None:
+async def test_tampered_pending_certificate_is_reported_and_not_completed(site: Site) -> None:
     async with site.process() as operations:
         first = await shredded(operations)
         path = f"/data-keys/certificates/{first['certificate_id']}.json"
@@ -139,7 +147,7 @@ async def test_what_is_not_ours_is_not_signed(site: Site) -> None:
         assert entry.problem == "the signature does not match: the certificate was changed"
 
 
-async def test_one_key_is_asked_about_once_for_all_certificates(
+async def test_provider_is_asked_once_about_a_key_that_several_certificates_share(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with site.process() as operations:

@@ -28,7 +28,7 @@ def kept(tmp_path: Path) -> ErasureFiles:
     return ErasureFiles(files, open_key_store(files, path, "cluster-1", may_create=True))
 
 
-def test_the_running_erasure(kept: ErasureFiles) -> None:
+def test_running_erasure_is_saved_loaded_and_cleared_at_every_step(kept: ErasureFiles) -> None:
     assert kept.load_erasure() is None
     for step in Step:
         kept.save_erasure(an_erasure().at(step))
@@ -37,7 +37,9 @@ def test_the_running_erasure(kept: ErasureFiles) -> None:
     assert kept.load_erasure() is None
 
 
-def test_certificates(kept: ErasureFiles, tmp_path: Path) -> None:
+def test_certificate_listing_shows_stored_certificates_and_skips_other_files(
+    kept: ErasureFiles, tmp_path: Path
+) -> None:
     assert kept.certificates() == []
     content = b'{"topic":{"name":"orders"},"state":"complete","finished_at":"2026-01-01T00:00:00.000Z"}'
     kept.write_certificate(ID, content)
@@ -49,7 +51,7 @@ def test_certificates(kept: ErasureFiles, tmp_path: Path) -> None:
     assert kept.read_certificate(ID) == content
 
 
-def test_a_pending_certificate_waits_until_another_names_it(kept: ErasureFiles) -> None:
+def test_certificate_counts_as_pending_until_a_completing_certificate_names_it(kept: ErasureFiles) -> None:
     fields: dict[str, Any] = {
         "certificate_id": ID,
         "topic": {"name": "orders"},
@@ -71,12 +73,12 @@ def test_a_pending_certificate_waits_until_another_names_it(kept: ErasureFiles) 
 
 
 @pytest.mark.parametrize("name", ["", "../state", "0b" * 16, "0A" * 16, "x/../" + ID])
-def test_other_names_are_no_certificates(kept: ErasureFiles, name: str) -> None:
+def test_reading_a_certificate_by_an_invalid_id_returns_none(kept: ErasureFiles, name: str) -> None:
     kept.write_certificate(ID, b"{}")
     assert kept.read_certificate(name) is None
 
 
-def test_keks_are_remembered_until_they_are_destroyed(
+def test_key_store_lists_keks_until_they_are_destroyed(
     kept: ErasureFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert kept.keks() == {}
@@ -88,7 +90,7 @@ def test_keks_are_remembered_until_they_are_destroyed(
     assert kept.remember_keks({"k3": ""}) == {"p1": "payments", "k3": ""}
 
 
-def test_a_damaged_list_is_refused_by_name(kept: ErasureFiles, tmp_path: Path) -> None:
+def test_key_store_refuses_a_damaged_list_of_keks_by_name(kept: ErasureFiles, tmp_path: Path) -> None:
     kept.remember_keks({"k1": ""})
     path = tmp_path / "keys" / "keks"
     for content in (b"", b"{}", path.read_bytes()[:-1], path.read_bytes()[:-1] + b"x"):
@@ -97,7 +99,7 @@ def test_a_damaged_list_is_refused_by_name(kept: ErasureFiles, tmp_path: Path) -
             kept.keks()
 
 
-def test_keks_remembered_at_the_same_time_are_all_kept(kept: ErasureFiles) -> None:
+def test_keks_recorded_concurrently_in_the_key_store_are_all_kept(kept: ErasureFiles) -> None:
     """Lists and rotations remember on threads of their own."""
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(lambda number: kept.remember_keks({f"k{number}": ""}), range(64)))
@@ -105,7 +107,7 @@ def test_keks_remembered_at_the_same_time_are_all_kept(kept: ErasureFiles) -> No
     assert set(kept.keks()) == {f"k{number}" for number in range(1, 64, 2)}
 
 
-def test_segments_in_plain_are_remembered_once_and_counted_beyond_the_bound(
+def test_plain_segments_are_recorded_once_and_only_counted_beyond_the_limit(
     kept: ErasureFiles, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(erasure_files, "FORMERLY_PLAIN_MAX", 3)

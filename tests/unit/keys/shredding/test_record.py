@@ -27,7 +27,7 @@ from tests.unit.keys.erasure_samples import an_erasure
 
 
 @pytest.mark.parametrize("step", list(Step))
-def test_a_record_comes_back_as_it_was(step: Step) -> None:
+def test_erasure_record_is_decoded_as_it_was_encoded(step: Step) -> None:
     erasure = replace(an_erasure("k1", "k2", plaintext=True), step=step, topic="bestellungen-ü")
     erasure = erasure.with_destroyed("k2", 1_800_000_000_000)
     assert decode(json.loads(json.dumps(encode(erasure)))) == erasure
@@ -40,7 +40,7 @@ def test_a_partition_with_segments_once_in_plain_has_a_plaintext_history() -> No
     assert with_formerly_plain(sealed, (), 1).plaintext_history
 
 
-def test_what_is_pending_is_the_last_of_all() -> None:
+def test_erasure_is_pending_until_the_latest_kek_destruction_time() -> None:
     erasure = an_erasure("k1", "k2", "k3")
     assert erasure.pending_until_ms is None
     erasure = erasure.with_destroyed("k1", 500).with_destroyed("k2", 900).with_destroyed("k3", None)
@@ -48,14 +48,14 @@ def test_what_is_pending_is_the_last_of_all() -> None:
     assert [kek.done for kek in erasure.old_keks] == [True, True, True]
 
 
-def test_a_record_of_a_later_version_is_refused_by_number() -> None:
+def test_erasure_record_of_a_newer_version_is_refused_with_its_version_number() -> None:
     with pytest.raises(MalformedErasure, match="format 2, this version knows erasure 1"):
         decode({**encode(an_erasure()), "version": 2})
     with pytest.raises(MalformedErasure, match="'moving'"):
         decode({**encode(an_erasure()), "kind": "moving"})
 
 
-def test_a_record_fits_into_the_state_of_a_key_store() -> None:
+def test_largest_erasure_record_fits_into_the_key_store_state_file() -> None:
     segments = [ErasedSegment(10**15 + n, 10**15 + n, 10**9, "ab" * 16) for n in range(SEGMENTS_LISTED_MAX)]
     partitions = tuple(partition_of(n, True, [segment]) for n, segment in enumerate(segments))
     content = json.dumps(encode(replace(an_erasure(), partitions=bounded(partitions))))
@@ -63,7 +63,7 @@ def test_a_record_fits_into_the_state_of_a_key_store() -> None:
 
 
 @given(st.data())
-def test_damaged_records_are_refused(data: st.DataObject) -> None:
+def test_damaged_erasure_records_are_refused(data: st.DataObject) -> None:
     fields = encode(an_erasure())
     name = data.draw(st.sampled_from(sorted(fields)))
     if data.draw(st.booleans()):
@@ -77,12 +77,12 @@ def test_damaged_records_are_refused(data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("content", [{}, {"kind": "erasure"}, {"kind": "erasure", "version": 1}, {"x": []}])
-def test_other_operations_are_refused(content: dict[str, Any]) -> None:
+def test_record_of_another_key_operation_is_not_decoded_as_an_erasure(content: dict[str, Any]) -> None:
     with pytest.raises(MalformedErasure):
         decode(content)
 
 
-def test_a_topic_of_very_many_segments_is_summed_by_partition() -> None:
+def test_erasure_record_sums_a_topic_with_very_many_segments_by_partition() -> None:
     few = partition_of(0, False, [ErasedSegment(0, 1, 10, "aa")])
     many = partition_of(1, False, [ErasedSegment(n, n + 1, 10, "aa") for n in range(SEGMENTS_LISTED_MAX)])
     assert bounded([few]) == (few,)

@@ -26,7 +26,9 @@ async def ended(operations: KeyOperations) -> None:
 class TestShredding:
     """From the question to the certificate."""
 
-    async def test_everything_is_done_and_on_record(self, site: Site) -> None:
+    async def test_shredding_a_topic_destroys_its_keys_and_records_a_certificate_and_audit_event(
+        self, site: Site
+    ) -> None:
         async with site.process() as operations:
             await operations.rotate("")
             content = await operations.shred("orders", "user:a", accept_plaintext=False)
@@ -41,12 +43,12 @@ class TestShredding:
             assert operations.running is None
 
     @pytest.mark.parametrize("name", ["nothing", ""])
-    async def test_unknown_topics(self, site: Site, name: str) -> None:
+    async def test_shredding_an_unknown_topic_raises_not_found(self, site: Site, name: str) -> None:
         async with site.process() as operations:
             with pytest.raises(NotFound):
                 await operations.shred(name, "user:a", accept_plaintext=False)
 
-    async def test_what_is_refused_changes_nothing(self, site: Site) -> None:
+    async def test_refused_shredding_changes_neither_topic_nor_keys(self, site: Site) -> None:
         async with site.process(ORDERS) as operations:
             for name, reason in (("__own", "own topic"), ("logs", "has no keys")):
                 with pytest.raises(KeyOperationRefused, match=reason):
@@ -61,7 +63,7 @@ class TestShredding:
             assert states(site) == ["enabled"]
             assert "orders" in site.image.topics
 
-    async def test_a_provider_that_does_not_answer_is_noticed_before_anything_happens(
+    async def test_shredding_is_refused_up_front_if_the_key_provider_does_not_answer(
         self, site: Site
     ) -> None:
         async with site.process() as operations:
@@ -71,7 +73,9 @@ class TestShredding:
             assert operations.running is None
             assert "orders" in site.image.topics
 
-    async def test_a_provider_that_cannot_destroy_is_noticed_too(self, site: Site) -> None:
+    async def test_shredding_is_refused_up_front_if_the_provider_cannot_destroy_keys(
+        self, site: Site
+    ) -> None:
         async with site.process() as operations:
             site.fails("describe", "rotate", "destroy", error=KeyRefused("cannot describe"))
             with pytest.raises(KeyOperationRefused, match="cannot describe"):
@@ -83,7 +87,7 @@ class TestShredding:
             assert [kek.current for kek in (await operations.inventory()).keks] == [True]
 
     @pytest.mark.parametrize("failure", [KeyRefused("not allowed"), ProviderUnavailable("out of reach")])
-    async def test_a_provider_that_makes_no_new_key_is_noticed_too(
+    async def test_shredding_is_refused_up_front_if_the_provider_cannot_create_a_key(
         self, site: Site, failure: KeyProviderError
     ) -> None:
         async with site.process() as operations:
@@ -95,7 +99,9 @@ class TestShredding:
             assert "orders" in site.image.topics
             await operations.reencrypt("orders")  # its keys may change again
 
-    async def test_keys_that_wrapped_it_under_another_name_are_destroyed_as_well(self, site: Site) -> None:
+    async def test_shredding_also_destroys_keks_that_wrapped_the_topic_under_another_name(
+        self, site: Site
+    ) -> None:
         async with site.process() as operations:
             await operations.rotate("payments")
             await site.keys.prepare({ORDERS: "payments"})
@@ -105,7 +111,7 @@ class TestShredding:
             named = [item.state for item in site.world.provider.describe("payments")]
             assert (states(site), named) == (["destroyed", "enabled"], ["destroyed", "enabled"])
 
-    async def test_the_fresh_kek_never_wraps_what_is_shredded(self, site: Site) -> None:
+    async def test_new_kek_never_wraps_the_keys_of_the_topic_being_shredded(self, site: Site) -> None:
         async with site.process() as operations:
             delete = site.topics.delete
             refused = []
@@ -122,7 +128,7 @@ class TestShredding:
             await operations.shred("orders", "user:a", accept_plaintext=False)
             assert refused == ["the topic is being shredded, so its keys are not wrapped again"]
 
-    async def test_topics_without_their_keys_forbid_it(self, site: Site) -> None:
+    async def test_shredding_is_refused_while_another_topics_keys_are_unavailable(self, site: Site) -> None:
         async with site.process():
             pass
         site.fails("unwrap")
@@ -134,7 +140,7 @@ class TestShredding:
                 await operations.shred("orders", "user:a", accept_plaintext=False)
             site.world.provider.failure = lambda _call, _use: None
 
-    async def test_what_was_begun_goes_on_when_the_provider_is_back(
+    async def test_started_shredding_continues_when_the_key_provider_is_back(
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(shredding, "RETRY_SECONDS_MIN", 0.001)
@@ -152,7 +158,7 @@ class TestShredding:
             assert len(await operations.certificates()) == 1
             await operations.rotate("")
 
-    async def test_an_answer_does_not_wait_for_ever(
+    async def test_slow_shredding_request_times_out_while_the_shredding_continues(
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(topic_shredding, "SHRED_SECONDS_MAX", 0.05)
@@ -171,7 +177,7 @@ class TestShredding:
             await ended(operations)
             assert len(await operations.certificates()) == 1
 
-    async def test_the_next_process_finishes_it(self, site: Site) -> None:
+    async def test_interrupted_shredding_is_finished_after_a_restart(self, site: Site) -> None:
         async with site.process() as operations:
             site.fails("destroy")
             with pytest.raises(StorageFailed):
@@ -186,7 +192,7 @@ class TestShredding:
             assert (content["requested_by"], content["state"]) == ("user:a", "complete")
             assert states(site) == ["destroyed", "enabled"]
 
-    async def test_an_operation_of_a_later_version_ends_the_start(self, site: Site) -> None:
+    async def test_stored_key_operation_of_a_newer_version_stops_the_start(self, site: Site) -> None:
         async with site.process() as operations:
             site.world.store.set_operation({"kind": "moving", "version": 9})
             with pytest.raises(KeyProviderError, match="moving"):
@@ -197,7 +203,9 @@ class TestShredding:
 class TestPlaintextHistory:
     """Segments that were in plain are named one by one."""
 
-    async def test_what_was_reencrypted_is_listed(self, site: Site) -> None:
+    async def test_shredding_certificate_lists_reencrypted_segments_as_formerly_plain(
+        self, site: Site
+    ) -> None:
         site.topics.plain = True
         async with site.process() as operations:
             await operations.reencrypt("orders")
@@ -216,7 +224,9 @@ class TestPlaintextHistory:
             await operations.start()
             assert site.world.files.list("/data-keys/plain") == []
 
-    async def test_a_topic_that_is_not_here_and_has_keys_keeps_its_list(self, site: Site) -> None:
+    async def test_list_of_formerly_plain_segments_is_kept_for_an_absent_topic_that_has_keys(
+        self, site: Site
+    ) -> None:
         """As with an older copy of the data directory."""
         site.topics.plain = True
         async with site.process() as operations:
@@ -225,7 +235,9 @@ class TestPlaintextHistory:
             await operations.start()
             assert site.world.files.list("/data-keys/plain") == [str(ORDERS)]
 
-    async def test_what_is_in_plain_when_it_is_asked_for_again_is_listed_too(self, site: Site) -> None:
+    async def test_repeated_reencryption_request_adds_new_plain_segments_to_the_plaintext_history(
+        self, site: Site
+    ) -> None:
         site.topics.plain = True
         async with site.process() as operations:
             await operations.reencrypt("orders")
@@ -236,7 +248,9 @@ class TestPlaintextHistory:
             with pytest.raises(PlaintextHistory, match=r"offsets 0: 0 to 8, 0: 0 to 11\)"):
                 await operations.shred("orders", "user:a", accept_plaintext=False)
 
-    async def test_what_is_in_plain_still_is_listed_as_such(self, site: Site) -> None:
+    async def test_shredding_certificate_lists_segments_that_are_still_plain_without_a_key(
+        self, site: Site
+    ) -> None:
         site.topics.plain = True
         async with site.process() as operations:
             await operations.reencrypt("orders")
@@ -253,7 +267,7 @@ class TestARefusalToDestroy:
         with pytest.raises(StorageFailed, match="in the background: ScheduleKeyDeletion: AccessDenied"):
             await operations.shred("orders", "user:a", accept_plaintext=False)
 
-    async def test_it_is_in_the_way_of_nothing_but_another_shredding(self, site: Site) -> None:
+    async def test_refused_kek_destruction_blocks_only_another_shredding(self, site: Site) -> None:
         async with site.process() as operations:
             await self.shredded(site, operations)
             assert operations.running is not None and str(operations.running.step) == "rewrapped"
@@ -270,7 +284,7 @@ class TestARefusalToDestroy:
             assert "logs" in site.image.topics and LOGS in site.keys.stored()
             assert old not in site.keys.kek_ids() and states(site)[0] == "enabled"
 
-    async def test_the_reason_is_shown_measured_and_on_record_once(
+    async def test_refused_kek_destruction_is_shown_in_metrics_and_logs_and_audited_once(
         self, site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
     ) -> None:
         monkeypatch.setattr(shredding, "RETRY_SECONDS_MIN", 0.001)
@@ -286,7 +300,7 @@ class TestARefusalToDestroy:
             assert site.trail.reasons == [operations.problem]
             assert "orders waits after rewrapped: ScheduleKeyDeletion: AccessDenied" in caplog.text
 
-    async def test_it_finishes_by_itself_once_the_right_is_there(
+    async def test_stalled_shredding_finishes_by_itself_once_destruction_is_permitted(
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(shredding, "RETRY_SECONDS_MIN", 0.001)
@@ -302,7 +316,9 @@ class TestARefusalToDestroy:
             assert [result for _, _, result in site.trail.events] == ["failure", "success"]
             await operations.shred("logs", "user:a", accept_plaintext=False)
 
-    async def test_the_next_process_is_kept_from_as_little(self, site: Site) -> None:
+    async def test_refused_kek_destruction_still_blocks_only_shredding_after_a_restart(
+        self, site: Site
+    ) -> None:
         async with site.process() as operations:
             await self.shredded(site, operations)
         async with site.process(LOGS) as operations:

@@ -22,14 +22,14 @@ def signing(place: Path) -> ErasureSigning:
     return ErasureSigning(Secrets(PrivateOsFiles(), str(place), os.urandom), os.urandom)
 
 
-def test_the_key_is_made_once(tmp_path: Path) -> None:
+def test_erasure_signing_key_is_created_only_once(tmp_path: Path) -> None:
     certificate = signing(tmp_path).certificate(FINISHED)
     [public] = signing(tmp_path).public_keys()
     assert verify(certificate, public.pem.encode()).key_id == public.key_id
     assert signing(tmp_path).certificate(FINISHED) == certificate
 
 
-def test_a_rotation_keeps_the_old_public_key(tmp_path: Path) -> None:
+def test_signing_key_rotation_keeps_the_old_public_key(tmp_path: Path) -> None:
     before = signing(tmp_path).certificate(FINISHED)
     [old] = signing(tmp_path).public_keys()
     new = signing(tmp_path).rotate()
@@ -46,7 +46,7 @@ def test_a_rotation_keeps_the_old_public_key(tmp_path: Path) -> None:
 PENDING = FINISHED.with_destroyed("k1", None).with_destroyed("k2", 1_700_604_900_000)
 
 
-def test_a_pending_certificate_is_completed_by_one_that_names_it(tmp_path: Path) -> None:
+def test_pending_erasure_certificate_is_completed_by_a_new_one_that_names_it(tmp_path: Path) -> None:
     first = signing(tmp_path).certificate(PENDING)
     old = verify(first, signing(tmp_path).public_keys()[0].pem.encode()).fields
     new = signing(tmp_path).rotate()  # the first one was signed with an older key
@@ -65,7 +65,7 @@ def test_a_pending_certificate_is_completed_by_one_that_names_it(tmp_path: Path)
     assert fields.keys() - old.keys() == {"completes", "completed_at"}
 
 
-def test_only_what_was_signed_here_and_is_pending_is_completed(tmp_path: Path) -> None:
+def test_only_pending_certificates_signed_by_this_broker_are_completed(tmp_path: Path) -> None:
     ours = signing(tmp_path / "ours")
     first = ours.certificate(PENDING)
     forged = first.replace(b'"orders"', b'"others"')
@@ -80,14 +80,14 @@ def test_only_what_was_signed_here_and_is_pending_is_completed(tmp_path: Path) -
             ours.completion(content, "33" * 16, 2, ["k2"])
 
 
-def test_one_that_names_a_key_which_is_not_destroyed_is_not_completed(tmp_path: Path) -> None:
+def test_certificate_naming_a_key_that_is_not_destroyed_is_not_completed(tmp_path: Path) -> None:
     ours = signing(tmp_path)
     first = ours.certificate(PENDING)
     with pytest.raises(CertificateRefused, match="other keys"):
         ours.completion(first, "22" * 16, 1, ["k1", "k3"])
 
 
-def test_first_uses_at_once_make_one_key(tmp_path: Path) -> None:
+def test_concurrent_first_uses_create_one_erasure_signing_key(tmp_path: Path) -> None:
     made = signing(tmp_path)
     with ThreadPoolExecutor(8) as pool:
         found = list(pool.map(lambda _: made.public_keys(), range(8)))
@@ -95,7 +95,7 @@ def test_first_uses_at_once_make_one_key(tmp_path: Path) -> None:
     assert [key for keys in found for key in keys] == [kept] * 8
 
 
-def test_the_private_half_is_only_where_secrets_are(tmp_path: Path) -> None:
+def test_private_erasure_signing_key_is_stored_only_among_the_secrets(tmp_path: Path) -> None:
     made = signing(tmp_path).public_keys()
     seed = (tmp_path / "erasure-signing.key").read_bytes()
     assert len(seed) == 32

@@ -201,7 +201,7 @@ class World:
         verify(self.certificates[0], PUBLIC)
 
 
-async def test_without_a_crash() -> None:
+async def test_shredding_without_a_crash_issues_a_complete_certificate() -> None:
     world = World()
     certificate = await world.whole()
     world.check()
@@ -223,7 +223,7 @@ async def crashed_at(place: int) -> World:
     return world
 
 
-async def test_a_crash_at_every_place_changes_nothing_about_the_end() -> None:
+async def test_shredding_ends_the_same_after_a_crash_at_any_step() -> None:
     places = await effects_of_a_whole_run()
     assert places > 30
     for place in range(places):
@@ -236,7 +236,7 @@ async def test_a_crash_at_every_place_changes_nothing_about_the_end() -> None:
         world.check()
 
 
-async def test_two_crashes_in_a_row() -> None:
+async def test_shredding_finishes_after_two_crashes_in_a_row() -> None:
     for place in range(BEGINS_WITHIN, await effects_of_a_whole_run()):
         for second in range(0, 12, 3):
             world = await crashed_at(place)
@@ -245,21 +245,21 @@ async def test_two_crashes_in_a_row() -> None:
             world.check()
 
 
-async def test_a_new_key_is_made_once() -> None:
+async def test_shredding_creates_its_new_kek_only_once() -> None:
     for place in range(BEGINS_WITHIN, await effects_of_a_whole_run()):
         world = await crashed_at(place)
         await world.until_done()
         assert sorted(world.keks) == ["k1", "k2", "k3"]
 
 
-async def test_a_provider_that_waits_makes_it_pending() -> None:
+async def test_delayed_key_destruction_makes_the_shredding_certificate_pending() -> None:
     world = World()
     world.waits_ms = 1_900_000_000_000
     fields = verify(await world.whole(), PUBLIC).fields
     assert (fields["state"], fields["pending_until"]) == ("pending", "2030-03-17T17:46:40.000Z")
 
 
-async def test_a_key_that_is_still_used_is_never_destroyed() -> None:
+async def test_shredding_never_destroys_a_kek_that_is_still_in_use() -> None:
     world = World()
 
     async def forgetful(_only) -> None:
@@ -272,7 +272,7 @@ async def test_a_key_that_is_still_used_is_never_destroyed() -> None:
     assert decode(world.record or {}).step is Step.RENEWED
 
 
-async def test_a_key_that_came_into_use_again_is_not_destroyed() -> None:
+async def test_shredding_does_not_destroy_a_kek_that_came_into_use_again() -> None:
     world = World()
     shredder = world.process()
     await shredder.begin(an_erasure("k1", "k2").at(Step.REWRAPPED))
@@ -283,7 +283,7 @@ async def test_a_key_that_came_into_use_again_is_not_destroyed() -> None:
     assert world.keks["k1"] == world.keks["k2"] == "alive"
 
 
-async def test_a_provider_that_makes_no_new_key_destroys_none() -> None:
+async def test_shredding_destroys_no_kek_if_the_provider_cannot_create_a_new_one() -> None:
     world = World()
     world.rotate = lambda key: "k2"  # type: ignore[method-assign]
     with pytest.raises(StillInUse, match="no new key"):
@@ -292,7 +292,7 @@ async def test_a_provider_that_makes_no_new_key_destroys_none() -> None:
     assert (world.record, world.topics) == (None, {TOPIC_ID, KEEPER})
 
 
-async def test_a_provider_that_may_make_no_new_key_is_noticed_before_anything_happens() -> None:
+async def test_shredding_is_refused_up_front_if_the_provider_may_not_create_a_key() -> None:
     world = World()
     world.rotate = refusing  # type: ignore[method-assign]
     with pytest.raises(KeyRefused, match="no successor"):
@@ -301,7 +301,7 @@ async def test_a_provider_that_may_make_no_new_key_is_noticed_before_anything_ha
     assert world.keks == {"k1": "alive", "k2": "alive"}
 
 
-async def test_a_key_without_a_successor_is_destroyed_if_it_is_the_topics_alone() -> None:
+async def test_shredding_destroys_an_unrotatable_kek_if_only_that_topic_uses_it() -> None:
     """As a KMS key that `encryption.key` names by its ARN."""
     world = World()
     world.wrapped = {TOPIC_ID: ["k1", "k2"], METADATA: ["other"]}
@@ -313,7 +313,7 @@ async def test_a_key_without_a_successor_is_destroyed_if_it_is_the_topics_alone(
     assert world.certificates
 
 
-async def test_a_former_name_that_is_gone_at_the_provider_needs_no_new_key() -> None:
+async def test_shredding_needs_no_new_kek_for_a_former_key_name_that_the_provider_lost() -> None:
     world = World()
     world.wrapped[METADATA] = world.wrapped[KEEPER] = ["other"]
     world.keks, world.current = {"k1": "gone", "k2": "gone"}, "other"
@@ -327,7 +327,7 @@ async def test_a_former_name_that_is_gone_at_the_provider_needs_no_new_key() -> 
     assert world.keks == {"k1": "gone", "k2": "gone"}
 
 
-async def test_a_name_that_is_away_while_it_wraps_what_is_needed_stops_it_before_anything_happens() -> None:
+async def test_shredding_is_refused_up_front_if_a_kek_that_wraps_other_keys_is_missing() -> None:
     """As a keyring that is not mounted: without a fresh KEK the old one could never be left."""
     world = World()
 
@@ -345,7 +345,7 @@ def refusing(key: str) -> str:
     raise KeyRefused("a key without a name has no successor")
 
 
-async def test_a_provider_that_wants_another_order_gets_it() -> None:
+async def test_shredding_destroys_keks_in_the_order_that_the_provider_demands() -> None:
     """As transit engines do, which trim versions from the oldest on."""
     world = World()
     destroy = world.destroy
@@ -362,7 +362,7 @@ async def test_a_provider_that_wants_another_order_gets_it() -> None:
     world.check()
 
 
-async def test_what_a_provider_refuses_for_good_is_not_tried_for_ever() -> None:
+async def test_shredding_does_not_endlessly_retry_a_destruction_that_the_provider_refuses() -> None:
     world = World()
     tries = []
 
@@ -376,7 +376,7 @@ async def test_what_a_provider_refuses_for_good_is_not_tried_for_ever() -> None:
     assert tries == ["k1", "k2"] and not world.certificates
 
 
-async def test_a_pending_destruction_without_a_date_is_no_proof() -> None:
+async def test_shredding_issues_no_certificate_for_a_pending_destruction_without_a_date() -> None:
     world = World()
     world.destroy = lambda key_id: Destruction(False, None)  # type: ignore[method-assign]
     with pytest.raises(StorageFailed, match="does not say when"):
@@ -384,7 +384,7 @@ async def test_a_pending_destruction_without_a_date_is_no_proof() -> None:
     assert not world.certificates
 
 
-async def test_it_insists_until_the_provider_answers(
+async def test_shredding_retries_until_the_key_provider_answers(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(shredding, "RETRY_SECONDS_MIN", 0.001)

@@ -53,12 +53,12 @@ def three(codec: int = 0) -> bytearray:
     )
 
 
-def test_a_batch_of_latest_records_stays_as_it_is() -> None:
+def test_compaction_leaves_a_batch_of_latest_records_unchanged() -> None:
     assert clean(three(), rules({b"a": 10, b"b": 11})) == Cleaned(Kept.UNCHANGED)
 
 
 @pytest.mark.parametrize("codec", CODECS.values(), ids=CODECS.keys())
-def test_superseded_records_go_and_nothing_else_changes(codec: int) -> None:
+def test_compaction_removes_superseded_records_and_changes_nothing_else(codec: int) -> None:
     batch = three(codec)
     cleaned = clean(batch, rules({b"a": 12, b"c": 900}))
     assert (cleaned.kept, cleaned.removed, cleaned.tombstones_removed) == (Kept.REWRITTEN, 2, 0)
@@ -72,7 +72,7 @@ def test_superseded_records_go_and_nothing_else_changes(codec: int) -> None:
     assert (record.timestamp, record.value, record.headers) == (501, b"v", [("h", b"b")])
 
 
-def test_nothing_left_drops_the_batch_or_empties_it_for_its_producer() -> None:
+def test_compaction_drops_a_superseded_batch_or_empties_it_if_it_is_its_producers_last() -> None:
     gone = rules({b"a": 90, b"b": 91, b"c": 92})
     assert clean(three(), gone) == Cleaned(Kept.DROPPED, None, 3)
     emptied = clean(three(GZIP), gone, last_of_producer=True)
@@ -90,7 +90,7 @@ def test_nothing_left_drops_the_batch_or_empties_it_for_its_producer() -> None:
     )
 
 
-def test_an_empty_batch_lives_as_long_as_its_producer() -> None:
+def test_compaction_keeps_an_empty_batch_as_long_as_its_producer_is_known() -> None:
     empty = clean(three(), rules({b"a": 90, b"b": 91, b"c": 92}), last_of_producer=True).batch
     assert empty is not None
     assert clean(empty, rules({}), last_of_producer=True).kept is Kept.UNCHANGED
@@ -98,7 +98,7 @@ def test_an_empty_batch_lives_as_long_as_its_producer() -> None:
     assert clean(empty, rules({}, end=12)).kept is Kept.UNCHANGED
 
 
-def test_the_first_cleaning_of_a_tombstone_starts_its_horizon() -> None:
+def test_first_compaction_of_a_tombstone_sets_its_delete_horizon() -> None:
     batch = build_batch([Record(10, 500, b"a", None), Record(11, 700, b"b", b"v")], codec=LZ4)
     cleaned = clean(batch, rules({b"a": 10}))
     assert (cleaned.kept, cleaned.removed) == (Kept.REWRITTEN, 0)
@@ -116,7 +116,7 @@ def test_the_first_cleaning_of_a_tombstone_starts_its_horizon() -> None:
     assert record.timestamp == 700
 
 
-def test_a_horizon_near_the_end_of_time_fits_its_field() -> None:
+def test_delete_horizon_near_the_largest_timestamp_fits_its_field() -> None:
     batch = build_batch([Record(10, -1, b"a", None), Record(11, 700, b"b", b"v")])
     cleaned = clean(batch, rules({}, retention=2**63 - 1))
     assert cleaned.batch is not None
@@ -125,7 +125,7 @@ def test_a_horizon_near_the_end_of_time_fits_its_field() -> None:
     assert [r.timestamp for r in read_records(cleaned.batch, 0, header)] == [-1, 700]
 
 
-def test_a_batch_beyond_the_map_starts_no_horizon_but_loses_what_is_known() -> None:
+def test_batch_beyond_the_key_map_gets_no_delete_horizon_but_loses_superseded_records() -> None:
     batch = build_batch([Record(10, 1, b"a", b"v"), Record(11, 1, b"b", None), Record(12, 1, b"c", None)])
     cleaned = clean(batch, rules({b"a": 11, b"b": 11}, end=12))
     assert keys_of(cleaned.batch) == [(b"b", 11), (b"c", 12)]
@@ -134,13 +134,13 @@ def test_a_batch_beyond_the_map_starts_no_horizon_but_loses_what_is_known() -> N
     assert clean(batch, rules({b"a": 99}, end=10)).kept is Kept.UNCHANGED
 
 
-def test_records_without_key_go() -> None:
+def test_compaction_removes_records_without_a_key() -> None:
     """As in Kafka: what was written before the topic became compacted has nothing to be found by."""
     batch = build_batch([Record(10, 1, None, b"v"), Record(11, 1, b"a", b"v")])
     assert keys_of(clean(batch, rules({})).batch) == [(b"a", 11)]
 
 
-def test_unreadable_batches_stay_byte_for_byte() -> None:
+def test_compaction_keeps_unreadable_batches_byte_for_byte() -> None:
     gone = rules({b"a": 900, b"k": 900})
     broken = seal_batch(parse_header(build_batch([Record(10, 1, b"k", b"v")])), b"\xff" * 9)
     assert clean(broken, gone) == Cleaned(Kept.UNREADABLE)
@@ -148,7 +148,7 @@ def test_unreadable_batches_stay_byte_for_byte() -> None:
     assert clean(boastful, gone) == Cleaned(Kept.UNREADABLE)
 
 
-def test_broker_times_survive() -> None:
+def test_compaction_keeps_log_append_timestamps() -> None:
     batch = build_batch([Record(10, 1, b"a", None), Record(11, 2, b"b", b"v"), Record(12, 3, b"c", b"v")])
     patch_log_append_time(batch, 9999)
     cleaned = clean(batch, rules({b"c": 500}))
@@ -159,7 +159,7 @@ def test_broker_times_survive() -> None:
 
 
 @pytest.mark.parametrize("end", [1000, 5], ids=["within the key map", "beyond it"])
-def test_a_header_that_names_a_wrong_time_is_put_right(end: int) -> None:
+def test_compaction_corrects_a_wrong_max_timestamp_in_a_batch_header(end: int) -> None:
     """Segments are merged: what told the true times of one of them would be lost."""
     batch = three()
     patch_max_timestamp(batch, -1)
@@ -177,19 +177,19 @@ def horizon_from(now: int, *, timestamp: int = 10 * DAY) -> bytearray:
     return batch
 
 
-def test_a_horizon_from_a_clock_that_was_ahead_is_set_again() -> None:
+def test_delete_horizon_set_by_a_clock_that_was_ahead_is_set_again() -> None:
     batch = clean(horizon_from(400 * DAY), rules({}, now=11 * DAY, retention=DAY)).batch
     assert batch is not None and parse_header(batch).delete_horizon_ms == 12 * DAY
     assert [record.timestamp for record in read_records(batch, 0, parse_header(batch))] == [10 * DAY]
 
 
-def test_a_horizon_from_a_clock_that_was_behind_spares_a_young_tombstone() -> None:
+def test_delete_horizon_set_by_a_clock_that_was_behind_spares_a_young_tombstone() -> None:
     batch = horizon_from(2 * DAY)
     assert clean(batch, rules({}, now=10 * DAY + DAY // 2, retention=DAY)).kept is Kept.UNCHANGED
     assert clean(batch, rules({}, now=11 * DAY, retention=DAY)).kept is Kept.DROPPED
 
 
-def test_no_horizon_is_set_while_the_time_is_in_doubt() -> None:
+def test_compaction_sets_no_delete_horizon_while_the_clock_is_in_doubt() -> None:
     doubted = CleaningRules(KeyMap(1 << 16, b"s"), 1000, 0, DAY, current=False)
     for batch in (build_batch([Record(10, DAY, b"a", None)]), horizon_from(10 * DAY)):
         assert clean(batch, doubted).kept is Kept.UNCHANGED

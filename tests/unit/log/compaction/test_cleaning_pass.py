@@ -48,7 +48,7 @@ def keys_in(files: CrashFiles, path: str) -> list[tuple[bytes | None, int]]:
     return [(r.key, r.offset) for pos, h in iterate_batches(content) for r in read_records(content, pos, h)]
 
 
-def test_a_group_becomes_one_segment_of_latest_records() -> None:
+def test_compaction_merges_a_group_of_segments_into_one_with_the_latest_records() -> None:
     files, segments = disk(batch(0, b"a", b"b"), batch(2, b"a", b"c"), batch(4, b"b"))
     work = CompactionPass(files, settings())
     assert work.map_keys(segments, 0, 5) == (5, 3, 0)
@@ -58,7 +58,7 @@ def test_a_group_becomes_one_segment_of_latest_records() -> None:
     work.close()
 
 
-def test_an_unchanged_segment_leaves_no_file() -> None:
+def test_compaction_writes_no_file_for_an_unchanged_segment() -> None:
     files, segments = disk(batch(0, b"a", b"b"))
     work = CompactionPass(files, settings())
     work.map_keys(segments, 0, 2)
@@ -66,7 +66,7 @@ def test_an_unchanged_segment_leaves_no_file() -> None:
     assert not files.exists("/d/out")
 
 
-def test_everything_may_go() -> None:
+def test_compaction_of_a_fully_superseded_segment_writes_an_empty_file() -> None:
     files, segments = disk(batch(0, b"a"), batch(1, b"a"))
     work = CompactionPass(files, settings())
     work.map_keys(segments, 0, 2)
@@ -74,7 +74,7 @@ def test_everything_may_go() -> None:
     assert files.content("/d/out") == b""
 
 
-def test_the_last_batch_of_a_producer_stays_as_an_empty_one() -> None:
+def test_compaction_keeps_the_last_batch_of_a_producer_as_an_empty_batch() -> None:
     files, segments = disk(
         batch(0, b"a", producer_id=7, producer_epoch=0, base_sequence=0)
         + batch(1, b"a", producer_id=7, producer_epoch=0, base_sequence=1)
@@ -87,7 +87,7 @@ def test_the_last_batch_of_a_producer_stays_as_an_empty_one() -> None:
     assert [(h.base_offset, h.record_count, h.base_sequence) for h in headers] == [(1, 0, 1), (2, 1, -1)]
 
 
-def test_a_small_map_takes_several_passes_and_always_moves_on() -> None:
+def test_compaction_with_a_small_key_map_takes_several_passes_and_advances_in_each() -> None:
     """One batch with more keys than the map holds: each pass must end further than the one before."""
     keys = [b"%d" % (n % 60) for n in range(300)]
     files, segments = disk(b"".join(batch(n, *keys[n : n + 100]) for n in range(0, 300, 100)))
@@ -106,13 +106,15 @@ def test_a_small_map_takes_several_passes_and_always_moves_on() -> None:
     assert 5 < passes < 40
 
 
-def test_clean_offsets_are_not_mapped_again() -> None:
+def test_compaction_does_not_map_the_keys_of_clean_offsets_again() -> None:
     files, segments = disk(batch(0, b"a", b"b", b"c"), batch(3, b"d"))
     work = CompactionPass(files, settings())
     assert work.map_keys(segments, 2, 4) == (4, 2, 0)
 
 
-def test_batches_of_many_records_are_walked_not_held(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_streams_batches_of_many_records_instead_of_holding_them_in_memory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(cleaning_pass, "SPANS_HELD_MAX", 2)
     broken = bytearray(batch(3, b"x", b"y", b"z"))
     broken = seal_batch(parse_header(broken), broken[61:-1] + b"\x7f")
@@ -125,7 +127,7 @@ def test_batches_of_many_records_are_walked_not_held(monkeypatch: pytest.MonkeyP
     assert [r.offset for r in read_records(content, 0, parse_header(content))] == [2]
 
 
-def test_unreadable_batches_of_the_dirty_part_are_counted_and_kept() -> None:
+def test_compaction_counts_and_keeps_unreadable_batches_of_the_dirty_range() -> None:
     broken = bytes(seal_batch(parse_header(batch(1, b"k")), b"\xff" * 30))
     files, segments = disk(batch(0, b"a") + broken + batch(2, b"a"))
     work = CompactionPass(files, settings())
@@ -139,7 +141,9 @@ def test_unreadable_batches_of_the_dirty_part_are_counted_and_kept() -> None:
     ("position", "reason"),
     [(70, "CRC"), (16, "magic"), (8, "impossible"), (11, "cut short")],
 )
-def test_damage_is_named_by_file_and_position_and_leaves_no_file(position: int, reason: str) -> None:
+def test_compaction_reports_damage_by_file_and_position_and_leaves_no_output_file(
+    position: int, reason: str
+) -> None:
     good = batch(0, b"a")
     files, segments = disk(good + batch(1, b"a" * 30))
     content = bytearray(files.content(segments[0].path))
@@ -153,14 +157,14 @@ def test_damage_is_named_by_file_and_position_and_leaves_no_file(position: int, 
     assert not files.exists("/d/out")
 
 
-def test_a_segment_cut_inside_a_header_is_damage() -> None:
+def test_compaction_reports_a_segment_truncated_inside_a_header_as_damage() -> None:
     files, segments = disk(batch(0, b"a") + batch(1, b"a"))
     cut = replace(segments[0], size_bytes=len(batch(0, b"a")) + 20)
     with pytest.raises(CorruptMessage, match="fewer bytes"):
         list(read_batches(files.open(cut.path, "read"), cut))
 
 
-def test_reading_in_small_windows_sees_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_gives_the_same_result_with_small_read_windows(monkeypatch: pytest.MonkeyPatch) -> None:
     random_ = random.Random(4)
     content = b""
     base = 0
@@ -176,7 +180,7 @@ def test_reading_in_small_windows_sees_the_same(monkeypatch: pytest.MonkeyPatch)
         assert [(bytes(b), h) for b, h, _ in read_batches(file, segments[0])] == whole
 
 
-def test_short_writes_are_continued(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_continues_short_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rewriting, "WRITE_BUFFERS", 3)
     files, segments = disk(b"".join(batch(n, b"%d" % n) for n in range(10)) + batch(10, b"0"))
     files.faults = [Fault("write", error=0, path="out", written=n, times=1) for n in (0, 5, 200)]
@@ -189,7 +193,7 @@ def test_short_writes_are_continued(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("operation", ["write", "sync", "read"])
-def test_a_failing_disk_ends_the_pass_and_leaves_no_file(operation: str) -> None:
+def test_disk_failure_ends_a_compaction_pass_and_leaves_no_output_file(operation: str) -> None:
     files, segments = disk(batch(0, b"a") + batch(1, b"a"))
     work = CompactionPass(files, settings())
     work.map_keys(segments, 0, 2)

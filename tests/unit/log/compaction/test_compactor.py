@@ -142,7 +142,7 @@ def compactor(
     )
 
 
-async def test_a_topic_whose_pass_takes_long_holds_up_no_other(tmp_path: Path) -> None:
+async def test_slow_compaction_of_one_topic_delays_no_other_topic(tmp_path: Path) -> None:
     slow, other = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2)
     began, release = asyncio.Event(), asyncio.Event()
 
@@ -179,7 +179,9 @@ async def test_a_topic_whose_pass_takes_long_holds_up_no_other(tmp_path: Path) -
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_the_quick_worker_gives_up_in_the_middle_of_a_batch(tmp_path: Path, monkeypatch) -> None:
+async def test_quick_compaction_worker_stops_inside_a_batch_when_its_time_is_up(
+    tmp_path: Path, monkeypatch
+) -> None:
     monkeypatch.setattr("rivven.log.compaction.compactor.QUICK_SECONDS_MAX", 0.1)
     dense, other, pool = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2), WorkerPool()
     (dense.directory / f"{0:020d}.log").write_bytes(many_headers(5_000_000))
@@ -193,7 +195,9 @@ async def test_the_quick_worker_gives_up_in_the_middle_of_a_batch(tmp_path: Path
     assert other.replaced and not cleaner.totals.failures
 
 
-async def test_a_topic_with_many_dirty_partitions_takes_turns_with_others(tmp_path: Path) -> None:
+async def test_compactor_alternates_between_a_topic_with_many_dirty_partitions_and_others(
+    tmp_path: Path,
+) -> None:
     *many, other = logs = [SegmentsOnDisk(tmp_path, number) for number in range(1, 5)]
     clock = ManualClock()
 
@@ -211,7 +215,7 @@ async def test_a_topic_with_many_dirty_partitions_takes_turns_with_others(tmp_pa
     assert other.replaced
 
 
-async def test_a_pass_cleans_and_remembers_how_far(tmp_path: Path) -> None:
+async def test_compaction_pass_cleans_a_log_and_records_the_cleaned_offset(tmp_path: Path) -> None:
     log, workers = SegmentsOnDisk(tmp_path, 1), InlineWorkers()
     log.write(b"a", b"b")
     log.write(b"a", b"c")
@@ -227,7 +231,7 @@ async def test_a_pass_cleans_and_remembers_how_far(tmp_path: Path) -> None:
     assert not await clean_dirtiest(restarted)
 
 
-async def test_the_dirtiest_log_is_first_and_a_clean_one_is_left(tmp_path: Path) -> None:
+async def test_compactor_takes_the_dirtiest_log_first_and_skips_a_clean_one(tmp_path: Path) -> None:
     logs = [SegmentsOnDisk(tmp_path, number) for number in range(3)]
     task = compactor(*logs, workers=InlineWorkers())
     for log in logs:
@@ -245,7 +249,9 @@ async def test_the_dirtiest_log_is_first_and_a_clean_one_is_left(tmp_path: Path)
     assert not await clean_dirtiest(task)
 
 
-async def test_damage_makes_a_partition_uncleanable_and_others_go_on(tmp_path: Path) -> None:
+async def test_damage_makes_a_partition_uncleanable_and_the_compactor_continues_with_others(
+    tmp_path: Path,
+) -> None:
     bad, good = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2)
     bad.write(b"a" * 5000)
     path = bad.directory / f"{0:020d}.log"
@@ -266,7 +272,9 @@ async def test_damage_makes_a_partition_uncleanable_and_others_go_on(tmp_path: P
 @pytest.mark.parametrize(
     "error", [WorkerLost("gone"), OSError(28, "No space left on device"), StorageFailed("x")]
 )
-async def test_other_failures_are_tried_again_after_a_pause(tmp_path: Path, error: Exception) -> None:
+async def test_compactor_retries_failures_other_than_damage_after_a_pause(
+    tmp_path: Path, error: Exception
+) -> None:
     log, workers, clock = SegmentsOnDisk(tmp_path, 1), InlineWorkers(), ManualClock()
     log.write(b"a", b"a")
     task = compactor(log, workers=workers, clock=clock)
@@ -282,7 +290,7 @@ async def test_other_failures_are_tried_again_after_a_pause(tmp_path: Path, erro
     assert log.values() == {b"a": b"1"}
 
 
-async def test_a_log_that_cannot_be_looked_at_does_not_stop_the_others(tmp_path: Path) -> None:
+async def test_compactor_continues_with_other_logs_when_one_cannot_be_inspected(tmp_path: Path) -> None:
     offline, good = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2)
     good.write(b"a", b"a")
     asked = []
@@ -298,7 +306,7 @@ async def test_a_log_that_cannot_be_looked_at_does_not_stop_the_others(tmp_path:
     assert len(asked) == 1
 
 
-async def test_a_log_that_changed_meanwhile_keeps_its_files(tmp_path: Path) -> None:
+async def test_log_that_changed_during_a_compaction_pass_keeps_its_files(tmp_path: Path) -> None:
     log = SegmentsOnDisk(tmp_path, 1)
     log.write(b"a", b"a")
     log.replaces = False
@@ -311,7 +319,7 @@ async def test_a_log_that_changed_meanwhile_keeps_its_files(tmp_path: Path) -> N
     assert await clean_dirtiest(task)
 
 
-async def test_unreadable_batches_are_counted_and_kept(tmp_path: Path) -> None:
+async def test_compactor_counts_and_keeps_unreadable_batches(tmp_path: Path) -> None:
     log = SegmentsOnDisk(tmp_path, 1)
     log.write(b"a", b"a")
     broken = seal_batch(parse_header(build_batch([Record(2, 5, b"k", b"v")])), b"\xff" * 9)
@@ -323,7 +331,7 @@ async def test_unreadable_batches_are_counted_and_kept(tmp_path: Path) -> None:
     assert broken in next(iter(log.directory.glob("*.log"))).read_bytes()
 
 
-async def test_forgotten_partitions_leave_no_trace(tmp_path: Path) -> None:
+async def test_compactor_keeps_no_state_of_removed_partitions(tmp_path: Path) -> None:
     logs = [SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2)]
     for log in logs:
         log.write(b"a" * 5000)
@@ -338,7 +346,7 @@ async def test_forgotten_partitions_leave_no_trace(tmp_path: Path) -> None:
     assert task.totals.uncleanable_partitions == 1
 
 
-async def test_a_pass_in_a_real_worker_while_the_task_runs(tmp_path: Path) -> None:
+async def test_running_compactor_cleans_a_log_in_a_real_worker_process(tmp_path: Path) -> None:
     log, pool = SegmentsOnDisk(tmp_path, 1), WorkerPool()
     for start in range(0, 1000, 100):
         log.write(*(b"key-%d" % (n % 150) for n in range(start, start + 100)))
@@ -357,7 +365,7 @@ async def test_a_pass_in_a_real_worker_while_the_task_runs(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("before", ["plain", "sealed", "both"])
 @pytest.mark.parametrize("config", [CONFIG, ENCRYPTED], ids=["switched off", "encrypted"])
-async def test_what_was_sealed_or_is_to_be_is_written_sealed(
+async def test_compaction_output_is_encrypted_if_the_input_was_or_the_topic_requires_it(
     tmp_path: Path, before: str, config: TopicConfig
 ) -> None:
     keys, log = StaticSegmentKeys(), SegmentsOnDisk(tmp_path, 1, config)
@@ -381,7 +389,7 @@ async def test_what_was_sealed_or_is_to_be_is_written_sealed(
 
 
 @pytest.mark.parametrize(("config", "merged"), [(CONFIG, 1), (ENCRYPTED, 2)], ids=["plain", "encrypted"])
-async def test_encrypted_segments_stay_below_what_positions_reach(
+async def test_compaction_merges_encrypted_segments_only_up_to_their_size_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, config: TopicConfig, merged: int
 ) -> None:
     monkeypatch.setattr("rivven.log.compaction.compactor.SEALED_GROUP_BYTES_MAX", 500)
@@ -393,7 +401,9 @@ async def test_encrypted_segments_stay_below_what_positions_reach(
     assert len(log.are_sealed()) == merged
 
 
-async def test_without_keys_an_encrypted_partition_waits_and_is_not_written_in_plain(tmp_path: Path) -> None:
+async def test_compaction_of_an_encrypted_partition_waits_for_keys_and_writes_no_plaintext(
+    tmp_path: Path,
+) -> None:
     keys, clock = StaticSegmentKeys(), ManualClock()
     sealed, plain = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2, ENCRYPTED)
     sealed.write_sealed(keys, b"a")
@@ -413,7 +423,7 @@ async def test_without_keys_an_encrypted_partition_waits_and_is_not_written_in_p
     assert sealed.are_sealed() == plain.are_sealed() == [True]
 
 
-async def test_a_segment_of_another_partition_is_damage(tmp_path: Path) -> None:
+async def test_compactor_treats_a_segment_of_another_partition_as_damage(tmp_path: Path) -> None:
     keys = StaticSegmentKeys()
     log, other = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2)
     other.write_sealed(keys, b"a")
@@ -426,7 +436,7 @@ async def test_a_segment_of_another_partition_is_damage(tmp_path: Path) -> None:
     assert task.totals.uncleanable_partitions == 1
 
 
-async def test_a_partition_that_is_being_rewritten_is_left_alone(tmp_path: Path) -> None:
+async def test_compactor_skips_a_partition_that_is_being_rewritten(tmp_path: Path) -> None:
     log, claims = SegmentsOnDisk(tmp_path, 1), {(UUID(int=1), 0)}
     log.write(b"a", b"a")
     task = compactor(log, workers=InlineWorkers(), claims=claims)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rivven.log.compaction.key_map import ENTRY_BYTES, SLOTS_FIRST, SLOTS_MIN, KeyMap
 
 
-def test_later_offsets_replace_earlier_ones() -> None:
+def test_compaction_key_map_replaces_earlier_offsets_by_later_ones() -> None:
     keys = KeyMap(1 << 20, b"secret")
     assert keys.last_offset(b"a") == -1
     assert keys.put(b"a", 0)
@@ -16,7 +16,7 @@ def test_later_offsets_replace_earlier_ones() -> None:
     keys.close()
 
 
-def test_growing_keeps_every_key() -> None:
+def test_compaction_key_map_keeps_every_key_when_it_grows() -> None:
     keys = KeyMap(1 << 20, b"secret")
     count = SLOTS_FIRST * 8
     for offset in range(count):
@@ -26,7 +26,7 @@ def test_growing_keeps_every_key() -> None:
     assert keys.size == count
 
 
-def test_a_full_map_refuses_new_keys_and_still_moves_known_ones() -> None:
+def test_full_compaction_key_map_refuses_new_keys_and_still_updates_known_ones() -> None:
     for buffer_bytes in (0, SLOTS_MIN * ENTRY_BYTES, 100 * ENTRY_BYTES, 3000 * ENTRY_BYTES):
         keys = KeyMap(buffer_bytes, b"secret")
         held = 0
@@ -40,7 +40,7 @@ def test_a_full_map_refuses_new_keys_and_still_moves_known_ones() -> None:
         assert all(keys.last_offset(b"%d" % n) == n for n in range(1, held))
 
 
-def test_the_secret_decides_where_keys_lie_and_not_what_is_found() -> None:
+def test_hash_secret_of_the_key_map_changes_slots_but_not_lookup_results() -> None:
     for secret in (b"one", b"two"):
         keys = KeyMap(1 << 16, secret)
         keys.put(b"k", 3)

@@ -105,7 +105,9 @@ def state_of(records: list[Record]) -> dict[bytes | None, bytes | None]:
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-async def test_appends_reads_and_restarts_beside_compaction(private_path: Path, encrypted: bool) -> None:
+async def test_appends_reads_and_restarts_stay_correct_during_compaction(
+    private_path: Path, encrypted: bool
+) -> None:
     keys, config = StaticSegmentKeys(), replace(CONFIG, encryption_enabled=encrypted)
     directory, pool = opened(private_path / "data", keys), WorkerPool()
     log = only_replica(await directory.open_partition(TOPIC, 0, config))
@@ -143,7 +145,7 @@ async def test_appends_reads_and_restarts_beside_compaction(private_path: Path, 
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-async def test_re_encryption_and_compaction_take_turns(
+async def test_reencryption_and_compaction_of_one_partition_take_turns(
     private_path: Path, encrypted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Both at work on one partition, plain or sealed at first, with appends beside them."""
@@ -186,7 +188,7 @@ async def test_re_encryption_and_compaction_take_turns(
     await pool.close()
 
 
-async def test_a_deleted_partition_ends_its_compaction_quietly(private_path: Path) -> None:
+async def test_deleting_a_partition_ends_its_compaction_without_an_error(private_path: Path) -> None:
     keys = StaticSegmentKeys()
     directory, pool = opened(private_path / "data", keys), WorkerPool()
     log = only_replica(await directory.open_partition(TOPIC, 0, CONFIG))

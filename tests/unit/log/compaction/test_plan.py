@@ -29,13 +29,13 @@ def view(*segments: ClosedSegment, config: TopicConfig | None = None) -> Cleanab
 FOUR = [segment(i * 10, i * 10 + 10) for i in range(4)]
 
 
-def test_nothing_to_plan_without_segments_or_dirt() -> None:
+def test_no_compaction_is_planned_without_segments_or_dirty_records() -> None:
     assert plan_cleaning(view(), 0, NOW) is None
     assert plan_cleaning(view(*FOUR), 40, NOW) is None
     assert plan_cleaning(view(segment(0, 10, size=0)), 0, NOW) is None
 
 
-def test_a_log_never_cleaned_is_wholly_dirty() -> None:
+def test_log_that_was_never_compacted_counts_as_fully_dirty() -> None:
     plan = plan_cleaning(view(*FOUR), 0, NOW)
     assert plan is not None
     assert (plan.first_dirty_offset, plan.end_offset, plan.dirty_ratio) == (0, 40, 1.0)
@@ -43,14 +43,16 @@ def test_a_log_never_cleaned_is_wholly_dirty() -> None:
 
 
 @pytest.mark.parametrize(("first_dirty", "due"), [(10, True), (20, True), (25, True), (30, False)])
-def test_the_dirty_ratio_counts_bytes_of_segments_not_wholly_clean(first_dirty: int, due: bool) -> None:
+def test_dirty_ratio_counts_the_bytes_of_segments_that_are_not_fully_clean(
+    first_dirty: int, due: bool
+) -> None:
     plan = plan_cleaning(view(*FOUR), first_dirty, NOW)
     assert (plan is not None) is due
     if plan is not None:
         assert plan.first_dirty_offset == first_dirty
 
 
-def test_the_ratio_is_a_setting() -> None:
+def test_compaction_plan_follows_the_configured_dirty_ratio() -> None:
     eager = TopicConfig(min_cleanable_dirty_ratio=0.25)
     assert plan_cleaning(view(*FOUR, config=eager), 30, NOW) is not None
     lazy = TopicConfig(min_cleanable_dirty_ratio=1.0)
@@ -58,13 +60,13 @@ def test_the_ratio_is_a_setting() -> None:
     assert plan_cleaning(view(*FOUR, config=lazy), 0, NOW) is not None
 
 
-def test_the_log_start_may_be_above_the_checkpoint() -> None:
+def test_compaction_starts_at_the_log_start_if_that_is_above_the_cleaner_checkpoint() -> None:
     plan = plan_cleaning(view(*FOUR[2:]), 0, NOW)
     assert plan is not None
     assert plan.first_dirty_offset == 20
 
 
-def test_min_lag_leaves_young_segments_and_what_follows() -> None:
+def test_min_compaction_lag_spares_young_segments_and_all_after_them() -> None:
     config = TopicConfig(min_compaction_lag_ms=1000, min_cleanable_dirty_ratio=0.0)
     segments = [
         segment(0, 10, newest=NOW - 2000),
@@ -79,7 +81,7 @@ def test_min_lag_leaves_young_segments_and_what_follows() -> None:
     assert plan_cleaning(view(*segments, config=TopicConfig()), 0, NOW).end_offset == 40  # type: ignore[union-attr]
 
 
-def test_max_lag_makes_a_little_dirt_urgent() -> None:
+def test_max_compaction_lag_makes_a_log_with_a_low_dirty_ratio_due() -> None:
     config = TopicConfig(max_compaction_lag_ms=1000)
     old = [*FOUR[:3], segment(30, 40, first=NOW - 1000)]
     young = [*FOUR[:3], segment(30, 40, first=NOW - 999)]
@@ -97,24 +99,24 @@ def bases(groups: list[tuple[ClosedSegment, ...]]) -> list[list[int]]:
     return [[s.base_offset for s in group] for group in groups]
 
 
-def test_neighbours_merge_up_to_segment_bytes() -> None:
+def test_compaction_merges_neighbouring_segments_up_to_segment_bytes() -> None:
     segments = [segment(i * 10, i * 10 + 10, size) for i, size in enumerate([40, 40, 20, 300, 50, 51, 0, 1])]
     assert bases(group_segments(segments, 100, 80)) == [[0, 10, 20], [30], [40], [50, 60, 70]]
     assert bases(group_segments(segments, 1, 80)) == [[0], [10], [20], [30], [40], [50], [60, 70]]
     assert group_segments([], 100, 80) == []
 
 
-def test_only_segments_that_begin_below_the_mapped_end_are_rewritten() -> None:
+def test_compaction_rewrites_only_segments_that_begin_below_the_mapped_end() -> None:
     assert bases(group_segments(FOUR, 1000, 11)) == [[0, 10]]
     assert bases(group_segments(FOUR, 1000, 10)) == [[0]]
 
 
-def test_a_group_never_spans_more_offsets_than_an_index_holds() -> None:
+def test_compaction_never_merges_segments_that_span_more_offsets_than_an_index_holds() -> None:
     wide = [segment(0, 10), segment(10, OFFSET_RANGE_MAX), segment(OFFSET_RANGE_MAX, OFFSET_RANGE_MAX + 5)]
     assert bases(group_segments(wide, 1000, 2**62)) == [[0, 10], [OFFSET_RANGE_MAX]]
 
 
-def test_early_roll_waits_for_the_minimum_and_for_the_size_of_the_closed_segments() -> None:
+def test_early_roll_for_compaction_waits_for_a_minimum_size_and_that_of_the_closed_segments() -> None:
     assert not is_early_roll_due(EARLY_ROLL_BYTES_MIN - 1, 0)
     assert is_early_roll_due(EARLY_ROLL_BYTES_MIN, 100)
     assert not is_early_roll_due(9 * EARLY_ROLL_BYTES_MIN, 10 * EARLY_ROLL_BYTES_MIN)

@@ -13,7 +13,7 @@ from tests.unit.log.compaction.cleaned import CONFIG, _filled, _prepare
 from tests.unit.log.harness import DIRECTORY, batch_of, broker
 
 
-def test_only_closed_durable_segments_below_the_saved_recovery_point_are_cleanable() -> None:
+def test_compaction_takes_only_closed_durable_segments_below_the_saved_recovery_point() -> None:
     with broker(config=CONFIG) as b:
         for number in range(9):
             b.commit(batch_of(b"%d" % number * 50, producer_id=6, sequence=number))
@@ -29,7 +29,7 @@ def test_only_closed_durable_segments_below_the_saved_recovery_point_are_cleanab
         assert b.log.cleanable(b.clock.ms) is None, "not compacted"
 
 
-def test_a_replaced_segment_is_read_in_place_of_the_old_ones() -> None:
+def test_compacted_segment_is_read_in_place_of_the_segments_it_replaced() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         batches = b.read_all()
@@ -52,7 +52,7 @@ def test_a_replaced_segment_is_read_in_place_of_the_old_ones() -> None:
         assert b.read_all()[: len(expected)] == expected, "holes are accepted below the recovery point"
 
 
-def test_what_was_compacted_away_is_not_answered_from_memory() -> None:
+def test_records_removed_by_compaction_are_not_served_from_memory() -> None:
     keys = StaticSegmentKeys()
     with broker(config=replace(CONFIG, encryption_enabled=True), keys=keys) as b:
         _filled(b)
@@ -67,7 +67,7 @@ def test_what_was_compacted_away_is_not_answered_from_memory() -> None:
         assert after.first_offset == 1
 
 
-def test_everything_may_be_compacted_away() -> None:
+def test_reads_skip_segments_whose_records_were_all_removed_by_compaction() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         batches = b.read_all()
@@ -78,7 +78,7 @@ def test_everything_may_be_compacted_away() -> None:
         assert b.run(b.log.reader.read_cold(1, 1000, 9, at_least_one=True)).first_offset == 6
 
 
-def test_nothing_happens_when_the_old_segments_are_gone() -> None:
+def test_segment_replacement_does_nothing_when_the_old_segments_were_deleted() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         old, prepared = _prepare(b, keep=[1])
@@ -88,7 +88,7 @@ def test_nothing_happens_when_the_old_segments_are_gone() -> None:
         assert b.read_all() == before
 
 
-def test_nothing_is_deleted_while_segments_are_replaced() -> None:
+def test_no_records_are_deleted_while_segments_are_being_replaced() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         old, prepared = _prepare(b, keep=[1, 3])
@@ -103,7 +103,7 @@ def test_nothing_is_deleted_while_segments_are_replaced() -> None:
         assert len(b.read_all()) == 4
 
 
-def test_deleting_the_partition_meanwhile_fails_nothing_else() -> None:
+def test_deleting_a_partition_during_segment_replacement_fails_nothing_else() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         other = b.open(1)
@@ -116,7 +116,7 @@ def test_deleting_the_partition_meanwhile_fails_nothing_else() -> None:
         assert task.done() and b.directory.online
 
 
-def test_a_failing_disk_in_the_middle_takes_the_directory_offline() -> None:
+def test_disk_failure_during_segment_replacement_takes_the_log_directory_offline() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         batches = b.read_all()
@@ -129,7 +129,7 @@ def test_a_failing_disk_in_the_middle_takes_the_directory_offline() -> None:
         assert b.read_all() == [batches[1], batches[3], *batches[4:]], "the next start completes it"
 
 
-def test_a_cancelled_compactor_leaves_nothing_half_way() -> None:
+def test_cancelled_compactor_leaves_no_half_replaced_segments() -> None:
     """The swap is decided on a thread: whoever asked for it may be gone, the log must take part in it."""
     for steps in range(12):
         with broker(config=CONFIG) as b:
@@ -148,7 +148,7 @@ def test_a_cancelled_compactor_leaves_nothing_half_way() -> None:
             assert b.read_all() == expected
 
 
-def test_what_compaction_removes_leaves_the_cached_tail() -> None:
+def test_segment_replacement_by_compaction_clears_the_tail_cache() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
         tail = b.log.open_tail()

@@ -60,7 +60,7 @@ DONE = [
 ]
 
 
-def test_commit_then_finish_replaces_exactly_the_range(files: CrashFiles) -> None:
+def test_finished_segment_swap_replaces_exactly_its_offset_range(files: CrashFiles) -> None:
     prepared = prepare(files)
     assert commit(files, "/d", prepared) == swap_path("/d", 10, 30)
     assert files.content("/d/00000000000000000010.log") == b"log 10"
@@ -69,7 +69,7 @@ def test_commit_then_finish_replaces_exactly_the_range(files: CrashFiles) -> Non
     assert files.content("/d/00000000000000000010.log") == b"new"
 
 
-def test_recovery_undoes_what_was_not_committed(files: CrashFiles) -> None:
+def test_recovery_undoes_an_uncommitted_segment_swap(files: CrashFiles) -> None:
     before = files.list("/d")
     prepare(files)
     assert pending(files.list("/d"))
@@ -78,7 +78,7 @@ def test_recovery_undoes_what_was_not_committed(files: CrashFiles) -> None:
     assert not pending(before)
 
 
-def test_recovery_completes_what_was_and_may_run_again(files: CrashFiles) -> None:
+def test_recovery_completes_a_committed_segment_swap_and_is_idempotent(files: CrashFiles) -> None:
     commit(files, "/d", prepare(files))
     assert pending(files.list("/d"))
     assert recover(files, "/d") == 1
@@ -87,7 +87,7 @@ def test_recovery_completes_what_was_and_may_run_again(files: CrashFiles) -> Non
     assert files.content("/d/00000000000000000010.log") == b"new"
 
 
-def test_recovery_completes_after_the_old_segments_went(files: CrashFiles) -> None:
+def test_recovery_completes_a_segment_swap_whose_old_segments_were_already_removed(files: CrashFiles) -> None:
     commit(files, "/d", prepare(files))
     for base in (10, 20):
         files.remove(f"/d/{base:020d}.log")
@@ -95,7 +95,7 @@ def test_recovery_completes_after_the_old_segments_went(files: CrashFiles) -> No
     assert names(files) == DONE
 
 
-def test_names_that_only_look_alike_are_left_alone(files: CrashFiles) -> None:
+def test_swap_recovery_ignores_files_whose_names_only_resemble_swap_files(files: CrashFiles) -> None:
     for name in ("x.cleaned", "00000000000000000000.swap", "1.2.swap", "00000000000000000000.ZZ.cleaned"):
         files.put(f"/d/{name}", b"")
     before = files.list("/d")
@@ -103,7 +103,7 @@ def test_names_that_only_look_alike_are_left_alone(files: CrashFiles) -> None:
     assert files.list("/d") == before
 
 
-def test_the_checkpoint_round_trips(files: CrashFiles) -> None:
+def test_cleaner_checkpoint_is_read_back_as_written(files: CrashFiles) -> None:
     assert load_first_dirty_offset(files, "/d") == 0
     for offset in (5, 2**62):
         store_first_dirty_offset(files, "/d", offset)
@@ -111,7 +111,7 @@ def test_the_checkpoint_round_trips(files: CrashFiles) -> None:
     assert f"{CHECKPOINT_NAME}.tmp" not in files.list("/d")
 
 
-def test_the_checkpoint_of_version_1_is_read_for_ever(files: CrashFiles) -> None:
+def test_cleaner_checkpoint_of_version_1_is_still_read(files: CrashFiles) -> None:
     stored = bytes.fromhex("525643430001000000000008000000000000012c")
     stored += crc32c(stored).to_bytes(4, "big")
     files.put(f"/d/{CHECKPOINT_NAME}", stored)
@@ -120,7 +120,7 @@ def test_the_checkpoint_of_version_1_is_read_for_ever(files: CrashFiles) -> None
     assert files.content(f"/d/{CHECKPOINT_NAME}") == stored
 
 
-def test_a_damaged_checkpoint_costs_a_longer_pass_and_nothing_else(files: CrashFiles) -> None:
+def test_damaged_cleaner_checkpoint_only_causes_a_longer_compaction_pass(files: CrashFiles) -> None:
     store_first_dirty_offset(files, "/d", 77)
     path = f"/d/{CHECKPOINT_NAME}"
     content = files.content(path)
@@ -133,7 +133,7 @@ def test_a_damaged_checkpoint_costs_a_longer_pass_and_nothing_else(files: CrashF
     assert load_first_dirty_offset(files, "/d") == 0
 
 
-def test_a_checkpoint_of_a_later_version_is_refused(files: CrashFiles) -> None:
+def test_cleaner_checkpoint_of_a_newer_version_is_refused(files: CrashFiles) -> None:
     files.put(f"/d/{CHECKPOINT_NAME}", framed_file.encode(CHECKPOINT_MAGIC, 2, bytes(8)))
     with pytest.raises(StorageFailed, match="newer"):
         load_first_dirty_offset(files, "/d")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rivven.log.encryption.frame_buffers import KEPT_BYTES_MAX, SMALLEST_BYTES, FrameBuffers
 
 
-def test_what_was_given_back_is_used_again() -> None:
+def test_returned_frame_buffer_is_reused() -> None:
     buffers = FrameBuffers()
     first = buffers.take(70_000)
     second = buffers.take(70_000)
@@ -19,13 +19,13 @@ def test_what_was_given_back_is_used_again() -> None:
     assert buffers.take(1000).obj is not owner
 
 
-def test_sizes() -> None:
+def test_frame_buffer_has_exactly_the_requested_size() -> None:
     buffers = FrameBuffers()
     for size in (1, SMALLEST_BYTES, SMALLEST_BYTES + 1, 1 << 20, (1 << 20) + 1):
         assert len(buffers.take(size)) == size
 
 
-def test_no_more_is_kept_than_the_bound() -> None:
+def test_frame_buffer_pool_keeps_no_more_memory_than_its_limit() -> None:
     buffers = FrameBuffers()
     taken = [buffers.take(1 << 20) for _ in range(6)] + [buffers.take(KEPT_BYTES_MAX + 1)]
     for buffer in reversed(taken):

@@ -74,7 +74,7 @@ def batches(found: SegmentRead | None) -> bytes:
     return data
 
 
-def test_all_that_fits_in_plain_bytes() -> None:
+def test_encrypted_read_returns_all_batches_that_fit_the_limit_in_plaintext_bytes() -> None:
     for count in range(1, 6):
         total = sum(SIZES[:count])
         assert batches(find(0, total)) == b"".join(BATCHES[:count])
@@ -82,7 +82,7 @@ def test_all_that_fits_in_plain_bytes() -> None:
             assert batches(find(0, total - 1)) == b"".join(BATCHES[: count - 1])
 
 
-def test_a_batch_of_exactly_the_limit_and_one_byte_more() -> None:
+def test_encrypted_read_returns_a_batch_over_the_byte_limit_only_if_at_least_one_is_required() -> None:
     size = SIZES[2]
     assert batches(find(4, size, at_least_one=False)) == BATCHES[2]
     found = find(4, size - 1, at_least_one=False)
@@ -91,7 +91,7 @@ def test_a_batch_of_exactly_the_limit_and_one_byte_more() -> None:
     assert batches(find(5, 1)) == BATCHES[2], "an offset inside a batch"
 
 
-def test_never_at_or_above_the_bound() -> None:
+def test_encrypted_read_returns_nothing_at_or_above_the_offset_bound() -> None:
     for bound in range(2, 10):
         expected = b"".join(BATCHES[: bound // 2])
         assert batches(find(0, 1 << 20, bound)) == expected
@@ -99,7 +99,7 @@ def test_never_at_or_above_the_bound() -> None:
     assert found is not None and found.result is not None and found.result.size == 0
 
 
-def test_at_most_so_many_frames() -> None:
+def test_encrypted_read_stops_at_the_maximum_number_of_frames() -> None:
     found = find(0, 1 << 20, frames_max=2)
     assert batches(found) == b"".join(BATCHES[:2])
     assert found is not None and found.result is not None
@@ -107,11 +107,11 @@ def test_at_most_so_many_frames() -> None:
     assert batches(find(4, 1 << 20, position=found.position)) == b"".join(BATCHES[2:])
 
 
-def test_a_frame_above_the_limit_of_one_read_is_left_to_a_thread() -> None:
+def test_encrypted_frame_above_the_size_limit_of_one_read_is_left_to_a_thread() -> None:
     assert find(4, 1 << 20, limit=4000, position=START + sum(SIZES[:2]) + 2 * FRAME_OVERHEAD_BYTES) is None
 
 
-def test_large_batches_leave_as_buffers_and_small_ones_joined() -> None:
+def test_encrypted_read_returns_large_batches_as_separate_buffers_and_joins_small_ones() -> None:
     found = find(4, 1)
     assert found is not None and found.result is not None
     assert SIZES[2] >= JOINED_BYTES_MAX and len(found.result.buffers) == 2
@@ -119,11 +119,11 @@ def test_large_batches_leave_as_buffers_and_small_ones_joined() -> None:
     assert found is not None and found.result is not None and len(found.result.buffers) == 1
 
 
-def test_nothing_behind_the_end() -> None:
+def test_encrypted_read_past_the_end_of_a_segment_returns_nothing() -> None:
     assert find(10, 100) == SegmentRead(None, len(CONTENT))
 
 
-def test_an_index_that_lies_is_noticed() -> None:
+def test_encrypted_read_detects_a_wrong_index_entry() -> None:
     second = START + SIZES[0] + FRAME_OVERHEAD_BYTES
     assert batches(find(2, 1, position=second, indexed=3)) == BATCHES[1]
     with pytest.raises(IndexWrong):
@@ -132,7 +132,7 @@ def test_an_index_that_lies_is_noticed() -> None:
         find(2, 1, position=second + 1, indexed=3)
 
 
-def test_no_flipped_bit_is_ever_answered() -> None:
+def test_encrypted_read_never_returns_data_with_a_flipped_bit() -> None:
     second = START + SIZES[0] + FRAME_OVERHEAD_BYTES
     for at in range(second, second + SIZES[1] + FRAME_OVERHEAD_BYTES):
         content = bytearray(CONTENT)
@@ -154,7 +154,7 @@ def test_no_flipped_bit_is_ever_answered() -> None:
             assert batches(found) in (b"", BATCHES[2])
 
 
-def test_a_frame_moved_within_its_segment_is_refused() -> None:
+def test_encrypted_frame_moved_within_its_segment_is_refused() -> None:
     size = SIZES[2] + FRAME_OVERHEAD_BYTES
     third = START + sum(SIZES[:2]) + 2 * FRAME_OVERHEAD_BYTES
     last = len(CONTENT) - SIZES[4] - FRAME_OVERHEAD_BYTES
@@ -164,7 +164,7 @@ def test_a_frame_moved_within_its_segment_is_refused() -> None:
         find(8, 1, content=content, position=third)
 
 
-def test_damage_takes_the_partition_offline_with_file_and_position() -> None:
+def test_damaged_encrypted_frame_takes_the_partition_offline_with_file_and_position() -> None:
     for where, reason in ((-1, "CRC-32C does not match"), (START, "no frame begins here")):
         keys = StaticSegmentKeys()
         with broker(config=SEALED, keys=keys) as b:
@@ -183,7 +183,7 @@ def test_damage_takes_the_partition_offline_with_file_and_position() -> None:
             assert b.open(1).online
 
 
-def test_bytes_sealed_with_another_key_take_the_partition_offline() -> None:
+def test_frames_encrypted_with_another_key_take_the_partition_offline() -> None:
     """A frame put there by somebody who can compute checksums but has no key."""
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
@@ -199,7 +199,7 @@ def test_bytes_sealed_with_another_key_take_the_partition_offline() -> None:
         assert "does not open with its key" in str(b.log.offline_reason)
 
 
-def test_a_data_key_that_does_not_open_takes_the_partition_offline() -> None:
+def test_data_key_that_cannot_be_decrypted_takes_the_partition_offline() -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         b.commit(batch_of(b"1"))
@@ -215,7 +215,7 @@ def test_a_data_key_that_does_not_open_takes_the_partition_offline() -> None:
         assert not b.log.online
 
 
-def test_what_is_passed_over_is_opened_too() -> None:
+def test_encrypted_read_authenticates_the_frames_that_it_skips() -> None:
     """Else changed offsets, which are readable, would hide records from who begins to read right there."""
     second = START + SIZES[0] + FRAME_OVERHEAD_BYTES
     content = bytearray(CONTENT)
@@ -226,6 +226,6 @@ def test_what_is_passed_over_is_opened_too() -> None:
     assert raised.value.position == second
 
 
-def test_no_more_is_passed_over_than_may_be_opened() -> None:
+def test_encrypted_read_gives_up_when_it_would_skip_more_frames_than_allowed() -> None:
     assert find(6, 1, passed_max=2) is None
     assert batches(find(6, 1, passed_max=3)) == BATCHES[3]

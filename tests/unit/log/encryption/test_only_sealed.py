@@ -84,7 +84,7 @@ def reopened(keys: ReencryptionTestKeys, disk: CrashFiles) -> Iterator[Callable[
 # -- finding out ---------------------------------------------------------------------------------------------
 
 
-def test_sealed_segments_only_are_marked(
+def test_topic_with_only_sealed_segments_gets_the_only_sealed_mark(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker], caplog: pytest.LogCaptureFixture
 ) -> None:
     b = reopened()
@@ -97,7 +97,7 @@ def test_sealed_segments_only_are_marked(
 
 
 @pytest.mark.parametrize("where", [0, 1])
-def test_one_plain_segment_of_any_partition_is_enough_not_to(
+def test_one_plain_segment_in_any_partition_prevents_the_only_sealed_mark(
     keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker], where: int
 ) -> None:
     path = segment_path(f"{DIRECTORY[:-1]}{where}", 0)
@@ -108,7 +108,7 @@ def test_one_plain_segment_of_any_partition_is_enough_not_to(
     assert not keys.marked and not keys.held_back
 
 
-def test_what_waits_to_be_written_in_plain_counts(keys: ReencryptionTestKeys) -> None:
+def test_queued_plaintext_write_prevents_the_only_sealed_mark(keys: ReencryptionTestKeys) -> None:
     with broker(config=PLAIN, keys=keys) as b:
         keys.renew(TOPIC)
         large = batch_of(bytes(100_000))
@@ -119,7 +119,7 @@ def test_what_waits_to_be_written_in_plain_counts(keys: ReencryptionTestKeys) ->
         assert not keys.marked
 
 
-def test_not_while_its_settings_allow_plain_ones(
+def test_only_sealed_mark_is_not_set_while_the_topic_allows_plain_segments(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     b = reopened()
@@ -136,7 +136,9 @@ def test_not_while_its_settings_allow_plain_ones(
     assert not keys.marked, "nobody can look at it"
 
 
-def test_not_while_segments_are_exchanged(keys: ReencryptionTestKeys, reopened: Callable[[], Broker]) -> None:
+def test_only_sealed_mark_is_not_set_while_segments_are_being_replaced(
+    keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
+) -> None:
     b = reopened()
     b.open(0).usable().replacing = True
     survey(b, keys)
@@ -146,7 +148,7 @@ def test_not_while_segments_are_exchanged(keys: ReencryptionTestKeys, reopened: 
     assert keys.marked
 
 
-def test_a_commit_round_that_began_before_is_not_enough(
+def test_only_sealed_mark_waits_for_a_commit_round_that_began_after_the_check(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     """A plain file that was taken back must not be there again after a crash."""
@@ -168,7 +170,7 @@ def test_a_commit_round_that_began_before_is_not_enough(
     assert states == [(False, False)]
 
 
-def test_nothing_plain_is_begun_from_the_look_to_the_mark(
+def test_no_plain_segment_is_begun_between_the_check_and_the_only_sealed_mark(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     b, allowed = reopened(), []
@@ -186,7 +188,9 @@ def test_nothing_plain_is_begun_from_the_look_to_the_mark(
     assert allowed == [False] and keys.may_begin_plain(TOPIC)
 
 
-def test_a_plain_segment_that_retention_deleted_is_none_any_more(keys: ReencryptionTestKeys) -> None:
+def test_only_sealed_mark_is_set_once_retention_has_deleted_the_last_plain_segment(
+    keys: ReencryptionTestKeys,
+) -> None:
     with broker(config=replace(PLAIN, retention_ms=1_000_000), keys=keys) as b:
         b.commit(batch_of(b"plain"))
         b.log.update_config(replace(SEALED, retention_ms=1))
@@ -202,7 +206,7 @@ def test_a_plain_segment_that_retention_deleted_is_none_any_more(keys: Reencrypt
         assert len(b.read_all()) == 1
 
 
-def test_a_mark_that_cannot_be_stored_is_tried_again(
+def test_only_sealed_mark_that_cannot_be_stored_is_retried(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     b = reopened()
@@ -219,7 +223,9 @@ def test_a_mark_that_cannot_be_stored_is_tried_again(
     assert keys.marked
 
 
-def test_it_looks_now_and_then(keys: ReencryptionTestKeys, reopened: Callable[[], Broker]) -> None:
+def test_survey_for_only_sealed_topics_runs_periodically(
+    keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
+) -> None:
     b, pauses = reopened(), []
     b.open(0)
 
@@ -234,7 +240,9 @@ def test_it_looks_now_and_then(keys: ReencryptionTestKeys, reopened: Callable[[]
 
 
 @pytest.mark.parametrize("sealed", [True, False])
-def test_a_re_encryption_marks_before_it_is_finished(keys: ReencryptionTestKeys, sealed: bool) -> None:
+def test_reencryption_sets_the_only_sealed_mark_before_it_finishes(
+    keys: ReencryptionTestKeys, sealed: bool
+) -> None:
     """Not while the topic may have plain ones again."""
     with broker(config=PLAIN, keys=keys) as b:
         if sealed:
@@ -280,7 +288,7 @@ def reencryption(b: Broker, keys: ReencryptionTestKeys, workers: Workers) -> Ree
 @pytest.mark.parametrize("marked", [True, False])
 @pytest.mark.parametrize(("path", "base"), [(FIRST, 0), (SECOND, 2)])
 @pytest.mark.parametrize("clean", [True, False])
-def test_a_plain_segment_in_place_of_a_sealed_one(
+def test_forged_plain_segment_takes_a_partition_offline_only_with_the_only_sealed_mark(
     keys: ReencryptionTestKeys,
     disk: CrashFiles,
     reopened: Callable[[], Broker],
@@ -313,7 +321,9 @@ def test_a_plain_segment_in_place_of_a_sealed_one(
     assert len(b.read_all(b.open(1))) == 4, "others go on"
 
 
-def test_while_it_runs(keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker]) -> None:
+def test_plain_segment_forged_after_the_only_sealed_mark_takes_the_running_partition_offline(
+    keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker]
+) -> None:
     """The mark is made after the segments were opened."""
     b = reopened()
     first = b.open(0).usable().segments[0]
@@ -327,7 +337,7 @@ def test_while_it_runs(keys: ReencryptionTestKeys, disk: CrashFiles, reopened: C
     assert not b.log.online
 
 
-def test_what_was_believed_while_the_mark_was_made(
+def test_plain_segment_found_while_the_only_sealed_mark_is_set_takes_the_partition_offline(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     b = reopened()
@@ -343,7 +353,9 @@ def test_what_was_believed_while_the_mark_was_made(
     assert not log.online and "is not sealed" in (log.offline_reason or "")
 
 
-def test_a_first_page_that_a_crash_took_is_cut_and_not_refused(keys: ReencryptionTestKeys) -> None:
+def test_only_sealed_topic_truncates_a_segment_whose_first_page_was_lost_in_a_crash(
+    keys: ReencryptionTestKeys,
+) -> None:
     """Behind the recovery point: nothing in it was durable, and nothing plain is believed."""
     keys.marked.add(TOPIC)
     with broker(config=SEALED, keys=keys) as b:
@@ -363,7 +375,9 @@ def test_a_first_page_that_a_crash_took_is_cut_and_not_refused(keys: Reencryptio
         assert len(b.read_all()) == 2
 
 
-def test_a_plain_tail_is_refused_and_not_cut(keys: ReencryptionTestKeys) -> None:
+def test_only_sealed_topic_refuses_a_plain_last_segment_and_does_not_truncate_it(
+    keys: ReencryptionTestKeys,
+) -> None:
     keys.marked.add(TOPIC)
     with broker(config=SEALED, keys=keys) as b:
         b.commit(batch_of(b"kept"))
@@ -374,7 +388,7 @@ def test_a_plain_tail_is_refused_and_not_cut(keys: ReencryptionTestKeys) -> None
         assert not b.log.online and files.content(FIRST) == before
 
 
-def test_listings_find_it_too(
+def test_listing_segments_detects_a_forged_plain_segment_of_an_only_sealed_topic(
     keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker]
 ) -> None:
     keys.marked.add(TOPIC)
@@ -385,7 +399,7 @@ def test_listings_find_it_too(
     assert not b.log.online
 
 
-def test_epochs_are_not_taken_from_it(
+def test_leader_epochs_are_not_rebuilt_from_a_forged_plain_segment(
     keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker]
 ) -> None:
     """Their file may be gone as well."""
@@ -408,7 +422,7 @@ def test_epochs_are_not_taken_from_it(
 # -- nothing plain is begun ----------------------------------------------------------------------------------
 
 
-def test_no_plain_segment_is_begun_while_there_is_a_mark(
+def test_no_plain_segment_is_begun_while_the_topic_has_the_only_sealed_mark(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     keys.marked.add(TOPIC)
@@ -433,7 +447,7 @@ def rewritten(b: Broker) -> PreparedSegment:
     return PreparedSegment(0, 2, len(content), -1, path)
 
 
-def test_a_plain_rewrite_is_not_put_in_place(
+def test_only_sealed_topic_refuses_a_plain_segment_as_a_replacement(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     keys.marked.add(TOPIC)
@@ -445,7 +459,7 @@ def test_a_plain_rewrite_is_not_put_in_place(
     assert b.run(b.log.replace_segments([0], prepared)), "the control"
 
 
-def test_what_takes_its_place_while_it_is_sealed_is_refused_when_it_is_not(
+def test_plain_replacement_declared_as_sealed_takes_an_only_sealed_partition_offline(
     keys: ReencryptionTestKeys, reopened: Callable[[], Broker]
 ) -> None:
     keys.marked.add(TOPIC)
@@ -457,7 +471,7 @@ def test_what_takes_its_place_while_it_is_sealed_is_refused_when_it_is_not(
     assert not b.log.online
 
 
-def test_a_rewrite_does_not_seal_what_was_forged(
+def test_reencryption_does_not_seal_a_forged_plain_segment(
     keys: ReencryptionTestKeys, disk: CrashFiles, reopened: Callable[[], Broker]
 ) -> None:
     put_forged(disk, FIRST, 0)

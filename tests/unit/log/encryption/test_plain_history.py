@@ -19,14 +19,14 @@ SEALED = TopicConfig(encryption_enabled=True)
 PLAIN = TopicConfig()
 
 
-def test_what_names_say() -> None:
+def test_plaintext_history_is_assumed_for_a_used_partition_without_the_mark_file() -> None:
     assert not had_plain([], 0), "nothing was ever written"
     assert had_plain([], 5), "it was, and is deleted"
     assert had_plain(["00000000000000000000.log"], 0)
     assert not had_plain([MARK_NAME, "00000000000000000000.log"], 7)
 
 
-def test_a_partition_that_was_encrypted_from_its_creation_has_none() -> None:
+def test_partition_encrypted_from_its_creation_has_no_plaintext_history() -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         assert not b.log.plaintext_history
@@ -41,7 +41,7 @@ def test_a_partition_that_was_encrypted_from_its_creation_has_none() -> None:
     assert MARK_NAME in files.list(DIRECTORY)
 
 
-def test_encryption_that_is_switched_on_later_does_not_hide_what_was() -> None:
+def test_enabling_encryption_later_does_not_hide_the_plaintext_history() -> None:
     with broker(config=PLAIN, keys=StaticSegmentKeys()) as b:
         assert not b.log.plaintext_history, "not a byte was written yet"
         b.commit(batch_of(b"1"))
@@ -54,7 +54,7 @@ def test_encryption_that_is_switched_on_later_does_not_hide_what_was() -> None:
         assert b.log.plaintext_history, "deleted is not undone"
 
 
-def test_switched_off_once_is_remembered() -> None:
+def test_plaintext_history_remains_after_encryption_was_switched_off_and_on_again() -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         b.commit(batch_of(b"1"))
@@ -69,7 +69,7 @@ def test_switched_off_once_is_remembered() -> None:
         assert b.log.plaintext_history
 
 
-def test_the_mark_is_durable_before_a_partition_is_used() -> None:
+def test_never_plain_mark_is_durable_before_a_partition_is_used() -> None:
     keys = StaticSegmentKeys()
     for cut_at in range(1, 160):
         files = CrashFiles()
@@ -85,7 +85,7 @@ def test_the_mark_is_durable_before_a_partition_is_used() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_a_crash_never_leaves_the_mark_beside_plain_bytes(seed: int) -> None:
+def test_crash_never_leaves_the_never_plain_mark_beside_plaintext(seed: int) -> None:
     keys = StaticSegmentKeys()
     with broker(config=SEALED, keys=keys) as b:
         b.commit(batch_of(b"1"))

@@ -117,7 +117,7 @@ def site(keys: Keys) -> Iterator[Site]:
         yield made
 
 
-def test_everything_goes_under_the_newest_key_and_reads_the_same(site: Site) -> None:
+def test_reencryption_moves_all_segments_to_the_newest_key_and_keeps_their_records(site: Site) -> None:
     (before,) = set(site.key_ids())
     batches = site.b.read_all()
     site.reencrypt()
@@ -133,7 +133,7 @@ def test_everything_goes_under_the_newest_key_and_reads_the_same(site: Site) -> 
     assert not [n for n in site.b.files.list(DIRECTORY) if n.endswith((".cleaned", ".swap"))]
 
 
-def test_a_restart_afterwards_needs_only_the_newest_key(site: Site) -> None:
+def test_restart_after_reencryption_needs_only_the_newest_key(site: Site) -> None:
     site.reencrypt()
     batches = site.b.read_all()
     files = site.b.stop(clean=False)
@@ -142,7 +142,7 @@ def test_a_restart_afterwards_needs_only_the_newest_key(site: Site) -> None:
         b.commit(batch_of(b"more"))
 
 
-def test_a_plain_topic_becomes_an_encrypted_one(keys: Keys) -> None:
+def test_reencryption_encrypts_the_segments_of_a_formerly_plain_topic(keys: Keys) -> None:
     with broker(config=PLAIN, keys=keys) as b:
         site = Site(b, keys)
         site.fill()
@@ -162,7 +162,7 @@ def test_a_plain_topic_becomes_an_encrypted_one(keys: Keys) -> None:
         assert b.log.plaintext_history, "what was once plain may still be on the medium"
 
 
-def test_plain_segments_of_a_topic_that_is_not_encrypted_stay(keys: Keys) -> None:
+def test_reencryption_leaves_plain_segments_of_an_unencrypted_topic_alone(keys: Keys) -> None:
     with broker(config=PLAIN, keys=keys) as b:
         site = Site(b, keys)
         site.fill()
@@ -172,7 +172,7 @@ def test_plain_segments_of_a_topic_that_is_not_encrypted_stay(keys: Keys) -> Non
         assert site.finished()
 
 
-def test_what_is_under_the_newest_key_is_not_written_again(site: Site) -> None:
+def test_reencryption_skips_segments_already_under_the_newest_key(site: Site) -> None:
     site.reencrypt()
     jobs = site.workers.jobs
     site.reencrypt()
@@ -180,14 +180,14 @@ def test_what_is_under_the_newest_key_is_not_written_again(site: Site) -> None:
     assert site.finished()
 
 
-def test_an_empty_topic_is_finished_at_once(keys: Keys) -> None:
+def test_reencryption_of_an_empty_topic_finishes_at_once(keys: Keys) -> None:
     with broker(config=SEALED, keys=keys) as b:
         site = Site(b, keys)
         site.reencrypt()
         assert site.finished()
 
 
-def test_a_large_segment_is_copied_in_parts_at_the_pace_that_is_allowed(
+def test_reencryption_copies_a_large_segment_in_parts_at_the_allowed_rate(
     keys: Keys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reencryption, "PART_BYTES_MIN", 100)
@@ -202,7 +202,7 @@ def test_a_large_segment_is_copied_in_parts_at_the_pace_that_is_allowed(
         assert site.finished()
 
 
-def test_the_rest_is_done_by_the_next_process(site: Site) -> None:
+def test_interrupted_reencryption_is_finished_after_a_restart(site: Site) -> None:
     """Killed in the middle: what was asked for, and what is done, are remembered on the disk."""
     batches = site.b.read_all()
     site.b.run(site.task.request(TOPIC))
@@ -224,7 +224,7 @@ def test_the_rest_is_done_by_the_next_process(site: Site) -> None:
         assert again.workers.jobs == len(again.key_ids()) - done
 
 
-def test_appends_and_reads_go_on_meanwhile(site: Site) -> None:
+def test_appends_and_reads_continue_during_reencryption(site: Site) -> None:
     site.b.run(site.task.request(TOPIC))
     task = site.b.loop.create_task(site.task.run_round())
     expected = site.b.read_all()
@@ -242,7 +242,7 @@ def test_appends_and_reads_go_on_meanwhile(site: Site) -> None:
     assert set(site.key_ids()) == {site.keys.newest(TOPIC)}
 
 
-def test_a_load_without_gaps_does_not_keep_it_from_its_end(site: Site) -> None:
+def test_reencryption_finishes_under_continuous_appends(site: Site) -> None:
     """There is always something that is not durable yet."""
     site.b.run(site.task.request(TOPIC))
     task = site.b.loop.create_task(site.task.run_round())
@@ -259,7 +259,7 @@ def test_a_load_without_gaps_does_not_keep_it_from_its_end(site: Site) -> None:
     assert site.finished()
 
 
-def test_damage_stops_the_partition_and_keeps_the_keys(site: Site) -> None:
+def test_damage_stops_the_reencryption_of_a_partition_and_keeps_the_old_keys(site: Site) -> None:
     other = site.b.open(1)
     site.logs.append(other)
     site.fill(3, other)
@@ -285,7 +285,7 @@ def test_damage_stops_the_partition_and_keeps_the_keys(site: Site) -> None:
 @pytest.mark.parametrize(
     "error", [WorkerLost("gone"), OSError(errno.ENOSPC, "No space left on device"), StorageFailed("no")]
 )
-def test_other_failures_are_tried_again_after_a_pause(site: Site, error: Exception) -> None:
+def test_reencryption_retries_failures_other_than_damage_after_a_pause(site: Site, error: Exception) -> None:
     site.workers.fail_with = error
     site.reencrypt()
     progress = site.task.progress(TOPIC)
@@ -303,7 +303,7 @@ def test_other_failures_are_tried_again_after_a_pause(site: Site, error: Excepti
     assert progress.problem == ""
 
 
-def test_pauses_grow_to_a_bound(site: Site) -> None:
+def test_reencryption_backoff_grows_up_to_a_limit(site: Site) -> None:
     site.b.run(site.task.request(TOPIC))
     tries = []
     for number in range(70):
@@ -321,7 +321,7 @@ def test_pauses_grow_to_a_bound(site: Site) -> None:
     assert site.finished()
 
 
-def test_a_new_request_does_not_wait_for_the_pause(site: Site) -> None:
+def test_new_reencryption_request_does_not_wait_for_the_backoff(site: Site) -> None:
     site.workers.fail_with = WorkerLost("gone")
     site.reencrypt()
     assert not site.finished()
@@ -329,7 +329,7 @@ def test_a_new_request_does_not_wait_for_the_pause(site: Site) -> None:
     assert site.finished()
 
 
-def test_without_its_keys_nothing_is_written_and_nothing_forgotten(site: Site) -> None:
+def test_reencryption_without_keys_writes_nothing_and_stays_pending(site: Site) -> None:
     site.keys.available = False
     before = site.segments()
     site.reencrypt()
@@ -340,7 +340,7 @@ def test_without_its_keys_nothing_is_written_and_nothing_forgotten(site: Site) -
     assert site.finished()
 
 
-def test_a_partition_that_is_being_compacted_is_left_for_the_next_round(site: Site) -> None:
+def test_reencryption_leaves_a_partition_under_compaction_for_the_next_round(site: Site) -> None:
     site.claims.add(site.b.log.key)
     site.reencrypt()
     assert site.workers.jobs == 0
@@ -351,7 +351,7 @@ def test_a_partition_that_is_being_compacted_is_left_for_the_next_round(site: Si
     assert site.claims == set()
 
 
-def test_keys_are_kept_while_a_partition_is_offline(site: Site) -> None:
+def test_reencryption_keeps_old_keys_while_a_partition_is_offline(site: Site) -> None:
     other = site.b.open(1)
     site.logs.append(other)
     site.fill(3, other)
@@ -364,7 +364,7 @@ def test_keys_are_kept_while_a_partition_is_offline(site: Site) -> None:
     assert site.keys.retired == []
 
 
-def test_a_key_that_only_a_closed_partition_names_is_kept(site: Site) -> None:
+def test_reencryption_keeps_a_key_that_only_a_closed_partition_uses(site: Site) -> None:
     """What is retired is decided by what lies on the disk, not by what happens to be open."""
     (old,) = set(site.key_ids())
     files = site.b.files
@@ -379,7 +379,7 @@ def test_a_key_that_only_a_closed_partition_names_is_kept(site: Site) -> None:
     assert old in site.keys.older(TOPIC)
 
 
-def test_a_topic_deleted_meanwhile_fails_nothing(site: Site) -> None:
+def test_deleting_a_topic_during_its_reencryption_causes_no_failure(site: Site) -> None:
     site.b.run(site.task.request(TOPIC))
     task = site.b.loop.create_task(site.task.run_round())
     while site.workers.jobs < 2:
@@ -394,7 +394,7 @@ def test_a_topic_deleted_meanwhile_fails_nothing(site: Site) -> None:
     assert site.claims == set()
 
 
-def test_a_wish_that_comes_while_the_last_one_is_crossed_off_is_kept(site: Site) -> None:
+def test_reencryption_requested_while_the_previous_one_finishes_is_carried_out(site: Site) -> None:
     site.b.run(site.task.request(TOPIC))
     task = site.b.loop.create_task(site.task.run_round())
     while not site.keys.retired:
@@ -414,7 +414,7 @@ async def _done(task: asyncio.Task[None]) -> None:
     await task
 
 
-def test_nothing_is_copied_onto_a_disk_that_is_nearly_full(site: Site) -> None:
+def test_reencryption_copies_nothing_onto_a_nearly_full_disk(site: Site) -> None:
     site.b.log.context.accepting = False
     site.reencrypt()
     progress = site.task.progress(TOPIC)
@@ -423,7 +423,7 @@ def test_nothing_is_copied_onto_a_disk_that_is_nearly_full(site: Site) -> None:
     assert site.workers.jobs == 0
 
 
-def test_a_failing_disk_leaves_the_old_segment(site: Site) -> None:
+def test_disk_failure_during_reencryption_keeps_the_old_segment(site: Site) -> None:
     batches = site.b.read_all()
     site.b.files.faults.append(Fault("write", path=".cleaned"))
     site.reencrypt()
@@ -433,7 +433,7 @@ def test_a_failing_disk_leaves_the_old_segment(site: Site) -> None:
     assert not [n for n in site.b.files.list(DIRECTORY) if n.endswith(".cleaned")]
 
 
-async def test_the_task_begins_when_it_is_asked() -> None:
+async def test_reencryption_task_wakes_up_as_soon_as_it_gets_a_request() -> None:
     keys = Keys()
     made = Reencryptor(
         logs=list,

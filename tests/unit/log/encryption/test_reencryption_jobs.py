@@ -43,7 +43,9 @@ def source_of(files: CrashFiles, target: Target, content: list[bytes]) -> Source
 
 @pytest.mark.parametrize("sealed", [True, False])
 @pytest.mark.parametrize("size", [1, 3000, 1 << 20])
-def test_parts_make_the_same_batches_under_another_key(files: CrashFiles, sealed: bool, size: int) -> None:
+def test_segment_reencrypted_in_parts_has_the_same_batches_under_the_new_key(
+    files: CrashFiles, sealed: bool, size: int
+) -> None:
     keys, content = StaticSegmentKeys(), batches(30)
     source = source_of(files, target_of(keys, "/d/old") if sealed else Target("/d/old"), content)
     keys.renew(TOPIC)
@@ -62,7 +64,7 @@ def test_parts_make_the_same_batches_under_another_key(files: CrashFiles, sealed
         list(read_batches(files.open("/d/new", "read"), SourceSegment(0, 30, "/d/new", written, bytes(32))))
 
 
-def test_damage_stops_at_the_damaged_batch(files: CrashFiles) -> None:
+def test_reencryption_job_stops_at_a_damaged_batch(files: CrashFiles) -> None:
     keys = StaticSegmentKeys()
     source = source_of(files, target_of(keys, "/d/old"), batches(3))
     stored = bytearray(files.content("/d/old"))
@@ -72,7 +74,7 @@ def test_damage_stops_at_the_damaged_batch(files: CrashFiles) -> None:
         copy_part(files, source, 0, target_of(keys, "/d/new"), 0, 1 << 20)
 
 
-def test_the_job_works_on_the_real_disk(tmp_path: Path) -> None:
+def test_reencryption_job_works_on_a_real_disk(tmp_path: Path) -> None:
     content = b"".join(batches(3))
     (tmp_path / "old").write_bytes(content)
     target = target_of(StaticSegmentKeys(), str(tmp_path / "new"))
@@ -83,7 +85,7 @@ def test_the_job_works_on_the_real_disk(tmp_path: Path) -> None:
     assert (tmp_path / "new").stat().st_size == written
 
 
-async def test_no_failure_of_a_worker_shows_a_key(
+async def test_errors_of_a_reencryption_worker_never_show_a_key(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     """Missing files, damage, a key of a length that nothing expects: what a worker and its pool say."""

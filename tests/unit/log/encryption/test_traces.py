@@ -21,7 +21,7 @@ def segment(
     (directory / f"{base:020d}.{suffix}").write_bytes(content)
 
 
-def test_any_sealed_segment_of_any_partition_counts(tmp_path: Path) -> None:
+def test_topic_counts_as_sealed_on_disk_if_any_partition_has_a_sealed_segment(tmp_path: Path) -> None:
     plain, first, last, empty, other = (uuid4() for _ in range(5))
     for partition in range(3):
         for base in range(3):
@@ -40,13 +40,15 @@ def test_any_sealed_segment_of_any_partition_counts(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("partition", "suffix"), [("0.deleted", "log"), ("0", "index"), ("0", "log.deleted")]
 )
-def test_what_is_deleted_or_no_segment_does_not_count(tmp_path: Path, partition: str, suffix: str) -> None:
+def test_scan_for_sealed_topics_ignores_deleted_partitions_and_other_files(
+    tmp_path: Path, partition: str, suffix: str
+) -> None:
     topic = uuid4()
     segment(tmp_path, topic, partition, 0, SEALED, suffix)
     assert traces_of(OsFiles(), str(tmp_path), [topic]).sealed == set()
 
 
-def test_what_cannot_be_read_is_not_taken_for_plain(tmp_path: Path) -> None:
+def test_scan_for_sealed_topics_does_not_take_an_unreadable_segment_for_plain(tmp_path: Path) -> None:
     topic = uuid4()
     (tmp_path / f"{topic}-0").mkdir()
     (tmp_path / f"{topic}-0" / f"{0:020d}.log").mkdir()

@@ -40,7 +40,7 @@ def records_of(batch):
 
 
 @pytest.mark.parametrize("codec", range(5))
-def test_the_other_records_and_the_producers_fields_stay(codec):
+def test_erasure_keeps_the_other_records_and_the_producer_fields_of_a_batch(codec):
     batch = stored(codec)
     kept, _ = kept_of(batch, (11, 101), (13, 103))
     assert records_of(kept) == records_of(batch)[::2]
@@ -48,29 +48,29 @@ def test_the_other_records_and_the_producers_fields_stay(codec):
     assert parse_header(kept)._replace(batch_length=0, crc=0) == parse_header(batch)._replace(**changed)
 
 
-def test_a_batch_without_records_stays_only_if_it_is_needed():
+def test_erasure_keeps_an_emptied_batch_only_if_it_is_still_needed():
     every = [(10 + at, 100 + at) for at in range(4)]
     assert kept_of(stored(), *every)[0] is None
     header = parse_header(kept_of(stored(1), *every, needed=(13,))[0])
     assert (header.record_count, header.last_offset, header.last_sequence) == (0, 13, 43)
 
 
-def test_another_record_at_a_listed_offset_stays():
+def test_erasure_keeps_a_different_record_at_a_listed_offset():
     batch, marker = stored(), memoryview(build_marker(7, 2, Marker(True, 0), 100))
     assert kept_of(batch, (11, 102), (14, 104)) == (batch, [11])
     assert kept_of(marker, (0, 100), floor=5) == (marker, [0])
 
 
-def test_the_time_of_a_record_may_be_the_brokers():
+def test_erasure_matches_a_record_by_its_log_append_time():
     patch_log_append_time(batch := stored(), 555)
     assert [each.offset for each in records_of(kept_of(batch, (11, 555))[0])] == [10, 12, 13]
 
 
-def test_records_below_the_floor_go():
+def test_erasure_removes_the_records_of_a_batch_below_the_floor_offset():
     assert [each.offset for each in records_of(kept_of(stored(), floor=12)[0])] == [12, 13]
 
 
-def test_a_batch_that_does_not_parse_is_never_called_clean():
+def test_erasure_never_reports_an_unparsable_batch_as_clean():
     broken = memoryview(seal_batch(parse_header(stored()), b"\xff" * 30))
     with pytest.raises(CorruptMessage, match="offset 10"):
         Erasing(0, listed.packed([(11, 101)])).first_in(broken, parse_header(broken))

@@ -26,7 +26,7 @@ def files() -> CrashFiles:
         return b.stop()
 
 
-def test_a_good_directory_has_no_findings(files: CrashFiles) -> None:
+def test_log_verify_has_no_findings_for_an_intact_directory(files: CrashFiles) -> None:
     report = verify(files, ROOT)
     assert (report.partitions, report.batches, report.records) == (1, 10, 20)
     assert report.segments > 2 and report.size_bytes > 1000
@@ -34,7 +34,7 @@ def test_a_good_directory_has_no_findings(files: CrashFiles) -> None:
 
 
 @pytest.mark.parametrize("path", [ROOT, DIRECTORY, SEGMENT])
-def test_every_flipped_bit_of_a_segment_is_damage_at_its_batch(files: CrashFiles, path: str) -> None:
+def test_log_verify_reports_every_flipped_bit_as_damage_at_its_batch(files: CrashFiles, path: str) -> None:
     content = files.content(SEGMENT)
     size = len(content) // 4
     for position in range(size + 16, 2 * size):
@@ -46,7 +46,7 @@ def test_every_flipped_bit_of_a_segment_is_damage_at_its_batch(files: CrashFiles
         assert (report.findings[0].path, report.findings[0].position) == (SEGMENT, size)
 
 
-def test_a_wrong_index_is_a_finding_but_no_damage(files: CrashFiles) -> None:
+def test_log_verify_reports_a_wrong_index_as_a_finding_but_not_as_damage(files: CrashFiles) -> None:
     for suffix, at in (("index", 7), ("index", 3), ("timeindex", 7)):
         path = SEGMENT.replace(".log", f".{suffix}")
         content = files.content(path)
@@ -59,7 +59,7 @@ def test_a_wrong_index_is_a_finding_but_no_damage(files: CrashFiles) -> None:
         files.put(path, content)
 
 
-def test_offsets_that_go_back_are_damage(files: CrashFiles) -> None:
+def test_log_verify_reports_decreasing_offsets_as_damage(files: CrashFiles) -> None:
     content = bytearray(files.content(SEGMENT))
     size = len(content) // 4
     content[size : size + 8] = (0).to_bytes(8, "big")
@@ -68,7 +68,7 @@ def test_offsets_that_go_back_are_damage(files: CrashFiles) -> None:
     assert report.damaged and "offset 0 after 1" in report.findings[0].reason
 
 
-def test_less_than_what_was_durable_is_damage(files: CrashFiles) -> None:
+def test_log_verify_reports_missing_durable_bytes_as_damage(files: CrashFiles) -> None:
     last = max(name for name in files.list(DIRECTORY) if name.endswith(".log"))
     files.remove(f"{DIRECTORY}/{last}")
     report = verify(files, ROOT)
@@ -76,7 +76,7 @@ def test_less_than_what_was_durable_is_damage(files: CrashFiles) -> None:
     assert any("was durable" in finding.reason for finding in report.findings)
 
 
-def test_damaged_small_files_are_reported(files: CrashFiles) -> None:
+def test_log_verify_reports_damaged_metadata_files(files: CrashFiles) -> None:
     snapshot = next(name for name in files.list(DIRECTORY) if name.endswith(".snapshot"))
     files.put(f"{DIRECTORY}/{snapshot}", b"x")
     files.put(f"{DIRECTORY}/leader-epochs", b"x")
@@ -85,7 +85,7 @@ def test_damaged_small_files_are_reported(files: CrashFiles) -> None:
     assert found == {snapshot: False, "leader-epochs": False, "log-checkpoint": True}
 
 
-def test_a_directory_in_use_is_refused() -> None:
+def test_log_verify_refuses_a_directory_in_use() -> None:
     with broker() as b:
         b.commit(batch_of(b"x"))
         with pytest.raises(DirectoryLocked):
@@ -93,13 +93,13 @@ def test_a_directory_in_use_is_refused() -> None:
         assert verify(b.files, DIRECTORY).batches == 1
 
 
-def test_a_file_that_is_not_a_segment_is_refused(files: CrashFiles) -> None:
+def test_log_verify_refuses_a_file_that_is_not_named_like_a_segment(files: CrashFiles) -> None:
     files.put(f"{DIRECTORY}/x.log", b"")
     with pytest.raises(ValueError, match="not named like a segment"):
         verify(files, f"{DIRECTORY}/x.log")
 
 
-def test_a_dump_shows_headers_and_records(files: CrashFiles) -> None:
+def test_log_dump_shows_batch_headers_and_records(files: CrashFiles) -> None:
     batches = list(dump_segment(files, SEGMENT, records=True))
     assert [batch.header.base_offset for batch in batches] == [0, 2, 4, 6]
     assert all(batch.crc_matches for batch in batches)
@@ -110,7 +110,7 @@ def test_a_dump_shows_headers_and_records(files: CrashFiles) -> None:
     assert next(dump_segment(files, SEGMENT)).records == ()
 
 
-def test_a_dump_goes_on_after_a_wrong_crc_and_stops_where_no_batch_is(files: CrashFiles) -> None:
+def test_log_dump_continues_after_a_wrong_crc_and_stops_where_no_batch_begins(files: CrashFiles) -> None:
     content = bytearray(files.content(SEGMENT))
     content[80] ^= 1
     files.put(SEGMENT, bytes(content) + b"garbage")
@@ -132,7 +132,7 @@ def sealed() -> CrashFiles:
         return b.stop()
 
 
-def test_sealed_segments_are_verified_without_keys(sealed: CrashFiles) -> None:
+def test_log_verify_checks_sealed_segments_without_keys(sealed: CrashFiles) -> None:
     report = verify(sealed, ROOT)
     assert report.findings == []
     assert (report.batches, report.records) == (10, 20)
@@ -140,7 +140,9 @@ def test_sealed_segments_are_verified_without_keys(sealed: CrashFiles) -> None:
 
 
 @pytest.mark.parametrize("path", [ROOT, DIRECTORY, SEGMENT])
-def test_every_flipped_bit_of_a_sealed_segment_is_damage(sealed: CrashFiles, path: str) -> None:
+def test_log_verify_reports_every_flipped_bit_of_a_sealed_segment_as_damage(
+    sealed: CrashFiles, path: str
+) -> None:
     content = sealed.content(SEGMENT)
     size = parse_frame(content, 128)[1]
     for position in range(4, 128 + size):
@@ -153,7 +155,7 @@ def test_every_flipped_bit_of_a_sealed_segment_is_damage(sealed: CrashFiles, pat
         assert (found.path, found.position) == (SEGMENT, 0 if position < 128 else 128)
 
 
-def test_a_segment_in_the_directory_of_another_partition_is_damage(sealed: CrashFiles) -> None:
+def test_log_verify_reports_a_segment_of_another_partition_as_damage(sealed: CrashFiles) -> None:
     other = DIRECTORY.removesuffix("-0") + "-1"
     sealed.make_directory(other)
     sealed.put(SEGMENT.replace(DIRECTORY, other), sealed.content(SEGMENT))
@@ -161,7 +163,7 @@ def test_a_segment_in_the_directory_of_another_partition_is_damage(sealed: Crash
     assert any("was sealed for partition" in finding.reason for finding in report.findings)
 
 
-def test_a_dump_of_a_sealed_segment_shows_headers_and_no_records(sealed: CrashFiles) -> None:
+def test_log_dump_of_a_sealed_segment_shows_headers_and_no_records(sealed: CrashFiles) -> None:
     batches = list(dump_segment(sealed, SEGMENT, records=True))
     assert len(batches) >= 2
     assert batches[0].position == 128
@@ -181,7 +183,7 @@ def test_a_dump_of_a_sealed_segment_shows_headers_and_no_records(sealed: CrashFi
         list(dump_segment(sealed, SEGMENT))
 
 
-def test_a_batch_that_nobody_can_read_is_named_with_its_offsets(files: CrashFiles) -> None:
+def test_log_verify_reports_an_unreadable_batch_with_its_offsets(files: CrashFiles) -> None:
     content = files.content(SEGMENT)
     size = len(content) // 4
     header = parse_header(content, size)

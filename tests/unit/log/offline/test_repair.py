@@ -57,7 +57,9 @@ def served(files: CrashFiles, config: TopicConfig, keys: SegmentKeys | None) -> 
 
 @kinds
 @pytest.mark.parametrize("clean", [True, False])
-def test_one_damaged_batch_costs_one_batch(config: TopicConfig, keys: SegmentKeys, clean: bool) -> None:
+def test_log_repair_of_one_damaged_batch_loses_only_that_batch(
+    config: TopicConfig, keys: SegmentKeys, clean: bool
+) -> None:
     lost = set()
     for number in range(len(segments(filled(config, keys)))):
         files = filled(config, keys, clean=clean)
@@ -74,7 +76,9 @@ def test_one_damaged_batch_costs_one_batch(config: TopicConfig, keys: SegmentKey
 
 
 @kinds
-def test_a_missing_segment(config: TopicConfig, keys: SegmentKeys) -> None:
+def test_log_repair_of_a_missing_segment_loses_only_its_offsets(
+    config: TopicConfig, keys: SegmentKeys
+) -> None:
     for number in range(len(segments(filled(config, keys)))):
         files = filled(config, keys)
         files.remove(segments(files)[number])
@@ -88,7 +92,9 @@ def test_a_missing_segment(config: TopicConfig, keys: SegmentKeys) -> None:
 
 @kinds
 @pytest.mark.parametrize("number", [0, 1, -1])
-def test_a_whole_segment(config: TopicConfig, keys: SegmentKeys, number: int) -> None:
+def test_log_repair_gives_up_a_named_segment_without_changing_its_file(
+    config: TopicConfig, keys: SegmentKeys, number: int
+) -> None:
     files = filled(config, keys)
     path = segments(files)[number]
     before = files.content(path)
@@ -98,7 +104,7 @@ def test_a_whole_segment(config: TopicConfig, keys: SegmentKeys, number: int) ->
     assert served(files, config, keys) == [n for n in range(COUNT) if n not in lost]
 
 
-def test_a_header_of_a_sealed_segment_takes_the_segment_along() -> None:
+def test_log_repair_gives_up_a_sealed_segment_whose_header_is_damaged() -> None:
     config, keys = KINDS[1]
     files = filled(config, keys)
     path = segments(files)[1]
@@ -109,7 +115,9 @@ def test_a_header_of_a_sealed_segment_takes_the_segment_along() -> None:
 
 
 @kinds
-def test_a_batch_that_is_whole(config: TopicConfig, keys: SegmentKeys) -> None:
+def test_log_repair_gives_up_an_intact_batch_named_by_its_position(
+    config: TopicConfig, keys: SegmentKeys
+) -> None:
     files = filled(config, keys)
     path = segments(files)[1]
     start = 0 if keys is None else 128
@@ -119,7 +127,7 @@ def test_a_batch_that_is_whole(config: TopicConfig, keys: SegmentKeys) -> None:
         repair.losses(start + 1)
 
 
-def test_compaction_passes_over_what_is_given_up_and_lets_it_go() -> None:
+def test_compaction_drops_the_ranges_that_log_repair_gave_up() -> None:
     files = filled(PLAIN, None)
     path = segments(files)[1]
     content = files.content(path)
@@ -147,7 +155,7 @@ def test_compaction_passes_over_what_is_given_up_and_lets_it_go() -> None:
         assert b.log.online and offsets_in(b) == expected
 
 
-def test_random_damage_is_always_repaired() -> None:
+def test_log_repair_always_recovers_a_randomly_damaged_partition() -> None:
     for seed in range(examples(150)):
         random_ = random.Random(seed)
         config, keys = random_.choice(KINDS)
@@ -177,7 +185,7 @@ def test_random_damage_is_always_repaired() -> None:
             assert found == sorted(set(found)), seed
 
 
-def test_a_lost_log_start_is_named() -> None:
+def test_log_repair_lets_the_operator_name_a_lost_log_start() -> None:
     files = filled(PLAIN, None)
     files.remove(f"{ROOT}/{CHECKPOINT_NAME}")
     files.remove(f"{DIRECTORY}/{NOTES_NAME}")
@@ -191,13 +199,15 @@ def test_a_lost_log_start_is_named() -> None:
         assert b.log.online and b.log.log_start_offset == 3
 
 
-def test_a_running_broker_keeps_repair_out() -> None:
+def test_log_repair_is_refused_while_a_broker_runs() -> None:
     with broker() as b, pytest.raises(DirectoryLocked):
         Repair(b.files, ROOT)
 
 
 @kinds
-def test_what_recoveries_put_aside_goes_when_somebody_says_so(config: TopicConfig, keys: SegmentKeys) -> None:
+def test_log_repair_removes_bytes_cut_by_recovery_only_on_request(
+    config: TopicConfig, keys: SegmentKeys
+) -> None:
     files = filled(config, keys)
     last = segments(files)[-1]
     files.put(last, files.content(last) + b"torn")
@@ -215,7 +225,7 @@ def test_what_recoveries_put_aside_goes_when_somebody_says_so(config: TopicConfi
         assert offsets_in(b) == list(range(COUNT))
 
 
-def test_lost_durable_ends_are_left_to_the_broker_which_knows_all_partitions() -> None:
+def test_log_repair_of_one_partition_does_not_recreate_a_lost_durable_ends_file() -> None:
     files = filled(PLAIN, None)
     files.remove(f"{ROOT}/{ENDS_NAME}")
     assert not verify(files, ROOT).damaged

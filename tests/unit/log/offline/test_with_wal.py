@@ -60,7 +60,7 @@ def served(files: CrashFiles, **kwargs) -> list[int]:
 
 
 @kinds
-def test_verify_and_dump_see_the_records_that_only_the_write_ahead_log_has(config, keys) -> None:
+def test_log_verify_and_dump_see_records_that_only_the_wal_has(config, keys) -> None:
     files = crashed(config=config, keys=keys)
     before = contents(files)
     for path, records in ((ROOT, 8), (DIRECTORY, 5), (segments(files)[0], None)):
@@ -73,19 +73,19 @@ def test_verify_and_dump_see_the_records_that_only_the_write_ahead_log_has(confi
     assert dumped == [0, 1, 2, 3, 4] and contents(files) == before
 
 
-def test_after_a_kill_the_segments_lack_nothing() -> None:
+def test_segments_lack_no_wal_records_after_a_process_kill() -> None:
     [finding] = verify(crashed(power_lost=False), ROOT).findings
     assert finding.path == ROOT and "wait for a start" in finding.reason and not finding.damage
 
 
-def test_the_frames_of_a_running_broker_are_not_read() -> None:
+def test_offline_log_tools_do_not_read_the_wal_of_a_running_broker() -> None:
     with logging_broker() as b:
         want_wal(b)
         b.commit(batch_of(b"logged"))
         assert replayed_around(b.files, DIRECTORY) is None and verify(b.files, DIRECTORY).findings == []
 
 
-def test_the_view_reads_as_a_file_with_the_same_writes() -> None:
+def test_replayed_view_of_a_file_reads_like_a_real_file_with_the_same_writes() -> None:
     files, chance = CrashFiles(), random.Random(1)
     for _ in range(20):
         content = chance.randbytes(chance.randrange(3 * PAGE_BYTES))
@@ -102,7 +102,7 @@ def test_the_view_reads_as_a_file_with_the_same_writes() -> None:
 
 @kinds
 @pytest.mark.parametrize("path", [ROOT, DIRECTORY])
-def test_a_repair_replays_and_gives_up_nothing(config, keys, path: str) -> None:
+def test_log_repair_replays_an_intact_wal_and_loses_nothing(config, keys, path: str) -> None:
     files = crashed(config=config, keys=keys)
     assert planned(files, path) == ([], {}) and repaired(files, path) == [] and not has_wal(files)
     files.crash(random.Random(1))
@@ -110,7 +110,7 @@ def test_a_repair_replays_and_gives_up_nothing(config, keys, path: str) -> None:
 
 
 @kinds
-def test_a_lost_frame_costs_its_records_and_no_others(config, keys) -> None:
+def test_lost_wal_frame_loses_only_its_own_records(config, keys) -> None:
     files = crashed(config=config, keys=keys)
     damage_frames(files, 2)
     [found] = [each for each in verify(files, ROOT).findings if each.path == WAL_PATHS[0]]
@@ -122,7 +122,9 @@ def test_a_lost_frame_costs_its_records_and_no_others(config, keys) -> None:
 
 @kinds
 @pytest.mark.parametrize("segment_bytes", [450, 600, 750, 10_000])
-def test_whichever_frames_are_lost_each_missing_record_is_named(config, keys, segment_bytes: int) -> None:
+def test_log_repair_reports_each_missing_record_whichever_wal_frames_are_lost(
+    config, keys, segment_bytes: int
+) -> None:
     config = dataclasses.replace(config, segment_bytes=segment_bytes)
     count = len(survey(crashed(config=config, keys=keys), ROOT).frames)
     for frames in itertools.combinations_with_replacement(range(count - 1), 2):
@@ -137,14 +139,14 @@ def test_whichever_frames_are_lost_each_missing_record_is_named(config, keys, se
         assert offsets == sorted(set(range(end)) - named) and len(offsets) >= 5 - len(set(frames))
 
 
-def test_a_lost_frame_costs_nothing_if_the_segment_has_its_records() -> None:
+def test_lost_wal_frame_loses_nothing_if_the_segment_has_its_records() -> None:
     files = crashed(power_lost=False)
     damage_frames(files, 2)
     assert planned(files) == ([], {}) and repaired(files) == []
     assert served(files) == [0, 1, 2, 3, 4]
 
 
-def test_a_partition_without_a_later_frame_is_named_and_gets_a_new_epoch() -> None:
+def test_partition_without_a_wal_frame_after_the_loss_is_reported_and_gets_a_new_epoch() -> None:
     files = crashed()
     damage_frames(files, 3)
     assert planned(files) == ([], {directory_of(1): 2})
@@ -155,7 +157,7 @@ def test_a_partition_without_a_later_frame_is_named_and_gets_a_new_epoch() -> No
 
 
 @pytest.mark.parametrize("harm", ["header", "missing", "missing with durable-ends"])
-def test_a_lost_file_puts_every_partition_in_doubt(harm: str) -> None:
+def test_lost_wal_file_marks_every_partition_as_possibly_incomplete(harm: str) -> None:
     files = crashed()
     if harm == "header":
         flip(files, WAL_PATHS[0], 20)
@@ -169,14 +171,14 @@ def test_a_lost_file_puts_every_partition_in_doubt(harm: str) -> None:
     assert served(files) == [0]
 
 
-def test_one_partition_cannot_give_up_the_frames_of_all() -> None:
+def test_log_repair_of_one_partition_cannot_give_up_the_wal_frames_of_all() -> None:
     files = crashed()
     damage_frames(files, 2)
     with pytest.raises(ValueError, match=f"repair {ROOT} first"):
         planned(files, DIRECTORY)
 
 
-def test_a_lost_log_start_can_be_named_before_the_frames_are_given_up() -> None:
+def test_log_repair_accepts_a_lost_log_start_before_wal_frames_are_given_up() -> None:
     files = crashed()
     damage_frames(files, 2)
     files.remove(f"{ROOT}/{CHECKPOINT_NAME}")
@@ -189,7 +191,7 @@ def test_a_lost_log_start_can_be_named_before_the_frames_are_given_up() -> None:
     assert planned(files) == ([(2, 3)], {})
 
 
-def test_no_interrupted_repair_lets_a_start_serve_a_hole() -> None:
+def test_interrupted_wal_repair_never_lets_the_broker_serve_a_log_with_a_hole() -> None:
     """The hole lies in a closed segment, of which recovery may read only the end."""
     config = TopicConfig(segment_bytes=600)
     for operation in itertools.count(1):
@@ -211,7 +213,7 @@ def test_no_interrupted_repair_lets_a_start_serve_a_hole() -> None:
 
 
 @pytest.mark.parametrize(("frame", "online"), [(2, [False, True]), (3, [True, False])])
-def test_a_member_starts_the_replicas_offline_that_may_have_lost_records(frame: int, online) -> None:
+def test_cluster_member_starts_replicas_offline_that_may_have_lost_wal_records(frame: int, online) -> None:
     files = crashed(member=True)
     damage_frames(files, frame)
     with Repair(files, ROOT) as repair:
@@ -229,7 +231,7 @@ def test_a_member_starts_the_replicas_offline_that_may_have_lost_records(frame: 
         assert b.open(0).online and b.open(1).online
 
 
-def test_a_damaged_replica_that_is_kept_aside_is_not_repaired() -> None:
+def test_log_repair_skips_a_damaged_replica_that_was_set_aside() -> None:
     files = crashed(member=True)
     files.make_directory(f"{DIRECTORY}.damaged")
     assert repaired(files) == [] and not has_wal(files)
