@@ -62,20 +62,20 @@ def test_a_parked_fetch_is_woken_by_produce_within_milliseconds(admin: Client, o
     assert min(times) < 0.02, times
 
 
-def test_it_is_woken_by_deletion_of_its_topic(admin: Client, other: Client, topic: str) -> None:
+def test_parked_fetch_is_woken_by_deletion_of_its_topic(admin: Client, other: Client, topic: str) -> None:
     seconds, entry = parked(admin, topic, lambda: other.delete_topic(topic))
     assert entry.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
     assert seconds < 5
 
 
-def test_it_ends_at_max_wait_with_nothing(admin: Client, topic: str) -> None:
+def test_parked_fetch_returns_empty_after_max_wait(admin: Client, topic: str) -> None:
     started, ran = time.monotonic(), running_time()
     entry = admin.fetch(topic, 0, max_wait_ms=300)
     assert time.monotonic() - started >= 0.29 and running_time() - ran < 3
     assert (entry.error_code, bytes(entry.records), entry.high_watermark) == (0, b"", 0)
 
 
-def test_it_waits_for_min_bytes_over_all_partitions(admin: Client, other: Client) -> None:
+def test_fetch_waits_for_min_bytes_summed_over_all_partitions(admin: Client, other: Client) -> None:
     topic = admin.create_topic(partitions=2)
     request = fetch_request(topic, 0, max_wait_ms=15_000, min_bytes=2000)
     request.topics[0].partitions.append(
@@ -90,7 +90,7 @@ def test_it_waits_for_min_bytes_over_all_partitions(admin: Client, other: Client
     assert [len(read_all(entry.records)) for entry in answer.responses[0].partitions] == [1, 1]
 
 
-def test_min_bytes_beyond_max_bytes_do_not_wait_for_ever(admin: Client, topic: str) -> None:
+def test_fetch_with_min_bytes_above_max_bytes_does_not_wait_forever(admin: Client, topic: str) -> None:
     admin.produced(topic, b"v" * 2000)
     started = time.monotonic()
     entry = admin.fetch(topic, 0, max_wait_ms=15_000, min_bytes=1 << 20, max_bytes=1000)
@@ -98,14 +98,14 @@ def test_min_bytes_beyond_max_bytes_do_not_wait_for_ever(admin: Client, topic: s
     assert time.monotonic() - started < 5
 
 
-def test_an_error_is_answered_at_once(admin: Client, topic: str) -> None:
+def test_fetch_with_an_error_is_answered_without_waiting(admin: Client, topic: str) -> None:
     started = time.monotonic()
     assert admin.fetch(fresh("unknown"), 0, max_wait_ms=15_000).error_code == E.UNKNOWN_TOPIC_OR_PARTITION
     assert admin.fetch(topic, 5, max_wait_ms=15_000).error_code == E.OFFSET_OUT_OF_RANGE
     assert time.monotonic() - started < 5
 
 
-def test_a_fetch_of_nothing_is_answered_at_once(admin: Client) -> None:
+def test_fetch_without_partitions_is_answered_at_once(admin: Client) -> None:
     started = time.monotonic()
     assert admin.call(ApiKey.FETCH, 12, m.FetchRequest(max_wait_ms=15_000, min_bytes=1)).responses == []
     assert time.monotonic() - started < 5
@@ -142,7 +142,7 @@ def test_a_fetch_from_within_a_batch_gets_the_whole_batch(admin: Client, topic: 
     assert [record.offset for record in read_all(admin.fetch(topic, 10).records)] == [10]
 
 
-def test_a_first_batch_larger_than_every_limit_is_returned(admin: Client, topic: str) -> None:
+def test_fetch_returns_the_first_batch_even_if_it_exceeds_every_limit(admin: Client, topic: str) -> None:
     """KIP-74: else the consumer would never get past it."""
     admin.produced(topic, b"v" * 100_000)
     admin.produced(topic, b"v" * 100_000)
@@ -155,7 +155,7 @@ def test_a_first_batch_larger_than_every_limit_is_returned(admin: Client, topic:
         assert [record.offset for record in read_all(entry.records)] == [0], limits
 
 
-def test_limits_over_several_partitions_in_request_order(admin: Client) -> None:
+def test_fetch_byte_limits_apply_to_partitions_in_request_order(admin: Client) -> None:
     topic = admin.create_topic(partitions=3)
     for partition in range(3):
         for _ in range(4):
@@ -177,7 +177,7 @@ def test_limits_over_several_partitions_in_request_order(admin: Client) -> None:
     assert lengths(10, 10) == [1, 0, 0], "only the first one may exceed the limit"
 
 
-def test_only_whole_batches_come(admin: Client, topic: str) -> None:
+def test_fetch_never_returns_a_partial_batch(admin: Client, topic: str) -> None:
     for _ in range(20):
         admin.produced(topic, b"v" * 1000)
     raw = bytes(admin.fetch(topic, 3, partition_max_bytes=5000).records)
@@ -185,7 +185,7 @@ def test_only_whole_batches_come(admin: Client, topic: str) -> None:
     assert len(read_all(raw)) == 4
 
 
-def test_offsets_out_of_range(admin: Client, topic: str) -> None:
+def test_fetch_outside_the_log_gets_offset_out_of_range(admin: Client, topic: str) -> None:
     admin.produced(topic, b"0", b"1", b"2")
     admin.produced(topic, b"3")
     assert admin.fetch(topic, 4).error_code == 0, "the end is not out of range"
@@ -209,7 +209,7 @@ def delete_records(client: Client, topic: str, offset: int) -> int:
     return int(entry.low_watermark)
 
 
-def test_read_committed_has_an_empty_list_of_aborted_transactions(admin: Client, topic: str) -> None:
+def test_read_committed_fetch_without_aborts_lists_no_aborted_transactions(admin: Client, topic: str) -> None:
     admin.produced(topic, b"v")
     entry = admin.fetch(topic, 0, isolation_level=1)
     assert entry.aborted_transactions == []
@@ -218,7 +218,7 @@ def test_read_committed_has_an_empty_list_of_aborted_transactions(admin: Client,
 
 
 @pytest.mark.parametrize(("session", "epoch"), [(0, -1), (-1, -1), (77, -1), (77, 0)])
-def test_a_full_request_is_answered_whatever_session_it_names(
+def test_full_fetch_is_answered_whatever_session_id_it_names(
     admin: Client, topic: str, session: int, epoch: int
 ) -> None:
     """segmentio/kafka-go always names session -1."""
@@ -228,7 +228,7 @@ def test_a_full_request_is_answered_whatever_session_it_names(
 
 
 @pytest.mark.parametrize("version", [7, 12, 13, 18])
-def test_a_session_goes_on_over_any_connection(
+def test_fetch_session_can_be_continued_on_another_connection(
     admin: Client, other: Client, topic: str, version: int
 ) -> None:
     named = {"topic_id": admin.topic_id(topic)}
@@ -250,7 +250,7 @@ def test_a_session_goes_on_over_any_connection(
     assert admin.call(ApiKey.FETCH, version, going_on).error_code == E.FETCH_SESSION_ID_NOT_FOUND
 
 
-def test_a_topic_that_is_made_again_has_another_id(admin: Client, topic: str) -> None:
+def test_fetch_tells_a_recreated_topic_from_the_old_one_by_its_id(admin: Client, topic: str) -> None:
     before = admin.topic_id(topic)
     assert admin.delete_topic(topic) == 0
     admin.create_topic(topic)
@@ -260,7 +260,7 @@ def test_a_topic_that_is_made_again_has_another_id(admin: Client, topic: str) ->
     assert [record.value for record in read_all(entry.records)] == [b"v"]
 
 
-def test_a_newer_leader_epoch_is_unknown(admin: Client, topic: str) -> None:
+def test_request_with_a_newer_leader_epoch_gets_unknown_leader_epoch(admin: Client, topic: str) -> None:
     admin.produced(topic, b"v")
     assert admin.fetch(topic, 0, epoch=0).error_code == 0
     assert admin.fetch(topic, 0, epoch=1).error_code == E.UNKNOWN_LEADER_EPOCH
@@ -285,7 +285,9 @@ def epoch_end(client: Client, topic: str, epoch: int, current: int = -1) -> obje
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_by_time_is_per_record(admin: Client, topic: str, codec: str) -> None:
+def test_list_offsets_by_timestamp_finds_the_exact_record_within_a_batch(
+    admin: Client, topic: str, codec: str
+) -> None:
     """Not per batch, even when the batch is compressed."""
     base = now_ms() - 100_000
     for start in (0, 10, 20):
@@ -301,7 +303,7 @@ def test_by_time_is_per_record(admin: Client, topic: str, codec: str) -> None:
     assert admin.list_offset(topic, 0).offset == 0
 
 
-def test_times_out_of_order_within_a_batch(admin: Client, topic: str) -> None:
+def test_list_offsets_by_timestamp_copes_with_unordered_times_in_a_batch(admin: Client, topic: str) -> None:
     base = now_ms() - 100_000
     admin.produced(topic, b"a", b"b", b"c", b"d", timestamps=[base + 5, base + 1, base + 9, base + 2])
     assert admin.list_offset(topic, base + 2).offset == 0
@@ -310,7 +312,7 @@ def test_times_out_of_order_within_a_batch(admin: Client, topic: str) -> None:
     assert (newest.offset, newest.timestamp) == (2, base + 9)
 
 
-def test_the_named_positions(admin: Client, topic: str) -> None:
+def test_list_offsets_answers_special_timestamps_from_their_api_version_on(admin: Client, topic: str) -> None:
     empty = admin.list_offset(topic, MAX_TIMESTAMP)
     assert (empty.error_code, empty.offset, empty.timestamp) == (0, -1, -1)
     assert admin.list_offset(topic, LATEST).offset == 0
@@ -327,7 +329,7 @@ def test_the_named_positions(admin: Client, topic: str) -> None:
         assert old.error_code == E.UNSUPPORTED_VERSION
 
 
-def test_log_append_time_counts_whole_batches(admin: Client) -> None:
+def test_list_offsets_with_log_append_time_returns_the_start_of_a_batch(admin: Client) -> None:
     topic = admin.create_topic(message_timestamp_type="LogAppendTime")
     first = admin.produce(topic, batch(b"a", b"b", timestamps=[1, 2])).log_append_time_ms
     time.sleep(0.005)
@@ -341,7 +343,7 @@ def test_log_append_time_counts_whole_batches(admin: Client) -> None:
 # -- topics --------------------------------------------------------------------------------------------------
 
 
-def test_topics_are_created_on_first_mention_where_the_client_allows(admin: Client) -> None:
+def test_metadata_request_auto_creates_a_topic_only_if_the_client_allows_it(admin: Client) -> None:
     name = fresh("auto")
     refused = admin.metadata(name).topics[0]
     assert refused.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
@@ -352,7 +354,7 @@ def test_topics_are_created_on_first_mention_where_the_client_allows(admin: Clie
     assert admin.metadata("no good name!", auto_create=True).topics[0].error_code == E.INVALID_TOPIC_EXCEPTION
 
 
-def test_a_recreated_topic_is_another_topic(admin: Client, topic: str) -> None:
+def test_recreated_topic_inherits_nothing_from_the_deleted_one(admin: Client, topic: str) -> None:
     admin.produced(topic, b"old")
     old = admin.topic_id(topic)
     assert admin.delete_topic(topic) == 0

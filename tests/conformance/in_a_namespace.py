@@ -45,21 +45,22 @@ _TOKENS = "rights on users and tokens come from the tenant's roles, and not from
 
 EXCLUDED = {
     **{
-        f"test_an_api_answers_sensibly[{ApiKey(key).name}-": "the API is the operator's" for key in _OPERATORS
+        f"test_each_api_answers_sensibly[{ApiKey(key).name}-": "the API is the operator's"
+        for key in _OPERATORS
     },
     **{
-        f"test_an_api_answers_sensibly[DESCRIBE_LOG_DIRS-{version}]": "a tenant is not told the disk's size"
+        f"test_each_api_answers_sensibly[DESCRIBE_LOG_DIRS-{version}]": "a tenant is not told the disk's size"
         for version in (4, 5)
     },
-    "test_an_operator_aborts_but_neither_commits": "WriteTxnMarkers is the operator's",
+    "test_operator_can_abort_a_transaction_but_not_commit": "WriteTxnMarkers is the operator's",
     "test_each_api_works_with_exactly_its_permission[cedar-": "the root's policies do not hold in a tenant",
-    "test_for_another_owner_it_takes_create_tokens": _TOKENS,
-    "test_who_sees_what": _TOKENS,
+    "test_token_for_another_owner_needs_create_tokens": _TOKENS,
+    "test_describe_delegation_token_shows_only_tokens": _TOKENS,
     "test_clients_cannot_write_to_internal_topics": _INTERNAL,
-    "test_the_longest_id_and_the_fixed_durability": _INTERNAL,
-    "test_a_broker_says_where_it_listens": "tenants read a fixed list of the broker's settings",
-    "test_an_address_that_connects_too_often": "a namespace is unknown before the login",
-    "test_the_admin_api_answers_with_the_status_the_page_names[name of a key]": "keys are the operator's",
+    "test_overlong_transactional_id_and_weaker": _INTERNAL,
+    "test_broker_configs_describe_its_listeners": "tenants read a fixed list of the broker's settings",
+    "test_address_over_its_connection_rate": "a namespace is unknown before the login",
+    "test_admin_request_past_a_limit_gets_the_documented_status[name of a key]": "keys are the operator's",
 }
 """The tests that cannot hold in a namespace, by the beginning of their names, and why."""
 

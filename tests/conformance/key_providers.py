@@ -69,7 +69,7 @@ class Subject:
 class Conformance:
     """Inherit, and give `subject`."""
 
-    def test_what_was_wrapped_comes_back(self, subject: Subject) -> None:
+    def test_key_provider_unwraps_what_it_wrapped(self, subject: Subject) -> None:
         for plain in (PLAIN, b"x", bytes(PLAIN_BYTES_MAX)):
             wrapped = subject.provider.wrap("", plain, CONTEXT)
             assert wrapped.provider == subject.provider.name
@@ -78,17 +78,17 @@ class Conformance:
             assert subject.provider.unwrap(wrapped, CONTEXT) == plain
             assert subject.provider.unwrap(wrapped, dict(reversed(CONTEXT.items()))) == plain
 
-    def test_a_wrapped_key_shows_nothing_and_is_never_the_same_twice(self, subject: Subject) -> None:
+    def test_wrapped_key_hides_the_plaintext_and_differs_each_time(self, subject: Subject) -> None:
         first, second = (subject.provider.wrap("", PLAIN, CONTEXT) for _ in range(2))
         assert not leaks([PLAIN], {"blob": first.blob})
         assert first.blob != second.blob
 
-    def test_a_key_opens_for_its_own_use_only(self, subject: Subject) -> None:
+    def test_wrapped_key_cannot_be_unwrapped_with_another_context(self, subject: Subject) -> None:
         wrapped = subject.provider.wrap("", PLAIN, CONTEXT)
         for other in ELSEWHERE:
             subject.refused(KeyMismatch, lambda other=other: subject.provider.unwrap(wrapped, other))
 
-    def test_changed_bytes_do_not_open(self, subject: Subject) -> None:
+    def test_key_provider_refuses_to_unwrap_modified_bytes(self, subject: Subject) -> None:
         wrapped = subject.provider.wrap("", PLAIN, CONTEXT)
         blob = wrapped.blob
         for at in (len(blob) // 2, len(blob) - 5):
@@ -100,7 +100,7 @@ class Conformance:
             other = wrapped._replace(blob=cut)
             subject.refused(KeyMismatch, lambda other=other: subject.provider.unwrap(other, CONTEXT))
 
-    def test_an_unknown_key_is_gone(self, subject: Subject) -> None:
+    def test_key_provider_reports_an_unknown_key_as_gone(self, subject: Subject) -> None:
         provider = subject.provider
         wrapped = provider.wrap("", PLAIN, CONTEXT)._replace(key_id=subject.unknown_id)
         subject.refused(KeyGone, lambda: provider.unwrap(wrapped, CONTEXT))
@@ -109,7 +109,9 @@ class Conformance:
         subject.refused(KeyGone, lambda: provider.describe(subject.unknown_name))
         subject.refused(KeyGone, lambda: provider.destroy(subject.unknown_id))
 
-    def test_what_it_does_not_do_is_refused(self, subject: Subject) -> None:
+    def test_key_provider_refuses_foreign_keys_oversized_input_and_destroying_the_current_key(
+        self, subject: Subject
+    ) -> None:
         provider = subject.provider
         foreign = WrappedKey("another-provider", provider.current_id(""), b"blob")
         subject.refused(KeyRefused, lambda: provider.unwrap(foreign, CONTEXT))
@@ -127,7 +129,7 @@ class Conformance:
         assert provider.unwrap(old, CONTEXT) == provider.unwrap(new, CONTEXT) == PLAIN
         subject.refused(KeyMismatch, lambda: provider.unwrap(old._replace(key_id=made), CONTEXT))
 
-    def test_every_kek_is_described_oldest_first(self, subject: Subject) -> None:
+    def test_key_provider_lists_every_kek_oldest_first(self, subject: Subject) -> None:
         provider = subject.provider
         ids = [provider.current_id(""), provider.rotate(""), provider.rotate("")]
         described = provider.describe("")
@@ -139,7 +141,7 @@ class Conformance:
         for item in described:
             assert item.created_ms is None or abs(now_ms - item.created_ms) < 86_400_000
 
-    def test_a_destroyed_key_opens_nothing_and_the_others_do(self, subject: Subject) -> None:
+    def test_destroyed_kek_unwraps_nothing_while_other_keks_still_work(self, subject: Subject) -> None:
         provider = subject.provider
         old_id, old = provider.current_id(""), provider.wrap("", PLAIN, CONTEXT)
         provider.rotate("")
@@ -159,7 +161,9 @@ class Conformance:
         assert states.get(old_id, "destroyed") == gone
         assert provider.state(old_id) == gone
 
-    def test_an_outage_is_told_from_a_refusal_and_ends(self, subject: Subject) -> None:
+    def test_key_provider_reports_an_outage_as_unavailable_and_recovers_afterwards(
+        self, subject: Subject
+    ) -> None:
         provider = subject.provider
         wrapped = provider.wrap("", PLAIN, CONTEXT)
         key_id = wrapped.key_id
@@ -172,7 +176,7 @@ class Conformance:
         assert provider.current_id("") == key_id, "a rotation that failed changed nothing"
         assert provider.unwrap(wrapped, CONTEXT) == PLAIN
 
-    def test_threads_do_not_disturb_each_other(self, subject: Subject) -> None:
+    def test_key_provider_is_safe_to_use_from_several_threads(self, subject: Subject) -> None:
         provider = subject.provider
         failures: list[BaseException] = []
 
@@ -192,15 +196,17 @@ class Conformance:
             thread.join()
         assert not failures
 
-    def test_no_secret_is_said(self, subject: Subject, caplog: pytest.LogCaptureFixture) -> None:
+    def test_key_provider_reveals_no_secret_in_its_texts(
+        self, subject: Subject, caplog: pytest.LogCaptureFixture
+    ) -> None:
         caplog.set_level(logging.DEBUG)
         provider = subject.provider
         for check in (
-            self.test_a_key_opens_for_its_own_use_only,
-            self.test_changed_bytes_do_not_open,
-            self.test_an_unknown_key_is_gone,
-            self.test_what_it_does_not_do_is_refused,
-            self.test_an_outage_is_told_from_a_refusal_and_ends,
+            self.test_wrapped_key_cannot_be_unwrapped_with_another_context,
+            self.test_key_provider_refuses_to_unwrap_modified_bytes,
+            self.test_key_provider_reports_an_unknown_key_as_gone,
+            self.test_key_provider_refuses_foreign_keys_oversized_input_and_destroying_the_current_key,
+            self.test_key_provider_reports_an_outage_as_unavailable_and_recovers_afterwards,
         ):
             check(subject)
         described = [repr(item) for item in provider.describe("")]
@@ -209,7 +215,7 @@ class Conformance:
         assert not leaks([PLAIN, *subject.secrets], outputs)
         assert leaks([PLAIN], {"control": f"... {PLAIN!r}"})
 
-    def test_closing_twice_is_fine(self, subject: Subject) -> None:
+    def test_key_provider_can_be_closed_twice(self, subject: Subject) -> None:
         subject.provider.wrap("", PLAIN, CONTEXT)
         subject.provider.close()
         subject.provider.close()

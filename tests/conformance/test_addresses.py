@@ -43,7 +43,7 @@ def connection(broker: ShippedBroker, listener: str) -> Connection:
 
 
 @pytest.mark.parametrize("listener", ADVERTISED)
-def test_every_answer_tells_the_address_of_the_listener_that_was_asked(
+def test_responses_advertise_the_address_of_the_listener_that_was_asked(
     broker: ShippedBroker, listener: str
 ) -> None:
     host, port = ADVERTISED[listener]
@@ -76,7 +76,7 @@ def test_all_listeners_serve_one_log(broker: ShippedBroker) -> None:
             assert client.values(topic) == [b"0", b"1", b"2"]
 
 
-def test_a_rule_for_an_address_tells_ipv4_from_ipv6(broker: ShippedBroker) -> None:
+def test_acl_for_a_host_distinguishes_ipv4_from_ipv6(broker: ShippedBroker) -> None:
     """`host` of an access rule is the address the client comes from, as it is written."""
     with Client(connection(broker, "inside")) as admin:
         topic, user = admin.create_topic(fresh()), admin.create_user()

@@ -71,7 +71,7 @@ def refused(answer: Answer, status: int) -> None:
     assert answer.json["status"] == status
 
 
-def test_a_password_is_a_way_in(web: Web) -> None:
+def test_admin_api_accepts_a_password_login(web: Web) -> None:
     found = web.get("/v1/whoami").json
     assert (found["principal"], found["mechanism"], found["credential"]) == (
         "User:admin",
@@ -80,7 +80,7 @@ def test_a_password_is_a_way_in(web: Web) -> None:
     )
 
 
-def test_a_token_is_a_way_in_until_it_is_revoked(web: Web) -> None:
+def test_admin_api_accepts_a_token_until_it_is_revoked(web: Web) -> None:
     made = web.post("/v1/tokens", {"name": "scraper", "ttl_ms": 3_600_000})
     assert made.status == 201, made.text
     token, token_id = made.json["token"], made.json["info"]["id"]
@@ -98,7 +98,7 @@ def test_a_token_is_a_way_in_until_it_is_revoked(web: Web) -> None:
     refused(bearer.get("/v1/whoami"), 401)
 
 
-def test_a_client_certificate_is_a_way_in(web: Web, authority: ClientAuthority) -> None:
+def test_admin_api_accepts_a_client_certificate(web: Web, authority: ClientAuthority) -> None:
     shown = web.with_certificate(authority.issue("admin"))
     # A name from outside that equals a user's is nobody's.
     refused(shown.get("/v1/whoami"), 401)
@@ -109,7 +109,7 @@ def test_a_client_certificate_is_a_way_in(web: Web, authority: ClientAuthority) 
     refused(web.with_certificate(authority.issue("robot")).get("/v1/cluster"), 403)
 
 
-def test_a_certificate_that_has_expired_or_is_foreign_opens_nothing(
+def test_admin_api_refuses_expired_and_untrusted_client_certificates(
     web: Web, authority: ClientAuthority, tmp_path: Path
 ) -> None:
     expired = authority.issue("robot", seconds=-60)
@@ -119,7 +119,7 @@ def test_a_certificate_that_has_expired_or_is_foreign_opens_nothing(
             web.with_certificate(files).get("/v1/whoami")
 
 
-def test_everything_wrong_is_the_same_401(web: Web, user: Account) -> None:
+def test_admin_api_answers_every_bad_credential_with_the_same_401(web: Web, user: Account) -> None:
     nobody = web.as_nobody().get("/v1/whoami")
     refused(nobody, 401)
     wrong = [
@@ -136,7 +136,7 @@ def test_everything_wrong_is_the_same_401(web: Web, user: Account) -> None:
         assert answer.headers["www-authenticate"] == nobody.headers["www-authenticate"]
 
 
-def test_a_user_may_what_rules_say(web: Web, admin: Client, user: Account) -> None:
+def test_admin_api_allows_a_user_only_what_acls_grant(web: Web, admin: Client, user: Account) -> None:
     caller = web.as_user(user)
     assert caller.get("/v1/whoami").json["principal"] == f"User:{user.user}"
     for path in READ_ONLY:
@@ -146,14 +146,14 @@ def test_a_user_may_what_rules_say(web: Web, admin: Client, user: Account) -> No
         assert caller.get(path).status == 200
 
 
-def test_probes_need_nothing_and_tell_nothing(web: Web) -> None:
+def test_health_probes_need_no_login_and_reveal_nothing(web: Web) -> None:
     nobody = web.as_nobody()
     assert nobody.get("/healthz").json == {"healthy": True}
     assert nobody.get("/readyz").json == nobody.get("/syncedz").json == {"ready": True}
     refused(nobody.get("/metrics"), 401)
 
 
-def test_metrics_are_those_of_the_loopback_listener(web: Web, broker: ShippedBroker) -> None:
+def test_admin_api_serves_the_same_metrics_as_the_loopback_listener(web: Web, broker: ShippedBroker) -> None:
     loopback = broker.metrics()
     answer = web.get("/metrics")
     assert answer.headers["content-type"].startswith("text/plain")
@@ -164,7 +164,9 @@ def test_metrics_are_those_of_the_loopback_listener(web: Web, broker: ShippedBro
     assert len(names[0]) > 15
 
 
-def test_the_facts_are_those_of_this_broker(web: Web, broker: ShippedBroker) -> None:
+def test_admin_api_reports_the_brokers_cluster_id_listeners_and_certificates(
+    web: Web, broker: ShippedBroker
+) -> None:
     cluster = web.get("/v1/cluster").json
     assert (cluster["cluster_id"], cluster["node_id"]) == (broker.ready["cluster_id"], 1)
     listeners = {item["name"]: item for item in web.get("/v1/listeners").json["items"]}
@@ -185,7 +187,7 @@ def routes_of(web: Web) -> list[tuple[str, str, str]]:
     ]
 
 
-def test_every_route_refuses_whoever_may_nothing(web: Web, user: Account) -> None:
+def test_every_admin_route_refuses_a_user_without_rights(web: Web, user: Account) -> None:
     """The body is broken on purpose: whoever may not use a route must not hear that."""
     routes = routes_of(web)
     assert len(routes) > 15
@@ -213,7 +215,7 @@ def test_every_route_refuses_whoever_may_nothing(web: Web, user: Account) -> Non
                 assert caller.json["items"] == [], (method, path)
 
 
-def test_another_name_needs_to_be_configured(web: Web) -> None:
+def test_admin_api_answers_421_for_a_host_name_that_is_not_configured(web: Web) -> None:
     place = urlsplit(web.url)
     for name, status in (("admin.example", 200), ("evil.example", 421), ("127.0.0.1", 200)):
         context = ssl.create_default_context(cafile=str(web.ca))
@@ -228,7 +230,7 @@ def test_another_name_needs_to_be_configured(web: Web) -> None:
         connection.close()
 
 
-def test_plain_http_gets_nothing(web: Web) -> None:
+def test_admin_api_does_not_answer_plain_http(web: Web) -> None:
     place = urlsplit(web.url)
     with socket.create_connection((place.hostname or "", place.port or 0), timeout=10) as sock:
         sock.sendall(
@@ -250,7 +252,7 @@ def delaying(own_directory: Path) -> Iterator[ShippedBroker]:
         broker.kill()  # A stop would wait for the delayed answers.
 
 
-def test_the_right_password_gets_in_during_an_attack(delaying: ShippedBroker) -> None:
+def test_admin_api_accepts_the_right_password_during_a_guessing_attack(delaying: ShippedBroker) -> None:
     """From the same address: failures are answered late, not successes."""
     web = web_of(delaying)
     with Client(delaying.connection()) as admin:
@@ -268,7 +270,9 @@ def test_the_right_password_gets_in_during_an_attack(delaying: ShippedBroker) ->
         one.close()
 
 
-def test_no_secret_is_said_anywhere(web: Web, broker: ShippedBroker, user: Account) -> None:
+def test_admin_api_leaks_no_password_to_responses_logs_metrics_or_the_audit_trail(
+    web: Web, broker: ShippedBroker, user: Account
+) -> None:
     secret = "Canary-8471-password!"
     answers = [web.as_user(Account(user.user, secret)).get("/v1/whoami")]
     answers.append(web.post("/v1/users", {"name": "", "password": secret, "colour": secret}))

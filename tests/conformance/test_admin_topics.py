@@ -42,7 +42,7 @@ def refusal(web, method, path, body=None):
     return real.status, real.json.get("error")
 
 
-def test_a_topic_is_created_altered_and_deleted(broker, client, web):
+def test_admin_api_creates_alters_and_deletes_a_topic(broker, client, web):
     one, new = f"{TOPICS}/sales", {"name": "sales", "partitions": 2, "settings": {"retention.ms": "1h"}}
     assert (web.post(f"/dry-run{TOPICS}", new).status, web.get(one).status) == (204, 404)
     made = web.post(TOPICS, new)
@@ -67,7 +67,7 @@ def test_a_topic_is_created_altered_and_deleted(broker, client, web):
     trail.wait_for(broker, lambda e: (e["event_type"], e["resource"]) == ("topic_delete", "topic:sales"))
 
 
-def test_bad_input_changes_nothing(client, web):
+def test_invalid_topic_request_to_the_admin_api_changes_nothing(client, web):
     one = f"{TOPICS}/{client.create_topic(partitions=2)}"
     before = web.get(TOPICS).json
     for body in (
@@ -90,7 +90,7 @@ def test_bad_input_changes_nothing(client, web):
     assert web.get(TOPICS).json == before
 
 
-def test_protection_holds(broker, client, web):
+def test_admin_api_refuses_to_delete_protected_and_internal_topics(broker, client, web):
     always, read = (client.create_topic(deletion_protection=kind) for kind in ("always", "while_read"))
     assert web.ask("DELETE", f"/dry-run{TOPICS}/{read}").status == 204
     consumer = Consumer(broker.connection().librdkafka() | {"group.id": read})
@@ -104,7 +104,7 @@ def test_protection_holds(broker, client, web):
     assert refusal(web, "DELETE", f"{TOPICS}/__consumer_offsets")[0] == 422
 
 
-def test_a_user_lists_and_changes_only_what_it_may(client, web):
+def test_admin_api_lists_and_changes_only_topics_that_the_user_has_rights_on(client, web):
     prefix, account = fresh(), client.create_user()
     a, hidden, c, d = (client.create_topic(prefix + end) for end in "abcd")
     for name in a, c, d:
@@ -127,7 +127,7 @@ def test_a_user_lists_and_changes_only_what_it_may(client, web):
     assert user.post(TOPICS, {"name": "own"}).status == 201
 
 
-def test_a_tenant_stays_in_its_namespace_and_its_quota(broker, client, web):
+def test_admin_topic_routes_hold_a_tenant_to_its_namespace_and_quota(broker, client, web):
     of_root, path = client.create_topic(), "/v1/tenants/acme/namespaces/prod/topics"
     tenant = web.as_user(make_tenant(broker, "acme", {"prod": {"topics": 1}}).account())
     assert tenant.post(path, {"name": "one"}).status == 201

@@ -47,7 +47,7 @@ def requests(broker: ShippedBroker, api_events: list[Event]) -> list[Event]:
 
 
 @pytest.mark.parametrize("key", CHANGING, ids=lambda key: key.name)
-def test_every_api_that_changes_something_leaves_intent_and_result(
+def test_every_mutating_api_writes_intent_and_result_to_the_audit_trail(
     broker: ShippedBroker, admin: Client, key: ApiKey
 ) -> None:
     topic, group = admin.create_topic(), fresh("g")
@@ -74,14 +74,14 @@ def test_every_api_that_changes_something_leaves_intent_and_result(
     assert all(e["resource"] for e in own) and own[0]["client_ip"] == "127.0.0.1"
 
 
-def test_a_check_only_leaves_nothing(broker: ShippedBroker, admin: Client) -> None:
+def test_validate_only_request_writes_no_audit_event(broker: ShippedBroker, admin: Client) -> None:
     before = len(events(broker))
     names = Names(admin.create_topic(), admin.topic_id, "g", "u")  # type: ignore[arg-type]
     admin.call(ApiKey.ALTER_CONFIGS, 2, CALLS[ApiKey.ALTER_CONFIGS].request(2, names))
     assert not [e for e in events(broker)[before:] if e["event_type"] == "config_change"]
 
 
-def test_a_refused_change_says_which_error(broker: ShippedBroker, admin: Client) -> None:
+def test_audit_event_of_a_refused_change_names_the_error(broker: ShippedBroker, admin: Client) -> None:
     topic = admin.create_topic()
     assert admin.try_create_topic(topic).error_code == ErrorCode.TOPIC_ALREADY_EXISTS
     own = [
@@ -93,7 +93,7 @@ def test_a_refused_change_says_which_error(broker: ShippedBroker, admin: Client)
     ]
 
 
-def test_logins_their_failures_and_their_ends(
+def test_audit_trail_records_logins_failed_logins_and_session_ends(
     broker: ShippedBroker, plain: Connection, user: Account
 ) -> None:
     with pytest.raises(Refused), Client(plain.as_user(Account(user.user, "Wrong-password 1"))):
@@ -113,7 +113,7 @@ def test_logins_their_failures_and_their_ends(
     assert mine[0]["resource"] == mine[1]["resource"]
 
 
-def test_a_denial_is_recorded_with_its_reason_and_request(
+def test_denial_is_audited_with_its_reason_and_request(
     broker: ShippedBroker, admin: Client, plain: Connection, user: Account
 ) -> None:
     topic = admin.create_topic()
@@ -127,7 +127,7 @@ def test_a_denial_is_recorded_with_its_reason_and_request(
     assert denied["details"]["count"] == 1 and denied["details"]["client_id"] == "wire"
 
 
-def test_creating_a_topic_with_only_that_right_leaves_no_denial(
+def test_creating_a_topic_with_only_the_topic_create_right_audits_no_denial(
     broker: ShippedBroker, admin: Client, plain: Connection, user: Account
 ) -> None:
     topic, principal = fresh("made"), f"user:{user.user}"
@@ -138,7 +138,7 @@ def test_creating_a_topic_with_only_that_right_leaves_no_denial(
     assert not [e for e in events(broker) if e["principal"] == principal and e["result"] == "denied"]
 
 
-def test_a_granted_use_is_recorded_first_and_then_counted(
+def test_allowed_access_is_audited_the_first_time_and_then_counted(
     broker: ShippedBroker, admin: Client, plain: Connection, user: Account
 ) -> None:
     topic = admin.create_topic()
@@ -159,7 +159,7 @@ def test_a_granted_use_is_recorded_first_and_then_counted(
     assert [count["details"]["first_use"] for count in counts] in ([], [False]), "a minute may have ended"
 
 
-def test_changes_over_http_are_recorded_as_well(
+def test_changes_through_the_admin_api_are_audited(
     broker: ShippedBroker, plain: Connection, user: Account
 ) -> None:
     web = web_of(broker)
@@ -175,7 +175,7 @@ def test_changes_over_http_are_recorded_as_well(
     assert end["reason"] == "ended by User:admin"
 
 
-def test_the_admin_api_shows_the_head_and_the_newest_events(
+def test_admin_api_shows_the_audit_head_and_the_newest_events(
     broker: ShippedBroker, plain: Connection, user: Account
 ) -> None:
     web = web_of(broker)
@@ -194,7 +194,7 @@ def test_the_admin_api_shows_the_head_and_the_newest_events(
     rivven_audit("verify", log_of(broker), "--head", "ab" * 32, code=7)
 
 
-def test_no_secret_and_no_payload_is_in_the_log(
+def test_audit_log_contains_no_secret_and_no_record_payload(
     broker: ShippedBroker, admin: Client, plain: Connection, user: Account
 ) -> None:
     wrong = "Wrong-password-9247!"
@@ -213,7 +213,7 @@ def test_no_secret_and_no_payload_is_in_the_log(
 
 
 @pytest.mark.slow
-def test_the_commands_read_what_the_broker_wrote(
+def test_audit_commands_read_the_log_that_the_broker_wrote(
     broker: ShippedBroker, admin: Client, tmp_path: Path
 ) -> None:
     topic = admin.create_topic()
@@ -243,7 +243,7 @@ def test_the_commands_read_what_the_broker_wrote(
 
 
 @pytest.mark.slow
-def test_a_stop_is_recorded_and_a_restart_continues_the_chain(own_directory: Path) -> None:
+def test_broker_stop_is_audited_and_a_restart_continues_the_hash_chain(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as own:
         own.restart()
         wait_for(own, lambda e: e["action"] == "start", 2)
@@ -254,14 +254,14 @@ def test_a_stop_is_recorded_and_a_restart_continues_the_chain(own_directory: Pat
     assert actions[-1] == "checkpoint"
 
 
-def test_a_log_that_cannot_be_written_refuses_the_start(own_directory: Path) -> None:
+def test_broker_does_not_start_if_the_audit_log_is_not_writable(own_directory: Path) -> None:
     own = ShippedBroker(own_directory, extra={"audit": {"log_path": "/proc/nothing/audit.log"}})
     with pytest.raises(BrokerDidNotStart, match="exit code 5"):
         own.start()
     assert "a required audit output cannot be opened" in own.logged()
 
 
-def test_without_audit_nothing_is_written(own_directory: Path) -> None:
+def test_no_audit_log_is_written_when_audit_is_disabled(own_directory: Path) -> None:
     with ShippedBroker(own_directory, extra={"audit": {"enabled": False}}) as own:
         with Client(own.connection()) as client:
             client.create_topic()
@@ -269,7 +269,7 @@ def test_without_audit_nothing_is_written(own_directory: Path) -> None:
 
 
 @pytest.mark.nightly
-def test_a_change_is_refused_when_a_required_output_fails_and_data_goes_on(own_directory: Path) -> None:
+def test_failed_required_audit_output_blocks_changes_but_not_data_traffic(own_directory: Path) -> None:
     output = [
         {"type": "file"},
         {
@@ -295,7 +295,7 @@ def test_a_change_is_refused_when_a_required_output_fails_and_data_goes_on(own_d
 
 @pytest.mark.durability
 @pytest.mark.nightly
-def test_the_chain_survives_kill_9_under_load(own_directory: Path) -> None:
+def test_audit_chain_survives_kill_9_under_load(own_directory: Path) -> None:
     own = ShippedBroker(
         own_directory, extra={"audit": {"allowed": "each", "rotation": {"max_bytes": 65_536}}}
     )
@@ -335,7 +335,7 @@ def test_the_chain_survives_kill_9_under_load(own_directory: Path) -> None:
     assert len(found.splitlines()) >= confirmed > 0
 
 
-def test_an_end_that_was_cut_off_is_noticed_by_the_next_start(own_directory: Path) -> None:
+def test_truncated_audit_log_is_detected_at_the_next_start(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as own:
         with Client(own.connection()) as client:
             client.create_topic()

@@ -49,7 +49,7 @@ def report_of(directory: Path, code: int = 0) -> dict[str, Any]:
 
 
 @pytest.mark.nightly
-def test_follow_shows_each_event_once_over_rotations_and_restarts(own_directory: Path) -> None:
+def test_audit_follow_shows_each_event_once_across_rotations_and_restarts(own_directory: Path) -> None:
     with ShippedBroker(own_directory, extra={"audit": SMALL}) as broker:
         # The newest event is asked for so that the follower is seen to follow before the load begins.
         command = [RIVVEN, "audit", "tail", log_of(broker), "-n", "1", "--follow", "-o", "json"]
@@ -70,7 +70,7 @@ def test_follow_shows_each_event_once_over_rotations_and_restarts(own_directory:
         assert numbers == list(range(first, last + 1))
 
 
-def test_allowed_uses_are_counted_by_the_minute_and_every_one_is_in_a_count(own_directory: Path) -> None:
+def test_audit_counts_every_allowed_use_in_per_minute_totals(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as broker:
         with Client(broker.connection()) as admin:
             topic, account = admin.create_topic(), admin.create_user()
@@ -102,7 +102,7 @@ def test_every_use_of_super_user_rights_is_recorded_with_the_key_that_gave_them(
 
 @pytest.mark.durability
 @pytest.mark.nightly
-def test_retention_and_rotation_survive_kill_9(own_directory: Path) -> None:
+def test_audit_retention_and_rotation_survive_kill_9(own_directory: Path) -> None:
     extra = {"audit": SMALL | {"retention": {"max_files": 2}}}
     broker = ShippedBroker(own_directory, extra=extra).start()
     try:
@@ -157,7 +157,7 @@ def events_of_all(broker: ShippedBroker) -> list[dict[str, Any]]:
 
 
 @pytest.mark.nightly
-def test_a_forged_record_of_a_removal_excuses_no_missing_file(own_directory: Path) -> None:
+def test_forged_removal_record_does_not_excuse_a_missing_audit_file(own_directory: Path) -> None:
     """The broker is stopped; somebody with the files but without the key removes the oldest one."""
     with ShippedBroker(own_directory, extra={"audit": SMALL_AND_PLAIN}) as broker:
         load(broker, 300)
@@ -180,7 +180,7 @@ def test_a_forged_record_of_a_removal_excuses_no_missing_file(own_directory: Pat
 
 
 @pytest.mark.nightly
-def test_heads_kept_elsewhere_find_what_the_chain_cannot(own_directory: Path) -> None:
+def test_saved_audit_heads_detect_tampering_that_the_chain_alone_cannot(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as broker:
         load(broker, 5)
         assert broker.stop() == 0
@@ -201,7 +201,9 @@ def test_heads_kept_elsewhere_find_what_the_chain_cannot(own_directory: Path) ->
 
 
 @pytest.mark.nightly
-def test_signing_anew_with_another_key_is_found_with_a_copy_of_the_public_key(own_directory: Path) -> None:
+def test_audit_log_signed_anew_with_another_key_fails_against_the_saved_public_key(
+    own_directory: Path,
+) -> None:
     with ShippedBroker(own_directory) as broker:
         load(broker, 5)
         assert broker.stop() == 0
@@ -219,7 +221,7 @@ def test_signing_anew_with_another_key_is_found_with_a_copy_of_the_public_key(ow
 
 
 @pytest.mark.nightly
-def test_a_running_broker_is_asked_for_its_newest_events(own_directory: Path) -> None:
+def test_audit_command_fetches_the_newest_events_from_a_running_broker(own_directory: Path) -> None:
     with ShippedBroker(own_directory) as broker:
         profile = broker.connection().librdkafka_file(own_directory / "admin.properties")
         with profile.open("a") as file:
@@ -251,7 +253,7 @@ def test_a_running_broker_is_asked_for_its_newest_events(own_directory: Path) ->
 
 
 @pytest.mark.nightly
-def test_a_log_stands_for_the_files_that_were_rotated_out_of_it(own_directory: Path) -> None:
+def test_audit_commands_given_a_log_also_read_its_rotated_files(own_directory: Path) -> None:
     with ShippedBroker(own_directory, extra={"audit": SMALL}) as broker:
         load(broker, 200)
         assert broker.stop() == 0
@@ -263,7 +265,9 @@ def test_a_log_stands_for_the_files_that_were_rotated_out_of_it(own_directory: P
 
 @pytest.mark.parametrize("overflow", ["count", "block"])
 @pytest.mark.nightly
-def test_when_a_required_output_falls_behind_the_policy_holds(own_directory: Path, overflow: str) -> None:
+def test_audit_policy_is_enforced_when_a_required_output_falls_behind(
+    own_directory: Path, overflow: str
+) -> None:
     nowhere = {"type": "stream", "bootstrap_servers": "127.0.0.1:1", "topic": "t", "required": True}
     audit = {"allowed": "each", "queue_events": 100, "overflow": overflow}
     with ShippedBroker(own_directory, extra={"audit": audit}) as broker:

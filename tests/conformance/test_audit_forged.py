@@ -30,7 +30,7 @@ def written_anew(lines: list[bytes], *, drop: str) -> bytes:
 
 
 @pytest.mark.parametrize("changed", [False, True])
-def test_a_short_log_without_any_signature_is_found_without_a_head(
+def test_unsigned_short_audit_log_is_detected_without_a_saved_head(
     own_directory: Path, changed: bool
 ) -> None:
     with ShippedBroker(own_directory) as broker:

@@ -79,7 +79,7 @@ def run_released(directory: Path, broker: ShippedBroker, *words: str) -> Any:
     return execute([program_of(RELEASED, directory), *login, *words], timeout=120)
 
 
-def test_new_trail_is_bounded_and_compressed_and_every_reader_reads_it(own_directory: Path) -> None:
+def test_new_audit_trail_is_bounded_compressed_and_readable_by_every_reader(own_directory: Path) -> None:
     with ShippedBroker(own_directory, extra={"audit": SMALL_FILES}) as broker:
         volume = os.statvfs(own_directory)
         assert space(broker)["bound_bytes"] == volume.f_blocks * volume.f_frsize // 10
@@ -99,7 +99,7 @@ def test_new_trail_is_bounded_and_compressed_and_every_reader_reads_it(own_direc
     assert json.loads(rivven_audit("report", directory, "--json"))["topics"][0]["topic"] == "payments"
 
 
-def test_flood_pushes_no_change_read_or_denial_out_of_a_bounded_trail(own_directory: Path) -> None:
+def test_event_flood_evicts_no_change_read_or_denial_from_a_bounded_audit_trail(own_directory: Path) -> None:
     with ShippedBroker(own_directory, extra={"audit": {"retention": {"max_bytes": "16MiB"}}}) as broker:
         assert space(broker)["bound_bytes"] == 16 * MIB
         with Client(broker.connection()) as admin:
@@ -120,7 +120,9 @@ def test_flood_pushes_no_change_read_or_denial_out_of_a_bounded_trail(own_direct
     assert sum(event["details"]["count"] for event in described) + dropped >= 15_000
 
 
-def test_flood_in_a_tenant_is_counted_and_its_search_goes_back_to_since(own_directory: Path) -> None:
+def test_tenants_audit_flood_is_counted_and_its_search_still_reaches_back_to_since(
+    own_directory: Path,
+) -> None:
     with ShippedBroker(own_directory) as broker:
         tenant = make_tenant(broker, "acme", audit_bytes=32 * MIB)
         with Client(tenant.connection()) as client:
@@ -144,7 +146,7 @@ def test_flood_in_a_tenant_is_counted_and_its_search_goes_back_to_since(own_dire
 
 
 @pytest.mark.nightly
-def test_tenants_trail_states_what_its_size_has_removed(own_directory: Path) -> None:
+def test_tenants_audit_trail_reports_what_the_size_limit_removed(own_directory: Path) -> None:
     settings = {"log.retention.check.interval.ms": 200}
     with ShippedBroker(own_directory, settings=settings) as broker:
         tenant = make_tenant(broker, "acme", audit_bytes=1 << 30)
@@ -166,7 +168,7 @@ def test_tenants_trail_states_what_its_size_has_removed(own_directory: Path) -> 
         assert "removed by audit_bytes" in json.loads(report.stdout)["gaps"][0]["reason"]
 
 
-def test_remote_search_goes_back_to_since_or_says_that_it_cannot(own_directory: Path) -> None:
+def test_remote_audit_search_reaches_back_to_since_or_reports_that_it_cannot(own_directory: Path) -> None:
     search = "audit", "search", "--remote", "--since", "1h", "-o", "json"
     # A bracket keeps the node from skipping lines unparsed, so that the search takes several pages.
     creation = "--type", "[t]opic_create", "--result", "[s]uccess"
@@ -200,7 +202,7 @@ def test_remote_search_goes_back_to_since_or_says_that_it_cannot(own_directory: 
         assert [event["sequence"] for event in events] == list(range(len(events)))
 
 
-def test_upgraded_trail_stays_readable_by_0_5_0_until_the_operator_compresses_it(own_directory: Path) -> None:
+def test_upgraded_audit_trail_stays_readable_by_0_5_0_until_it_is_compressed(own_directory: Path) -> None:
     with released_broker(own_directory, audit=SMALL_FILES) as broker:
         released, directory = broker.program, log_of(broker).parent
         for broker.program in RIVVEN, released, RIVVEN:
@@ -234,7 +236,7 @@ def grow(broker: ShippedBroker, files: int, file_bytes: int) -> None:
         )
 
 
-def test_remote_search_without_since_says_how_far_it_has_looked_when_it_gives_up(
+def test_remote_audit_search_without_since_reports_how_far_it_looked_before_giving_up(
     own_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with ShippedBroker(own_directory) as broker:
@@ -252,7 +254,9 @@ def test_remote_search_without_since_says_how_far_it_has_looked_when_it_gives_up
         assert (event["resource"], capsys.readouterr().err) == ("topic:payments", "")
 
 
-def test_trail_that_fills_the_disk_is_warned_of_and_a_bound_frees_the_space(own_directory: Path) -> None:
+def test_audit_trail_that_fills_the_disk_causes_a_warning_and_a_size_limit_frees_space(
+    own_directory: Path,
+) -> None:
     unbounded = {"retention": {"max_bytes": None}, "rotation": {"compress": False}}
     with ShippedBroker(own_directory, extra={"audit": unbounded}) as broker:
         assert space(broker)["warning"] == ""
@@ -278,7 +282,7 @@ def test_trail_that_fills_the_disk_is_warned_of_and_a_bound_frees_the_space(own_
     assert verified["intact"] and "by audit.retention.max_bytes" in verified["removed"]
 
 
-def test_bound_frees_a_disk_that_is_full_to_the_last_byte(own_directory: Path) -> None:
+def test_audit_size_limit_frees_a_completely_full_disk(own_directory: Path) -> None:
     broker = ShippedBroker(own_directory, settings={"log.dir.reserve.bytes": 0})
     with small_ext4(own_directory / "disk", 64) as disk:
         broker.data = disk / "data"

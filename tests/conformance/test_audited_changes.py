@@ -65,7 +65,9 @@ def outcome(told: list[Event], resource: str) -> dict[str, Any]:
     return dict(told[0]["details"])
 
 
-def test_users(broker: ShippedBroker, api: AdminApi) -> None:
+def test_user_changes_are_audited_with_their_details_but_without_the_password(
+    broker: ShippedBroker, api: AdminApi
+) -> None:
     name = fresh("user")
     before = len(events(broker))
     api.post(path("users"), {"name": name, "password": PASSWORD, "groups": ["payments"]})
@@ -77,7 +79,7 @@ def test_users(broker: ShippedBroker, api: AdminApi) -> None:
     assert PASSWORD not in (broker.data / "audit" / "audit.log").read_text()
 
 
-def test_roles(broker: ShippedBroker, api: AdminApi) -> None:
+def test_role_changes_are_audited_with_permissions_and_members(broker: ShippedBroker, api: AdminApi) -> None:
     name = fresh("role")
     before = len(events(broker))
     api.post(
@@ -94,7 +96,9 @@ def test_roles(broker: ShippedBroker, api: AdminApi) -> None:
     assert outcome(told(broker, before, "role_change"), f"role:{name}")["taken_from"] == "user:mallory"
 
 
-def test_tokens_of_the_admin_api(broker: ShippedBroker, api: AdminApi) -> None:
+def test_token_changes_through_the_admin_api_are_audited_with_their_details(
+    broker: ShippedBroker, api: AdminApi
+) -> None:
     before = len(events(broker))
     made = api.post(path("tokens"), {"name": "ci", "scope": ["topic:ci-*:produce"]})
     intent, result = told(broker, before, "token_change")
@@ -109,7 +113,7 @@ def test_tokens_of_the_admin_api(broker: ShippedBroker, api: AdminApi) -> None:
     assert outcome(told(broker, before, "token_change"), resource)["overlap_ms"] == 5
 
 
-def test_tokens_of_kafkas_apis_which_name_them_by_their_secret(
+def test_delegation_token_changes_are_audited_without_the_hmac(
     broker: ShippedBroker, plain: Connection
 ) -> None:
     with Client(plain) as client:
@@ -137,7 +141,7 @@ def test_tokens_of_kafkas_apis_which_name_them_by_their_secret(
     assert base64.b64encode(token.hmac).decode() not in (broker.data / "audit" / "audit.log").read_text()
 
 
-def test_revocations(broker: ShippedBroker, api: AdminApi) -> None:
+def test_adding_and_removing_a_revocation_is_audited(broker: ShippedBroker, api: AdminApi) -> None:
     before = len(events(broker))
     made = api.post(
         path("revocations"), {"kind": "jwt-id", "value": "7f3c", "issuer": "https://id", "reason": "stolen"}
@@ -154,7 +158,7 @@ def test_revocations(broker: ShippedBroker, api: AdminApi) -> None:
     outcome(told(broker, before, "session_change"), f"revocation:{made['id']}")
 
 
-def test_certificates_that_the_handshake_refuses(
+def test_client_certificate_refused_in_the_handshake_is_audited_as_failed_login(
     broker: ShippedBroker, authority: ClientAuthority, tmp_path: Path
 ) -> None:
     mtls = broker.connection(MTLS)

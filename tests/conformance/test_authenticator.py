@@ -114,13 +114,13 @@ def converse(authenticator: Awaited, client: ScramClient | PlainClient) -> list[
     return steps
 
 
-def test_every_built_in_mechanism_is_tested_here() -> None:
+def test_authenticator_contract_tests_cover_every_built_in_mechanism() -> None:
     tested_alone = {"OAUTHBEARER"}  # its client has no password: unit/identity/test_oauthbearer.py
     assert {mechanism.name for mechanism in MECHANISMS} == set(AUTHENTICATORS.names()) - tested_alone
 
 
 @every
-def test_the_right_secret_gives_the_principal(mechanism: Mechanism) -> None:
+def test_authenticator_returns_the_principal_for_the_right_secret(mechanism: Mechanism) -> None:
     last = converse(mechanism.begin(), mechanism.client(USER, PASSWORD))[-1]
     assert isinstance(last, Authenticated)
     assert last.principal == Principal("User", USER)
@@ -128,7 +128,7 @@ def test_the_right_secret_gives_the_principal(mechanism: Mechanism) -> None:
 
 @every
 @pytest.mark.parametrize(("user", "password"), [(USER, "wrong"), ("mallory", PASSWORD), ("mallory", "x")])
-def test_wrong_secret_and_unknown_user_take_the_same_steps(
+def test_authenticator_takes_the_same_steps_for_wrong_secret_and_unknown_user(
     mechanism: Mechanism, user: str, password: str
 ) -> None:
     steps = converse(mechanism.begin(), mechanism.client(user, password))
@@ -140,7 +140,7 @@ def test_wrong_secret_and_unknown_user_take_the_same_steps(
 
 
 @every
-def test_the_end_is_the_end(mechanism: Mechanism) -> None:
+def test_authenticator_rejects_further_steps_after_its_exchange_has_ended(mechanism: Mechanism) -> None:
     for password in (PASSWORD, "wrong"):
         authenticator, client = mechanism.begin(), mechanism.client(USER, password)
         converse(authenticator, client)
@@ -151,7 +151,7 @@ def test_the_end_is_the_end(mechanism: Mechanism) -> None:
 @pytest.mark.parametrize(
     "mechanism", [mechanism for mechanism in MECHANISMS if mechanism.tokens > 1], ids=lambda item: item.name
 )  # a password in the clear can be said again: TLS has to hide it
-def test_tokens_of_one_conversation_are_worth_nothing_in_another(mechanism: Mechanism) -> None:
+def test_sasl_tokens_replayed_in_another_exchange_do_not_log_in(mechanism: Mechanism) -> None:
     sent: list[bytes] = []
     authenticator, client = mechanism.begin(), mechanism.client(USER, PASSWORD)
     step: Step = Challenge(b"")
@@ -168,7 +168,9 @@ def test_tokens_of_one_conversation_are_worth_nothing_in_another(mechanism: Mech
 @every
 @settings(max_examples=50)
 @given(tokens=st.lists(st.binary(max_size=300) | st.text(max_size=100).map(str.encode), max_size=5))
-def test_random_tokens_are_never_an_error_nor_a_login(mechanism: Mechanism, tokens: list[bytes]) -> None:
+def test_random_sasl_tokens_neither_crash_the_authenticator_nor_log_in(
+    mechanism: Mechanism, tokens: list[bytes]
+) -> None:
     authenticator = mechanism.begin()
     for token in tokens:
         assert isinstance(authenticator.step(token, 0), Challenge | Rejected)
@@ -177,7 +179,7 @@ def test_random_tokens_are_never_an_error_nor_a_login(mechanism: Mechanism, toke
 @every
 @settings(max_examples=50)
 @given(position=st.integers(0, 2**16), change=st.integers(1, 255), which=st.integers(0, 1))
-def test_a_damaged_token_is_never_a_login(
+def test_damaged_sasl_token_never_logs_in(
     mechanism: Mechanism, position: int, change: int, which: int
 ) -> None:
     """Except for the bytes of a name or nonce that the peer chooses itself and signs later."""
@@ -199,7 +201,7 @@ def test_a_damaged_token_is_never_a_login(
 
 
 @every
-def test_no_secret_in_any_repr_or_reason(mechanism: Mechanism) -> None:
+def test_authenticator_puts_no_secret_in_a_repr_or_a_rejection_reason(mechanism: Mechanism) -> None:
     outputs: dict[str, str] = {}
     for password in (PASSWORD, "wrong-canary"):
         authenticator = mechanism.begin()
@@ -214,7 +216,7 @@ def test_no_secret_in_any_repr_or_reason(mechanism: Mechanism) -> None:
 
 
 @every
-def test_through_the_exchange_of_a_connection(mechanism: Mechanism) -> None:
+def test_every_mechanism_logs_in_through_the_connections_sasl_exchange(mechanism: Mechanism) -> None:
     sasl = SaslExchange(
         [mechanism.name], load_authenticators([mechanism.name]), CONTEXT, CREDENTIALS, os.urandom
     )

@@ -91,7 +91,7 @@ def every() -> Iterator[Callable[[], Authorizer]]:
 
 
 @given(subject=subjects, questions=st.lists(actions, max_size=8))
-def test_one_decision_per_action_in_order_and_the_same_each_time(
+def test_authorizer_returns_one_repeatable_decision_per_action_in_order(
     subject: Subject, questions: list[Action]
 ) -> None:
     for make in every():
@@ -104,7 +104,9 @@ def test_one_decision_per_action_in_order_and_the_same_each_time(
 
 
 @given(subject=subjects, question=actions)
-def test_decisions_are_whole(subject: Subject, question: Action) -> None:
+def test_authorizer_decisions_have_a_consistent_verdict_and_a_one_line_reason(
+    subject: Subject, question: Action
+) -> None:
     for make in every():
         for decision in (
             make().authorize(subject, [question])[0],
@@ -117,7 +119,9 @@ def test_decisions_are_whole(subject: Subject, question: Action) -> None:
 
 
 @given(subject=subjects, question=actions)
-def test_what_is_allowed_on_one_resource_is_allowed_on_some(subject: Subject, question: Action) -> None:
+def test_authorize_any_allows_an_operation_that_is_allowed_on_one_resource(
+    subject: Subject, question: Action
+) -> None:
     for make in every():
         authorizer = make()
         if authorizer.authorize(subject, [question])[0].allowed:
@@ -125,7 +129,9 @@ def test_what_is_allowed_on_one_resource_is_allowed_on_some(subject: Subject, qu
 
 
 @given(subject=subjects, questions=st.lists(actions, min_size=1, max_size=4))
-def test_a_denier_in_the_chain_denies_whoever_else_allows(subject: Subject, questions: list[Action]) -> None:
+def test_denial_by_one_authorizer_in_the_chain_overrides_all_allows(
+    subject: Subject, questions: list[Action]
+) -> None:
     for make in every():
         for engines in ({"it": make(), "deny": DenyAll()}, {"deny": DenyAll(), "it": make()}):
             access = Access(subject, AuthorizerChain(engines))

@@ -21,7 +21,7 @@ SETTINGS = {
 }
 
 
-def test_a_partition_moves_only_after_it_is_revoked(either):
+def test_consumer_group_reassigns_a_partition_only_after_its_owner_revoked_it(either):
     name, first = first_member(either)
     second, old, (topic_id,) = Member(either, name, name), first.epoch, first.assigned
     assert second.join() == 0
@@ -52,7 +52,7 @@ def test_a_partition_moves_only_after_it_is_revoked(either):
     assert (topic.topic_id, topic.partitions[0].committed_offset) == (topic_id, 7)
 
 
-def test_a_group_is_changed_from_outside_only_when_it_is_empty(either):
+def test_consumer_group_can_be_changed_by_a_non_member_only_when_empty(either):
     name, member = first_member(either)
     delete, kind = m.DeleteGroupsRequest(groups_names=[name]), m.OffsetDeleteRequest
     topics = [kind.OffsetDeleteRequestTopic(name=name, partitions=[kind.OffsetDeleteRequestPartition()])]
@@ -74,7 +74,7 @@ def test_a_group_is_changed_from_outside_only_when_it_is_empty(either):
     )
 
 
-def test_a_static_member_finds_its_partitions_again(either):
+def test_static_member_gets_its_partitions_back_after_rejoining(either):
     name, first = first_member(either, instance_id="i", server_assignor="range")
     second, epoch = Member(either, name, **first.fields), first.epoch
     assert second.join() == E.UNRELEASED_INSTANCE_ID
@@ -91,7 +91,7 @@ def test_a_static_member_finds_its_partitions_again(either):
     assert (worst(settled(either, 5, remove)), second.beat()) == (0, E.UNKNOWN_MEMBER_ID)
 
 
-def test_a_member_that_does_not_revoke_is_removed(either):
+def test_consumer_group_member_that_does_not_revoke_partitions_is_removed(either):
     name, first = first_member(either, rebalance_timeout_ms=50)
     second = Member(either, name, name)
     assert second.join() == 0
@@ -99,7 +99,7 @@ def test_a_member_that_does_not_revoke_is_removed(either):
     second.wait_for(4)
 
 
-def test_bad_joins_are_refused(either):
+def test_invalid_consumer_group_joins_are_refused(either):
     member = Member(either, fresh(), "t")
     wrong = {"group_id": "", "member_id": "", "instance_id": " ", "rack_id": "", "member_epoch": -2}
     wrong |= {"rebalance_timeout_ms": -1, "topic_partitions": None, "subscribed_topic_names": None}
@@ -124,7 +124,7 @@ def test_an_empty_group_changes_its_type_and_keeps_its_offsets(either):
     assert (member.join(), listed(either, name)[0], stable_offset(either, name, name)) == (0, "consumer", 7)
 
 
-def test_offsets_in_a_transaction_are_fenced_by_the_epoch(either):
+def test_transactional_offset_commit_is_fenced_by_the_member_epoch(either):
     name, member = first_member(either)
     producer = Transactional(either)
     assert producer.coordinator() and producer.init() == 0
@@ -139,7 +139,7 @@ def test_offsets_in_a_transaction_are_fenced_by_the_epoch(either):
     until(lambda: stable_offset(either, name, name) == 3)
 
 
-def test_a_group_has_settings(either):
+def test_consumer_group_settings_are_validated_applied_and_listed(either):
     name, member = first_member(either)
     for wrong in ({"session_timeout": 60_001}, {"heartbeat_interval": "x"}, {"other": 1}):
         assert configure(either, name, **wrong) == E.INVALID_CONFIG
@@ -165,7 +165,7 @@ def test_a_silent_member_is_removed_after_its_groups_timeout(admin):
     assert member.beat() == E.UNKNOWN_MEMBER_ID
 
 
-def test_the_stated_limits(admin):
+def test_consumer_groups_enforce_limits_on_members_subscriptions_and_id_length(admin):
     name, member = first_member(admin)
     assert [Member(admin, name).join() for _ in range(3)] == [0, 0, E.GROUP_MAX_SIZE_REACHED]
     assert classic_join(admin, name).error_code == E.GROUP_MAX_SIZE_REACHED
@@ -183,7 +183,7 @@ def test_the_stated_limits(admin):
     ]
 
 
-def test_a_member_gets_only_topics_that_it_may_describe(admin, plain, user):
+def test_group_member_is_assigned_only_topics_that_it_may_describe(admin, plain, user):
     name = fresh()
     secret, public = admin.create_topic(f"{name}-secret", 4), f"{name}-public"
     admin.allow(user.user, Operation.READ, ResourceType.GROUP, name)
@@ -210,7 +210,7 @@ def test_a_member_gets_only_topics_that_it_may_describe(admin, plain, user):
         assert (modest.beat(), modest.assigned) == (0, {})
 
 
-def test_settings_and_denials_are_audited_and_heartbeats_count_for_quotas(admin, broker, plain, user):
+def test_group_settings_and_denials_are_audited_and_heartbeats_count_for_quotas(admin, broker, plain, user):
     name, kind = fresh(), m.AlterClientQuotasRequest
     replace = m.AlterConfigsRequest
     configs = [replace.AlterableConfig(name="consumer.session.timeout.ms", value="50000")]
@@ -234,7 +234,7 @@ def test_settings_and_denials_are_audited_and_heartbeats_count_for_quotas(admin,
         until(lambda: member.join() == 0 and member.answer.throttle_time_ms)
 
 
-def test_the_assignment_follows_the_topic(admin):
+def test_consumer_group_assignment_follows_changes_of_the_topic(admin):
     name, member = first_member(admin)
     more = m.CreatePartitionsRequest.CreatePartitionsTopic(name=name, count=5, assignments=None)
     assert worst(settled(admin, 3, m.CreatePartitionsRequest(topics=[more], timeout_ms=10_000))) == 0
@@ -244,7 +244,7 @@ def test_the_assignment_follows_the_topic(admin):
     assert (member.beat(), member.acknowledge(), member.assigned) == (0, 0, {admin.topic_id(name): [0]})
 
 
-def test_a_kill_changes_nothing_for_the_members(admin, broker, plain):
+def test_consumer_group_members_are_unaffected_by_a_broker_kill(admin, broker, plain):
     name, first = first_member(admin)
     second = Member(admin, name, subscribed_topic_regex=name)
     assert second.join() == first.beat() == configure(admin, name, heartbeat_interval=77) == 0
@@ -259,7 +259,7 @@ def test_a_kill_changes_nothing_for_the_members(admin, broker, plain):
 
 
 @pytest.mark.nightly
-def test_kafka_reads_the_records(admin, broker, java):
+def test_apache_kafka_can_read_rivvens_consumer_group_records(admin, broker, java):
     name, _ = first_member(admin)
     assert classic_join(admin, name, name).error_code == 0
     topic_id = str(admin.topic_id("__consumer_offsets"))

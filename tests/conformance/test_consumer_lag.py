@@ -36,7 +36,7 @@ def lags(broker, topic):
     return {group: float(lag) for group, lag in found}
 
 
-def test_lag_follows_commits_and_deletions(lagging, client):
+def test_consumer_lag_metric_follows_commits_and_deletions(lagging, client):
     topic, admin = client.create_topic(partitions=2), AdminClient(lagging.connection().librdkafka())
     for index in (0, 1):
         client.produced(topic, *[b"x"] * 10, partition=index)
@@ -54,7 +54,7 @@ def test_lag_follows_commits_and_deletions(lagging, client):
     assert not lags(lagging, topic)
 
 
-def test_a_share_group_lags_by_what_it_has_not_finished(lagging, client):
+def test_share_group_lag_metric_counts_unfinished_records(lagging, client):
     topic, member, _ = queue(client, b"a", b"b", b"c")
     assert len(member.wait()) == 3
     assert member.acknowledge((0, 2, RELEASE, ACCEPT, ACCEPT)) == 0
@@ -64,7 +64,7 @@ def test_a_share_group_lags_by_what_it_has_not_finished(lagging, client):
     assert not lags(lagging, topic)
 
 
-def test_odd_names_stay_apart_and_the_smallest_lags_are_left_out(lagging, client):
+def test_lag_metric_keeps_odd_names_distinct_and_omits_the_smallest_lags(lagging, client):
     topic = client.create_topic()
     client.produced(topic, *[b"x"] * 1000)
     for name in ("a\x1b", "a\\x1b", 'a"\n', "b" * 999, "b" * 998):
@@ -78,7 +78,7 @@ def test_odd_names_stay_apart_and_the_smallest_lags_are_left_out(lagging, client
     assert client.delete_topic(topic) == 0
 
 
-def test_the_groups_of_tenants_are_shown_only_where_tenants_are(lagging, client):
+def test_lag_metric_hides_tenants_groups_from_a_user_who_may_only_describe_the_cluster(lagging, client):
     with Client(make_tenant(lagging, "secret").connection()) as theirs:
         theirs.produced(theirs.create_topic("orders"), b"x", b"y")
         assert theirs.commit("hidden", "orders", 1) == 0

@@ -58,7 +58,7 @@ def alter(client, *changes, node="1", **more):
     )
 
 
-def test_the_command_changes_what_is_logged_and_is_audited(broker, client):
+def test_log_level_command_changes_what_is_logged_and_is_audited(broker, client):
     assert log_level(broker, "alter", "debug", "--for", "1h") == {(1, "root"): "debug"}
     client.metadata()
     assert broker.logs("METADATA of User:admin from 127.0.0.1 took")
@@ -71,7 +71,7 @@ def test_the_command_changes_what_is_logged_and_is_audited(broker, client):
     assert set(levels(client).values()) == {"INFO"}
 
 
-def test_a_level_falls_back_to_the_lasting_one(broker, client):
+def test_temporary_log_level_falls_back_to_the_permanent_one(broker, client):
     for value in ("WARN", "TRACE:1h", "DEBUG:50ms"):
         assert not alter(client, ("rivven.keys", SET, value))
     assert broker.logs("the log level of rivven.keys has fallen back to warning")
@@ -80,7 +80,7 @@ def test_a_level_falls_back_to_the_lasting_one(broker, client):
     assert levels(client)["rivven.keys.kms"] == "INFO"
 
 
-def test_a_refused_change_changes_nothing(client):
+def test_refused_log_level_change_leaves_all_levels_unchanged(client):
     good = ("rivven.api", SET, "DEBUG")
     for value in (None, "LOUD", "DEBUG:", "DEBUG:10", "DEBUG:0s", "DEBUG:-1s", "DEBUG:31d"):
         assert alter(client, good, ("root", SET, value)) == ErrorCode.INVALID_CONFIG, value
@@ -95,7 +95,7 @@ def test_a_refused_change_changes_nothing(client):
     assert {(entry.value, entry.config_source) for entry in described(client).configs} == {("INFO", 6)}
 
 
-def test_tenants_and_viewers_are_refused(broker, client, tmp_path):
+def test_debug_routes_refuse_tenants_and_viewers(broker, client, tmp_path):
     viewer = client.create_user()
     client.allow(viewer.user, Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
     for account in (viewer, make_tenant(broker, "acme").account()):
@@ -110,7 +110,7 @@ def test_tenants_and_viewers_are_refused(broker, client, tmp_path):
     assert levels(client)["root"] == "INFO"
 
 
-def test_the_bundle_has_every_part(broker):
+def test_support_bundle_contains_every_part(broker):
     broker.signal(signal.SIGSTOP)
     time.sleep(0.2)  # This is the stall.
     broker.signal(signal.SIGCONT)
@@ -125,7 +125,7 @@ def test_the_bundle_has_every_part(broker):
     assert wait_for(broker, lambda event: event["action"] == "diagnose")[0]["principal"] == "user:admin"
 
 
-def test_the_bundle_replaces_no_file_and_can_be_piped(broker, tmp_path):
+def test_support_bundle_overwrites_no_file_and_can_be_piped(broker, tmp_path):
     (tmp_path / "link").symlink_to(tmp_path / "target")
     assert rivven_as(broker, None, "debug", "bundle", "--file", tmp_path / "link").returncode == Exit.EXISTS
     assert not (tmp_path / "target").exists()

@@ -77,7 +77,7 @@ def test_a_token_acts_as_its_owner_with_the_owners_rights(
 
 
 @pytest.mark.slow
-def test_the_session_ends_with_the_token(plain: Connection, alice: Client) -> None:
+def test_session_ends_when_its_delegation_token_expires(plain: Connection, alice: Client) -> None:
     token = made(alice, max_lifetime_ms=3500)
     with logged_in(plain, token) as client:
         assert 0 < client.session_lifetime_ms <= 3500
@@ -89,7 +89,9 @@ def test_the_session_ends_with_the_token(plain: Connection, alice: Client) -> No
     assert token.token_id not in seen(alice)
 
 
-def test_refusals_look_alike(broker: ShippedBroker, plain: Connection, alice: Client) -> None:
+def test_failed_delegation_token_logins_all_look_alike(
+    broker: ShippedBroker, plain: Connection, alice: Client
+) -> None:
     token, gone = made(alice), made(alice)
     assert expire(alice, gone.hmac).error_code == 0
     wrong = Account(token.token_id, base64.b64encode(b"w" * 32).decode())
@@ -113,7 +115,7 @@ def test_refusals_look_alike(broker: ShippedBroker, plain: Connection, alice: Cl
 
 
 @pytest.mark.parametrize("way", ["expired", "owner deleted"])
-def test_what_is_taken_away_closes_live_connections(
+def test_withdrawing_a_delegation_token_closes_its_live_connections(
     plain: Connection, admin: Client, alice: Client, way: str
 ) -> None:
     token = made(alice)
@@ -143,7 +145,9 @@ def test_a_later_user_of_the_same_name_does_not_inherit_tokens(plain: Connection
 # -- managing them -------------------------------------------------------------------------------------------
 
 
-def test_a_token_manages_no_tokens(plain: Connection, alice: Client) -> None:
+def test_session_logged_in_by_token_cannot_create_renew_or_expire_tokens(
+    plain: Connection, alice: Client
+) -> None:
     token = made(alice)
     with logged_in(plain, token) as client:
         not_allowed = E.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
@@ -154,7 +158,7 @@ def test_a_token_manages_no_tokens(plain: Connection, alice: Client) -> None:
     assert list(seen(alice)) == [token.token_id]
 
 
-def test_for_another_owner_it_takes_create_tokens_on_that_user(
+def test_token_for_another_owner_needs_create_tokens_on_that_user(
     plain: Connection, admin: Client, alice: Client
 ) -> None:
     bob = admin.create_user().user
@@ -178,7 +182,9 @@ def test_for_another_owner_it_takes_create_tokens_on_that_user(
     assert renew(alice, token.hmac).error_code == E.DELEGATION_TOKEN_OWNER_MISMATCH
 
 
-def test_moving_the_end_is_for_owner_and_renewers(plain: Connection, admin: Client, alice: Client) -> None:
+def test_only_owner_and_renewers_can_renew_or_expire_a_delegation_token(
+    plain: Connection, admin: Client, alice: Client
+) -> None:
     renewer, stranger = admin.create_user(), admin.create_user()
     named = [Create.CreatableRenewers(principal_type="User", principal_name=renewer.user)]
     token = made(alice, renewers=named)
@@ -201,7 +207,7 @@ def test_moving_the_end_is_for_owner_and_renewers(plain: Connection, admin: Clie
     assert renew(alice, token.hmac).error_code == E.DELEGATION_TOKEN_NOT_FOUND
 
 
-def test_renewers_are_users(alice: Client) -> None:
+def test_delegation_token_renewer_that_is_no_user_is_refused(alice: Client) -> None:
     named = [Create.CreatableRenewers(principal_type="Group", principal_name="staff")]
     assert create(alice, renewers=named).error_code == E.INVALID_PRINCIPAL_TYPE
 
@@ -209,13 +215,15 @@ def test_renewers_are_users(alice: Client) -> None:
 @pytest.mark.parametrize(
     ("asked_ms", "given_ms"), [(-1, 7 * 24 * HOUR), (0, 7 * 24 * HOUR), (10**15, 7 * 24 * HOUR)]
 )
-def test_the_broker_bounds_the_lifetime(alice: Client, asked_ms: int, given_ms: int) -> None:
+def test_broker_caps_the_lifetime_of_a_delegation_token(alice: Client, asked_ms: int, given_ms: int) -> None:
     token = made(alice, max_lifetime_ms=asked_ms)
     assert token.max_timestamp_ms - token.issue_timestamp_ms == given_ms
     assert token.expiry_timestamp_ms - token.issue_timestamp_ms == 24 * HOUR
 
 
-def test_who_sees_what(plain: Connection, admin: Client, alice: Client) -> None:
+def test_describe_delegation_token_shows_only_tokens_that_the_caller_may_see(
+    plain: Connection, admin: Client, alice: Client
+) -> None:
     one, two = made(alice), made(alice)
     viewer = admin.create_user()
     with Client(plain.as_user(viewer)) as client:

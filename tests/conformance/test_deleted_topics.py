@@ -63,7 +63,7 @@ def gains(admin, name, new=None):
     return {each["principal"]: each["gain"] for each in found["gains"]}
 
 
-def test_a_topic_returns_with_its_records_settings_and_offsets(broker, client, admin):
+def test_restored_topic_has_its_records_settings_and_offsets(broker, client, admin):
     name, group = client.create_topic(segment_ms="123456"), fresh("g")
     produce(broker.connection(), name, [b"0", b"1", b"2"])
     assert go_on(broker.connection(), group, name, 2) == [0, 1]
@@ -82,7 +82,7 @@ def test_a_topic_returns_with_its_records_settings_and_offsets(broker, client, a
     trail.wait_for(broker, lambda event: event["resource"] == f"topic:{name}" and "restore" in str(event))
 
 
-def test_no_client_finds_a_kept_topic(broker, client):
+def test_deleted_topic_is_invisible_to_clients_during_its_grace_period(broker, client):
     name, group = client.create_topic(), fresh("g")
     topic_id, api = client.topic_id(name), api_of(broker)
     assert client.commit(group, name, 0) == 0
@@ -111,7 +111,7 @@ def test_no_client_finds_a_kept_topic(broker, client):
 
 
 @pytest.mark.parametrize("commit", [True, False])
-def test_an_open_transaction_ends_in_a_topic_that_has_lost_its_name(client, admin, commit):
+def test_open_transaction_can_end_in_a_deleted_topic_that_is_kept_for_restore(client, admin, commit):
     name, group, producer = client.create_topic(), fresh("g"), Transactional(client)
     assert not any((producer.init(), producer.send(name, b"open"), producer.add_offsets(group)))
     assert not producer.send_offset(group, name, 1)
@@ -125,7 +125,7 @@ def test_an_open_transaction_ends_in_a_topic_that_has_lost_its_name(client, admi
     assert client.committed(group, name).committed_offset == -1
 
 
-def test_a_purge_during_an_open_transaction_leaves_no_offset_to_the_namesake(client, admin):
+def test_purge_during_an_open_transaction_leaves_no_offset_to_a_new_topic_of_that_name(client, admin):
     name, group, producer = client.create_topic(), fresh("g"), Transactional(client)
     assert client.commit(group, name, 5) == 0
     assert not any((producer.init(), producer.add_offsets(group), producer.send_offset(group, name, 7)))
@@ -137,7 +137,7 @@ def test_a_purge_during_an_open_transaction_leaves_no_offset_to_the_namesake(cli
     until(lambda: client.committed(group, name).committed_offset == -1)
 
 
-def test_one_of_several_is_chosen_by_its_id_and_a_purge_does_not_wait(broker, client, admin):
+def test_deleted_topics_of_one_name_are_chosen_by_id_and_a_purge_is_immediate(broker, client, admin):
     name, first = deleted(client, b"first")
     later = [deleted(client, value, name=name)[1] for value in (b"second", b"third")]
     assert admin.restore_topic(name, new_name=fresh())["id"] == str(later[1])
@@ -149,7 +149,7 @@ def test_one_of_several_is_chosen_by_its_id_and_a_purge_does_not_wait(broker, cl
         admin.restore_topic(name, new_name=fresh())
 
 
-def test_restoring_takes_create_and_read_and_brings_no_new_readers(broker, client, admin):
+def test_topic_restore_needs_create_and_read_and_grants_no_new_readers(broker, client, admin):
     name, new, user = fresh(), fresh(), client.create_user()
     client.allow(user.user, Operation.READ, TOPIC, name)
     deleted(client, b"x", name=name)
@@ -177,7 +177,9 @@ def test_restoring_takes_create_and_read_and_brings_no_new_readers(broker, clien
 
 
 @pytest.mark.parametrize("operation", [Operation.WRITE, Operation.DELETE, Operation.ALTER_CONFIGS])
-def test_a_new_name_lets_no_reader_change_the_topic_and_lifts_no_denial(broker, client, admin, operation):
+def test_restore_under_a_new_name_gives_readers_no_write_access_and_lifts_no_denial(
+    broker, client, admin, operation
+):
     name, new, user = fresh(), fresh(), client.create_user()
     for topic in name, new:
         client.allow(user.user, Operation.CREATE, TOPIC, topic)
@@ -195,7 +197,7 @@ def test_a_new_name_lets_no_reader_change_the_topic_and_lifts_no_denial(broker, 
         own.restore_topic(name, new_name=new)
 
 
-def test_only_an_administrator_restores_for_somebody_who_was_denied(broker, client, admin):
+def test_only_an_administrator_can_restore_a_topic_for_a_formerly_denied_user(broker, client, admin):
     name, user = fresh(), client.create_user()
     for operation in Operation.CREATE, Operation.READ:
         client.allow(user.user, operation, TOPIC, name, pattern=PatternType.PREFIXED)
@@ -219,7 +221,7 @@ def test_only_an_administrator_restores_for_somebody_who_was_denied(broker, clie
     assert client.values(name) == [b"x"]
 
 
-def test_tokens_and_bridges_gain_by_a_new_name_or_by_being_new(client, admin):
+def test_topic_restore_counts_tokens_and_bridges_that_would_gain_access(client, admin):
     def token(**scope):
         return "token:" + admin.api.post("/v1/tokens", {"name": fresh(), **scope})["info"]["id"]
 
@@ -234,7 +236,7 @@ def test_tokens_and_bridges_gain_by_a_new_name_or_by_being_new(client, admin):
     assert {each.partition("/")[0] for each in gains(admin, name)} == {"bridge:far", late}
 
 
-def test_a_restore_lifts_no_mask_and_names_the_rules_that_it_drops(broker, client, admin):
+def test_topic_restore_lifts_no_mask_and_names_the_data_rules_that_it_drops(broker, client, admin):
     name, user = client.create_topic(), client.create_user().user
     mask = {"name": "hide", "topics": [f"{name}*"], "type": "MaskField", "config": {"fields": ["card"]}}
     on_write = mask | {"name": "scrub", "topics": [name], "config": {"fields": ["pin"], "when": "write"}}
@@ -252,7 +254,7 @@ def test_a_restore_lifts_no_mask_and_names_the_rules_that_it_drops(broker, clien
     admin.api.put("/v1/rules", {"rules": [], "lift": ["hide", "scrub"]})
 
 
-def test_a_tenants_administrator_may_allow_new_readers(broker):
+def test_tenant_administrator_may_allow_new_readers_on_a_topic_restore(broker):
     tenant = make_tenant(broker, "initech")
     with Client(tenant.connection()) as client, tenant.admin() as own:
         name, _ = deleted(client, b"x")
@@ -264,7 +266,7 @@ def test_a_tenants_administrator_may_allow_new_readers(broker):
 
 
 @pytest.mark.nightly
-def test_the_hints_lead_to_the_topic_that_was_meant(broker, client):
+def test_undo_hint_of_topic_delete_restores_the_intended_topic(broker, client):
     name = client.create_topic()
     client.produced(name, b"original")
     first = str(client.topic_id(name))
@@ -280,7 +282,7 @@ def test_the_hints_lead_to_the_topic_that_was_meant(broker, client):
     assert client.values(name) == [b"original"]
 
 
-def test_a_mask_keeps_the_schemas_that_it_rests_on(client, admin):
+def test_mask_of_a_deleted_topic_keeps_the_schemas_that_it_depends_on(client, admin):
     name = client.create_topic()
     schema = json.dumps({"properties": {"card": {"type": "string", "confluent:tags": ["PII"]}}})
     admin.register_schema(f"{name}-value", schema, "JSON")
@@ -298,7 +300,7 @@ def test_a_mask_keeps_the_schemas_that_it_rests_on(client, admin):
     admin.restore_topic(name, new_name=f"{name}-old")
 
 
-def test_shredding_covers_the_kept_topics_of_the_name(broker, client, admin):
+def test_shredding_also_covers_deleted_topics_of_that_name_awaiting_restore(broker, client, admin):
     name, kept = deleted(client, b"old")
     living = client.topic_id(client.create_topic(name))
     admin.api.post("/v1/keys/shred", {"topic": name})
@@ -308,7 +310,7 @@ def test_shredding_covers_the_kept_topics_of_the_name(broker, client, admin):
     assert not files_of(broker, kept)
 
 
-def test_a_namespace_restores_its_own_pays_for_them_and_takes_them_along(broker, admin):
+def test_deleted_topics_of_a_namespace_are_restorable_count_for_its_quota_and_go_with_it(broker, admin):
     tenant = make_tenant(broker, "acme", {"prod": {"storage": 100_000}, "test": {}})
     with Client(tenant.connection()) as client, tenant.admin() as own, tenant.admin("test") as sister:
         name, topic_id = deleted(client, bytes(150_000))

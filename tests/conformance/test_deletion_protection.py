@@ -13,7 +13,7 @@ from tests.conformance.sharing import Sharer
 
 
 @pytest.mark.slow
-def test_a_protected_topic_stays_by_name_and_by_id_until_the_setting_changes(admin):
+def test_protected_topic_cannot_be_deleted_by_name_or_id_until_the_setting_changes(admin):
     name, other = admin.create_topic(deletion_protection="always"), admin.create_topic()
     state = m.DeleteTopicsRequest.DeleteTopicState
     request = m.DeleteTopicsRequest(topics=[state(topic_id=admin.topic_id(name)), state(name=other)])
@@ -26,7 +26,7 @@ def test_a_protected_topic_stays_by_name_and_by_id_until_the_setting_changes(adm
 
 
 @pytest.mark.parametrize("kind", ["consumer", "pattern", "share", "streams"])
-def test_a_topic_stays_while_a_group_has_a_member_that_reads_it(admin, kind):
+def test_while_read_protection_refuses_deletion_while_a_group_member_reads_the_topic(admin, kind):
     name, unread = (admin.create_topic(deletion_protection="while_read") for _ in range(2))
     assert admin.commit(fresh(), name, 0) == 0  # Offsets alone do not count.
     member = {

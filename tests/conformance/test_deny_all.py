@@ -105,12 +105,12 @@ def versions_of(key: ApiKey) -> tuple[int, int]:
 # -- without any right ---------------------------------------------------------------------------------------
 
 
-def test_the_table_of_checks_covers_every_api() -> None:
+def test_table_of_permission_checks_covers_every_api() -> None:
     assert set(CHECKS) == set(CALLS)
 
 
 @pytest.mark.parametrize("key", list(CALLS), ids=lambda key: key.name)
-def test_nothing_succeeds_and_nothing_is_revealed(
+def test_user_without_rights_succeeds_at_no_api_and_learns_nothing(
     nobody: Client, module_admin: Client, names: Names, missing: Names, key: ApiKey
 ) -> None:
     for version in versions_of(key):
@@ -145,7 +145,7 @@ def check_refused(key: ApiKey, version: int, answer: Any) -> None:
         assert codes - {E.NONE} <= AUTHORIZATION_CODES
 
 
-def test_what_a_user_without_rights_sees_of_the_whole(nobody: Client, names: Names) -> None:
+def test_user_without_rights_gets_empty_listings_and_no_group_offsets(nobody: Client, names: Names) -> None:
     answer = nobody.call(ApiKey.METADATA, 12, m.MetadataRequest(topics=None))
     assert answer.topics == []
     page = nobody.call(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, m.DescribeTopicPartitionsRequest(topics=[]))
@@ -156,7 +156,7 @@ def test_what_a_user_without_rights_sees_of_the_whole(nobody: Client, names: Nam
 
 
 @pytest.mark.parametrize("key", [ApiKey.METADATA, ApiKey.DELETE_TOPICS], ids=lambda key: key.name)
-def test_a_topic_id_one_may_not_describe_looks_like_none(
+def test_topic_id_without_describe_right_looks_like_an_unknown_id(
     nobody: Client, names: Names, missing: Names, key: ApiKey
 ) -> None:
     def ask(topic_id: UUID) -> str:
@@ -177,7 +177,7 @@ def test_a_topic_id_one_may_not_describe_looks_like_none(
 
 
 @pytest.mark.parametrize("acks", [0, 1, -1])
-def test_denied_records_are_not_written_and_acks_0_closes(
+def test_denied_produce_writes_nothing_and_closes_the_connection_with_acks_0(
     module_admin: Client, plain: Connection, names: Names, acks: int
 ) -> None:
     with Client(plain.as_user(module_admin.create_user())) as client:
@@ -343,7 +343,9 @@ def refusal(key: ApiKey, answer: Any, names: Names) -> E | None:
     return refused[0] if refused else None
 
 
-def test_rights_on_another_topic_do_not_help(module_admin: Client, plain: Connection, names: Names) -> None:
+def test_rights_on_one_topic_give_no_access_to_another(
+    module_admin: Client, plain: Connection, names: Names
+) -> None:
     account = module_admin.create_user()
     module_admin.allow(account.user, Operation.ALL, TOPIC, names.topic + "x")
     module_admin.allow(account.user, Operation.ALL, TOPIC, names.topic[:-1])
@@ -375,7 +377,9 @@ def test_returned_settings_of_a_new_topic_need_describe_configs(
         assert (entry.num_partitions, entry.replication_factor) == (-1, -1)
 
 
-def test_a_denied_topic_beside_an_allowed_one(module_admin: Client, plain: Connection, names: Names) -> None:
+def test_request_for_a_denied_and_an_allowed_topic_serves_only_the_allowed_one(
+    module_admin: Client, plain: Connection, names: Names
+) -> None:
     """Each gets its own answer; the allowed one is really done."""
     mine = module_admin.create_topic(fresh("mine"))
     account = module_admin.create_user()
@@ -393,7 +397,7 @@ def test_a_denied_topic_beside_an_allowed_one(module_admin: Client, plain: Conne
 # -- the whole table under an authorizer that denies everybody -----------------------------------------------
 
 
-async def test_every_api_under_deny_all(
+async def test_deny_all_authorizer_refuses_every_api_even_for_super_users(
     own_directory: Path, missing: Names, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The shipped composition with an authorizer that allows nobody anything, super users included."""

@@ -58,7 +58,7 @@ def strangers() -> Iterator[contextlib.ExitStack]:
         yield stack
 
 
-def test_connections_leave_the_log_what_it_needs(
+def test_connections_cannot_use_up_the_file_descriptors_that_the_log_needs(
     own_directory: Path, strangers: contextlib.ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_directory.mkdir(mode=0o700)
@@ -90,7 +90,7 @@ def test_connections_leave_the_log_what_it_needs(
             time.sleep(0.2)
 
 
-def test_out_of_descriptors_nothing_goes_offline(own_directory: Path) -> None:
+def test_running_out_of_file_descriptors_takes_nothing_offline(own_directory: Path) -> None:
     """What is begun waits or is refused for now, and goes on by itself once there are some again."""
     with ShippedBroker(own_directory, protocols=(PLAIN,)) as broker:
         _wait_for_late_imports(broker)
@@ -110,7 +110,7 @@ def test_out_of_descriptors_nothing_goes_offline(own_directory: Path) -> None:
 
 
 @pytest.mark.nightly
-def test_what_cannot_be_closed_does_not_keep_the_process(own_directory: Path) -> None:
+def test_shutdown_gives_up_on_a_stuck_close_and_the_next_start_recovers(own_directory: Path) -> None:
     """The end is that of a crash: what was acknowledged is there at the next start."""
     settings = {"shutdown_timeout_secs": 2.0}
     with ShippedBroker(own_directory, protocols=(PLAIN,), extra=settings) as broker:
@@ -134,7 +134,7 @@ def test_what_cannot_be_closed_does_not_keep_the_process(own_directory: Path) ->
 @pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "sealed"])
 @pytest.mark.nightly_variants
 @pytest.mark.nightly
-def test_a_deleted_topic_holds_no_space(
+def test_deleted_topic_holds_no_disk_space(
     own_directory: Path, configs: dict[str, str], encrypted: bool
 ) -> None:
     """A file that is removed but open keeps its space: a broker that never stops would fill its disk."""

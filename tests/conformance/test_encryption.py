@@ -79,7 +79,7 @@ def refused(broker: ShippedBroker) -> str:
     return text.partition(":")[0] + ": " + lines[0]
 
 
-def test_clients_notice_nothing_over_restarts_and_kills(broker: ShippedBroker) -> None:
+def test_encryption_at_rest_is_invisible_to_clients_across_restarts_and_kills(broker: ShippedBroker) -> None:
     broker.change(audit={"output": [{"type": "file"}, {"type": "topic"}]})
     use = EncryptedUse(broker.start())
     use.create("t", 2, segment_bytes="4000")
@@ -100,7 +100,7 @@ def test_clients_notice_nothing_over_restarts_and_kills(broker: ShippedBroker) -
 
 @pytest.mark.parametrize("algorithm", ["chacha20-poly1305", None])
 @pytest.mark.nightly_variants
-def test_a_marker_is_in_no_file_and_in_many_without_encryption(
+def test_plaintext_marker_is_found_on_disk_only_without_encryption(
     broker: ShippedBroker, algorithm: str | None
 ) -> None:
     """None is the control; everything else here is sealed with AES-256-GCM."""
@@ -139,7 +139,7 @@ def test_a_marker_is_in_no_file_and_in_many_without_encryption(
 
 
 @pytest.mark.nightly
-def test_switched_on_later_and_off_again(broker: ShippedBroker) -> None:
+def test_data_stays_readable_when_encryption_is_switched_on_and_off_again(broker: ShippedBroker) -> None:
     broker.change(storage={"encryption": {"enabled": False}})
     use = EncryptedUse(broker.start())
     verifier = use.store_verifier("marked-user")
@@ -174,7 +174,7 @@ def test_switched_on_later_and_off_again(broker: ShippedBroker) -> None:
 
 
 @pytest.mark.nightly
-def test_a_topic_may_differ_from_the_broker(broker: ShippedBroker) -> None:
+def test_topic_can_override_the_brokers_encryption_setting(broker: ShippedBroker) -> None:
     use = EncryptedUse(broker.start())
     use.create("plain", encryption_enabled="false")
     use.create("sealed")
@@ -213,7 +213,9 @@ def test_without_keys_a_topic_cannot_be_encrypted(broker: ShippedBroker) -> None
 
 @pytest.mark.nightly
 @pytest.mark.no_fork
-def test_no_key_and_no_passphrase_is_said_or_stored_anywhere(broker: ShippedBroker, tmp_path: Path) -> None:
+def test_encryption_leaks_no_key_or_passphrase_to_output_or_files(
+    broker: ShippedBroker, tmp_path: Path
+) -> None:
     passphrase = tmp_path / "passphrase"
     passphrase.write_text("canary passphrase 7731\n")
     passphrase.chmod(0o600)
@@ -267,7 +269,7 @@ def keys_of(broker: ShippedBroker) -> list[bytes]:
 
 
 @pytest.mark.nightly
-def test_an_outage_does_not_reach_open_topics_and_ends_by_itself(broker: ShippedBroker) -> None:
+def test_key_provider_outage_spares_open_topics_and_recovery_is_automatic(broker: ShippedBroker) -> None:
     use = EncryptedUse(broker.start())
     use.create("t", segment_bytes="2000")
     use.produce("t", 10)
@@ -286,7 +288,7 @@ def test_an_outage_does_not_reach_open_topics_and_ends_by_itself(broker: Shipped
     assert marked_files([broker.data], MARKERS.values()) == {}
 
 
-def test_a_start_that_waits_for_its_provider_can_be_stopped(broker: ShippedBroker) -> None:
+def test_broker_waiting_for_its_key_provider_at_start_can_be_stopped(broker: ShippedBroker) -> None:
     pytest.importorskip("boto3")
     kms = {"key_id": "alias/x", "region": "eu-central-1", "endpoint_url": "http://127.0.0.1:9"}
     credentials = {"access_key_id": "env:HOME", "secret_access_key": "env:HOME"}
@@ -342,7 +344,7 @@ def assert_whole(broker: ShippedBroker) -> None:
 
 
 @pytest.mark.nightly
-def test_another_keyring_is_refused_and_destroys_nothing(stopped: ShippedBroker, tmp_path: Path) -> None:
+def test_wrong_keyring_is_refused_and_destroys_no_data(stopped: ShippedBroker, tmp_path: Path) -> None:
     other = ShippedBroker(tmp_path / "other", extra={"storage": encryption()})
     other.start()
     assert other.stop() == 0
@@ -358,7 +360,7 @@ def test_another_keyring_is_refused_and_destroys_nothing(stopped: ShippedBroker,
 
 
 @pytest.mark.nightly
-def test_a_keyring_that_is_none_is_refused_by_name(stopped: ShippedBroker) -> None:
+def test_invalid_keyring_file_is_refused_with_its_name(stopped: ShippedBroker) -> None:
     keyring = key_directory(stopped) / "keyring"
     ours = keyring.read_bytes()
     for content in (None, b"", b"RVKR\0\0of another age"):
@@ -384,7 +386,9 @@ def test_a_keyring_that_is_none_is_refused_by_name(stopped: ShippedBroker) -> No
     ],
 )
 @pytest.mark.nightly
-def test_damage_is_found_in_every_kind_of_file(stopped: ShippedBroker, damage: str, half: int) -> None:
+def test_damage_is_detected_in_every_kind_of_encrypted_file(
+    stopped: ShippedBroker, damage: str, half: int
+) -> None:
     """A start for each kind of file: every kind is flipped or cut, at night both."""
     keys = key_directory(stopped)
     kinds = kinds_of_files(pristine(stopped))

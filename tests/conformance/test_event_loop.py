@@ -17,7 +17,7 @@ DEFAULT = "uvloop" if importlib.util.find_spec("uvloop") else "asyncio"
 
 
 @pytest.mark.parametrize(("asked", "taken"), [("", DEFAULT), ("asyncio", "asyncio")])
-def test_it_says_which_one_it_runs_on(
+def test_broker_reports_which_event_loop_it_runs_on(
     own_directory: Path, asked: str, taken: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(VARIABLE, asked)
@@ -29,7 +29,9 @@ def test_it_says_which_one_it_runs_on(
             assert client.values(topic) == [b"one"]
 
 
-def test_an_unknown_one_is_refused_in_one_line(own_directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_event_loop_name_is_refused_in_one_line(
+    own_directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv(VARIABLE, "trio")
     with pytest.raises(BrokerDidNotStart, match="exit code 3"):
         ShippedBroker(own_directory).start()

@@ -63,7 +63,7 @@ def answered_between(other: Client, wide: Client) -> int:
 
 
 @pytest.mark.parametrize(("key", "name"), REQUESTS)
-def test_others_are_served_while_a_long_request_is_worked_on(
+def test_other_clients_are_served_while_a_huge_request_is_processed(
     key: ApiKey, name: str, plain: Connection, user: Account, admin: Client
 ) -> None:
     version, request = filled(key, name, LONG_ELEMENTS)
@@ -74,7 +74,9 @@ def test_others_are_served_while_a_long_request_is_worked_on(
 
 
 @pytest.mark.nightly
-def test_an_administrator_holds_up_nobody_either(plain: Connection, admin: Client) -> None:
+def test_huge_request_of_an_administrator_does_not_block_other_clients(
+    plain: Connection, admin: Client
+) -> None:
     version, request = filled(ApiKey.CREATE_TOPICS, "topics", CREATED)
     request.validate_only = True
     with Client(plain) as wide:
@@ -84,7 +86,7 @@ def test_an_administrator_holds_up_nobody_either(plain: Connection, admin: Clien
     assert len(answer.topics) == CREATED and not any(topic.error_code for topic in answer.topics)
 
 
-def test_what_one_user_makes_up_neither_fills_the_trail_nor_drops_events_of_others(
+def test_names_invented_by_one_user_neither_fill_the_audit_trail_nor_drop_others_events(
     broker: ShippedBroker, plain: Connection, admin: Client
 ) -> None:
     greedy, modest = admin.create_user(), admin.create_user()

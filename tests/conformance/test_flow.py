@@ -71,7 +71,7 @@ def wait_until_all_given_back(broker: ShippedBroker) -> None:
 # -- order ---------------------------------------------------------------------------------------------------
 
 
-def test_answers_come_in_request_order(admin: Client) -> None:
+def test_responses_on_a_connection_come_in_request_order(admin: Client) -> None:
     topic = admin.create_topic(partitions=3)
     sent: list[tuple[int, int, int]] = []
     for index in range(60):
@@ -87,7 +87,7 @@ def test_answers_come_in_request_order(admin: Client) -> None:
         admin.receive(api, version, correlation)
 
 
-def test_requests_after_a_produce_see_it(admin: Client) -> None:
+def test_requests_pipelined_after_a_produce_see_its_records(admin: Client) -> None:
     topic = admin.create_topic()
     for index in range(30):
         produce = admin.send(ApiKey.PRODUCE, 9, produce_request(topic, batch(b"v")))
@@ -109,7 +109,7 @@ def test_a_parked_fetch_holds_up_its_own_connection_only(admin: Client, other: C
     admin.receive(ApiKey.METADATA, 12, metadata)
 
 
-def test_more_requests_than_may_be_in_flight_are_all_answered(admin: Client) -> None:
+def test_requests_beyond_the_in_flight_limit_are_all_answered(admin: Client) -> None:
     topic = admin.create_topic()
     correlations = [
         admin.send(ApiKey.PRODUCE, 9, produce_request(topic, batch(b"%d" % index))) for index in range(500)
@@ -121,7 +121,7 @@ def test_more_requests_than_may_be_in_flight_are_all_answered(admin: Client) -> 
     assert offsets == list(range(500))
 
 
-def test_frames_in_pieces_of_any_size(admin: Client) -> None:
+def test_request_frames_sent_in_pieces_of_any_size_are_answered(admin: Client) -> None:
     topic = admin.create_topic()
     for size in (1, 2, 3, 5, 61, 4096):
         whole = frame(ApiKey.PRODUCE, 9, produce_request(topic, batch(b"v" * 300)), 7)
@@ -132,7 +132,7 @@ def test_frames_in_pieces_of_any_size(admin: Client) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["sasl_plaintext", "sasl_ssl"])
-def test_large_answers_and_requests_arrive_whole(broker: ShippedBroker, protocol: str) -> None:
+def test_large_requests_and_responses_arrive_intact(broker: ShippedBroker, protocol: str) -> None:
     with Client(broker.connection(protocol)) as client:
         topic = client.create_topic(max_message_bytes=str(16 * MIB))
         value = bytes(range(256)) * (12 * MIB // 256)
@@ -146,7 +146,7 @@ def test_large_answers_and_requests_arrive_whole(broker: ShippedBroker, protocol
 
 @needs_proc
 @pytest.mark.slow
-def test_a_hundred_stalled_consumers_cost_nobody_anything(
+def test_a_hundred_stalled_consumers_do_not_slow_other_clients(
     broker: ShippedBroker, plain: Connection, admin: Client
 ) -> None:
     """Each asks for 50 MiB, as Java does, and never reads; 5 GB would be held without a budget."""
@@ -168,7 +168,7 @@ def test_a_hundred_stalled_consumers_cost_nobody_anything(
     assert len(bytes(admin.fetch(topic, 0).records)) > RESPONSE_MEMORY // 5, "a quarter of it is free again"
 
 
-def test_a_stalled_reader_gets_everything_once_it_reads(admin: Client, plain: Connection) -> None:
+def test_stalled_client_gets_all_responses_once_it_reads_again(admin: Client, plain: Connection) -> None:
     topic = admin.create_topic()
     for _ in range(8):
         admin.produced(topic, b"v" * 1_000_000)
@@ -180,7 +180,7 @@ def test_a_stalled_reader_gets_everything_once_it_reads(admin: Client, plain: Co
             assert len(read_all(entry.records)) == 8
 
 
-def test_memory_of_fetches_whose_client_went_away_is_given_back(
+def test_fetch_memory_is_released_when_the_client_disconnects(
     broker: ShippedBroker, admin: Client, plain: Connection
 ) -> None:
     topic = admin.create_topic()
@@ -197,7 +197,7 @@ def test_memory_of_fetches_whose_client_went_away_is_given_back(
 # -- slow and large senders ----------------------------------------------------------------------------------
 
 
-def test_a_slow_sender_of_a_large_frame_costs_the_others_nothing(
+def test_slow_sender_of_a_large_frame_does_not_delay_other_clients(
     broker: ShippedBroker, admin: Client, other: Client
 ) -> None:
     topic, elsewhere = admin.create_topic(max_message_bytes=str(16 * MIB)), admin.create_topic()
@@ -212,7 +212,9 @@ def test_a_slow_sender_of_a_large_frame_costs_the_others_nothing(
 
 
 @needs_proc
-def test_large_frames_are_admitted_by_memory(broker: ShippedBroker, plain: Connection, admin: Client) -> None:
+def test_large_frames_are_admitted_only_within_the_memory_budget(
+    broker: ShippedBroker, plain: Connection, admin: Client
+) -> None:
     """Eight frames of 15 MiB at once do not fit 40 MiB: some wait, all are answered."""
     value = b"v" * (15 * MIB)
     limit = str(8 * MIB)
@@ -240,7 +242,7 @@ def test_large_frames_are_admitted_by_memory(broker: ShippedBroker, plain: Conne
 
 
 @needs_proc
-def test_frames_queued_behind_a_parked_fetch_count_too(
+def test_frames_queued_behind_a_parked_fetch_count_against_the_memory_budget(
     broker: ShippedBroker, plain: Connection, admin: Client
 ) -> None:
     """One client pipelines 20 x 5 MiB behind a long poll: its memory is bounded by the budget."""
@@ -263,7 +265,9 @@ def test_frames_queued_behind_a_parked_fetch_count_too(
     wait_until_all_given_back(broker)
 
 
-def test_an_announced_frame_that_never_comes_is_given_back(broker: ShippedBroker, plain: Connection) -> None:
+def test_memory_reserved_for_a_frame_that_never_arrives_is_released(
+    broker: ShippedBroker, plain: Connection
+) -> None:
     with Client(plain) as client:
         client.send_raw((15 * MIB).to_bytes(4, "big") + bytes(200_000))
         time.sleep(0.1)
@@ -279,7 +283,7 @@ def test_answers_accepted_before_a_malformed_frame_are_still_sent(admin: Client)
         admin.receive_frame()
 
 
-def test_unknown_names_do_not_pile_up(admin: Client) -> None:
+def test_requests_for_unknown_names_do_not_accumulate_memory(admin: Client) -> None:
     """Metadata of a thousand names that do not exist leaves the table of topics as it was."""
     names = [fresh("none") for _ in range(1000)]
     assert {topic.error_code for topic in admin.metadata(*names).topics} == {E.UNKNOWN_TOPIC_OR_PARTITION}

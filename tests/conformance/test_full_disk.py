@@ -101,7 +101,7 @@ def recorded(broker: ShippedBroker, event_type: str) -> list[str]:
 
 
 @pytest.mark.nightly_variants
-def test_a_topic_can_be_deleted(broker: ShippedBroker) -> None:
+def test_topic_can_be_deleted_on_a_full_disk(broker: ShippedBroker) -> None:
     with Client(broker.connection(PLAIN)) as client:
         topic, other = topic_with_records(client), client.create_topic()
         fill(broker.data / "somebody's")
@@ -120,7 +120,7 @@ def test_a_topic_can_be_deleted(broker: ShippedBroker) -> None:
 
 
 @pytest.mark.nightly
-def test_nobody_who_goes_on_filling_the_disk_gets_what_is_kept_back(broker: ShippedBroker) -> None:
+def test_topics_can_be_deleted_while_another_process_keeps_the_disk_full(broker: ShippedBroker) -> None:
     """Whatever is free for a moment is taken by another process, and clients log in, commit and produce."""
     with Client(broker.connection(PLAIN)) as client:
         topics, other = [topic_with_records(client, 2) for _ in range(3)], client.create_topic()
@@ -142,7 +142,7 @@ def test_nobody_who_goes_on_filling_the_disk_gets_what_is_kept_back(broker: Ship
 
 
 @pytest.mark.nightly_variants
-def test_records_can_be_deleted(broker: ShippedBroker) -> None:
+def test_records_can_be_deleted_on_a_full_disk(broker: ShippedBroker) -> None:
     """The disk is full of records, and producers go on all the time."""
     with Client(broker.connection(PLAIN)) as client:
         topic, other = topic_with_records(client, 8), client.create_topic()
@@ -158,7 +158,7 @@ def test_records_can_be_deleted(broker: ShippedBroker) -> None:
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
 @pytest.mark.nightly_variants
-def test_shorter_retention_makes_room_after_a_restart(broker: ShippedBroker, end: str) -> None:
+def test_shorter_retention_frees_a_full_disk_after_a_restart(broker: ShippedBroker, end: str) -> None:
     with Client(broker.connection(PLAIN)) as client:
         topic, other = topic_with_records(client, 8), client.create_topic()
         produce_until_full(client, other)
@@ -176,7 +176,7 @@ def test_shorter_retention_makes_room_after_a_restart(broker: ShippedBroker, end
 
 
 @pytest.mark.nightly
-def test_audit_lines_reach_a_topic_too(own_directory: Path) -> None:
+def test_topic_deletion_on_a_full_disk_is_recorded_in_the_required_audit_topic(own_directory: Path) -> None:
     """Where the audit trail must reach a topic, deleting another one waits for that."""
     audit = {"output": [{"type": "file"}, {"type": "topic", "required": True}]}
     with on_small_disk(own_directory, audit=audit) as broker, Client(broker.connection(PLAIN)) as client:
@@ -191,7 +191,7 @@ def test_audit_lines_reach_a_topic_too(own_directory: Path) -> None:
         ]
 
 
-def test_a_disk_that_fails_ends_the_readiness(own_directory: Path) -> None:
+def test_broker_with_a_failing_disk_is_no_longer_ready(own_directory: Path) -> None:
     own_directory.mkdir(mode=0o700)
     with failing_ext4(own_directory / "disk", 32) as disk:
         made = ShippedBroker(own_directory, settings=SETTINGS, protocols=("sasl_ssl", PLAIN))
@@ -207,7 +207,7 @@ def test_a_disk_that_fails_ends_the_readiness(own_directory: Path) -> None:
             broker.kill()
 
 
-def test_what_is_refused_says_that_the_disk_is_full(own_directory: Path) -> None:
+def test_requests_refused_on_a_full_disk_name_the_full_disk_as_reason(own_directory: Path) -> None:
     """The audit log has a disk of its own here, for which nothing is kept back."""
     own_directory.mkdir(mode=0o700)
     with small_ext4(own_directory / "disk", 4) as disk:

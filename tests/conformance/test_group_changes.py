@@ -62,7 +62,7 @@ def test_a_share_group_reads_added_partitions_from_their_start(admin, start, fir
 
 
 @pytest.mark.parametrize("way", ["leaves", "expires", "unsubscribes"])
-def test_partitions_are_added_while_nobody_reads_the_topic(admin, way):
+def test_share_group_reads_partitions_added_while_it_had_no_reader(admin, way):
     name, member = begun(admin)
     if way == "expires":
         assert configure(admin, name, session_timeout_ms=100, heartbeat_interval_ms=10) == 0
@@ -77,7 +77,7 @@ def test_partitions_are_added_while_nobody_reads_the_topic(admin, way):
     assert_gets_only_the_added(Sharer(admin, name))
 
 
-def test_partitions_are_added_after_an_operator_has_set_an_offset(admin):
+def test_share_group_reads_partitions_added_after_an_offset_reset(admin):
     name = admin.create_topic(partitions=2)
     admin.produced(name, b"old", partition=1)
     request = reset(Sharer(admin, admin.create_topic()).names)
@@ -89,7 +89,7 @@ def test_partitions_are_added_after_an_operator_has_set_an_offset(admin):
     assert_gets_only_the_added(Sharer(admin, name))
 
 
-def test_more_added_partitions_than_one_heartbeat_takes(admin):
+def test_share_group_assigns_many_added_partitions_over_several_heartbeats(admin):
     name, group = admin.create_topic(), "g" * 32_000
     member = Sharer(admin, name)
 
@@ -115,7 +115,7 @@ def test_a_static_member_returns_under_its_member_id(admin, first):
     assert member.commit(admin.topic_id(member.group), 0, epoch) == 0
 
 
-def test_the_filter_of_states_takes_both_names_of_not_ready(admin):
+def test_list_groups_state_filter_accepts_both_spellings_of_not_ready(admin):
     assert stateful(admin, name := fresh()).join() == 0
     for state in ("NotReady", "not_ready"):
         assert listed(admin, name, states_filter=[state]) == ("streams", "NotReady")
@@ -129,14 +129,14 @@ def with_patterns(*members):
 
 
 @pytest.mark.parametrize("other", [".*", "-[0-9]"])
-def test_members_with_patterns_share_a_new_topic_at_once(admin, other):
+def test_members_with_regex_subscriptions_share_a_new_topic_at_once(admin, other):
     name, (one, two) = with_patterns((admin, ".*"), (admin, other))
     admin.create_topic(f"{name}-1", 4)
     assert (one.beat(), two.beat(), one.beat(), one.epoch) == (0, 0, 0, two.epoch)
     assert (len(one.partitions), sorted(one.partitions + two.partitions)) == (2, [0, 1, 2, 3])
 
 
-def test_a_new_topic_leaves_a_member_that_may_not_see_it(admin, plain, user):
+def test_new_topic_is_not_assigned_to_a_regex_member_that_may_not_describe_it(admin, plain, user):
     with Client(plain.as_user(user)) as client:
         admin.allow(user.user, Operation.READ, ResourceType.GROUP, name := fresh())
         mighty, modest = (Member(each, name, subscribed_topic_regex=f"{name}.*") for each in (admin, client))
@@ -147,7 +147,7 @@ def test_a_new_topic_leaves_a_member_that_may_not_see_it(admin, plain, user):
 
 
 @pytest.mark.slow
-def test_added_partitions_and_new_topics_after_a_kill(admin, broker, plain):
+def test_groups_pick_up_added_partitions_and_new_topics_after_a_broker_kill(admin, broker, plain):
     (name, _), (stem, (one, _)) = begun(admin), with_patterns((admin, ".*"), (admin, ".*"))
     add_two(admin, name)
     admin.create_topic(stem, 4)

@@ -12,7 +12,7 @@ from tests.shipped.waiting import until
 pytestmark = pytest.mark.slow
 
 
-def test_records_come_from_memory_until_they_are_deleted(broker, admin):
+def test_newest_records_are_served_from_memory_until_they_are_deleted(broker, admin):
     def held():
         return float(broker.metrics().partition("\nrivven_hot_tail_bytes ")[2].split()[0])
 

@@ -63,7 +63,7 @@ def last_timestamps(client, topic):
     return [each.last_timestamp for each in answer.topics[0].partitions[0].active_producers]
 
 
-def test_a_consumer_group_is_not_reassigned_within_its_interval(client):
+def test_consumer_group_is_not_reassigned_within_its_assignment_interval(client):
     name = client.create_topic(partitions=2)
     set_dynamic(client, "group.consumer.assignment.interval.ms", HOUR_MS)
     first, second = Member(client, name, name), Member(client, name, name)
@@ -75,7 +75,7 @@ def test_a_consumer_group_is_not_reassigned_within_its_interval(client):
     second.wait_for(1)
 
 
-def test_a_streams_group_is_not_reassigned_within_its_interval(client):
+def test_streams_group_is_not_reassigned_within_its_assignment_interval(client):
     name = client.create_topic(partitions=2)
     assert not configure(
         client, name, "streams", assignment_interval_ms=HOUR_MS, initial_rebalance_delay_ms=0
@@ -88,7 +88,7 @@ def test_a_streams_group_is_not_reassigned_within_its_interval(client):
     assert len(first.partitions) == len(second.partitions) == 1
 
 
-def test_a_share_group_gets_new_partitions_after_its_interval(client):
+def test_share_group_gets_new_partitions_after_its_assignment_interval(client):
     name, kind = client.create_topic(), m.CreatePartitionsRequest
     assert not configure(client, name, assignment_interval_ms=HOUR_MS)
     member = Sharer(client, name)
@@ -101,7 +101,7 @@ def test_a_share_group_gets_new_partitions_after_its_interval(client):
 
 
 @pytest.mark.parametrize("name", ["max.connections", "max.connections.per.ip"])
-def test_a_limit_on_connections_holds_at_once(node, client, name):
+def test_dynamic_connection_limit_takes_effect_at_once(node, client, name):
     host, _, port = node.connection().bootstrap.rpartition(":")
 
     def refused(stack):
@@ -139,7 +139,7 @@ def test_producers_keep_their_timestamps_through_restarts_until_a_dynamic_expiry
 @pytest.mark.nightly
 @pytest.mark.cluster
 @pytest.mark.timeout(300)
-def test_all_replicas_tell_the_same_timestamp(tmp_path):
+def test_all_replicas_report_the_same_producer_timestamp(tmp_path):
     with ShippedCluster(tmp_path, 2) as cluster, cluster.client(1) as leader, cluster.client(2) as follower:
         topic = cluster.create_topic(replicas=[(1, 2)])
         expected = [produce(cluster, topic)]

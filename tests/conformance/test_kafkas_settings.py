@@ -28,7 +28,7 @@ def altered(client: Client, topic: str, *changes: tuple[str, int, str | None], k
     return int(answer.responses[0].error_code)
 
 
-def test_a_topic_takes_its_own_description_as_settings(admin: Client) -> None:
+def test_topic_accepts_its_own_described_configs_as_settings(admin: Client) -> None:
     """Tools that copy topics send everything they read, Kafka's defaults for what there is not included."""
     read = described(admin, TOPIC, admin.create_topic())
     assert read["remote.storage.enable"] == "false"
@@ -36,7 +36,7 @@ def test_a_topic_takes_its_own_description_as_settings(admin: Client) -> None:
     assert described(admin, TOPIC, copy) == read
 
 
-def test_what_is_deleted_need_not_exist(admin: Client) -> None:
+def test_deleting_an_unset_or_unknown_topic_config_succeeds(admin: Client) -> None:
     topic = admin.create_topic()
     gone = [(name, DELETE, None) for name in ("segment.jitter.ms", "retention.bytes", "made.up")]
     assert altered(admin, topic, *gone, ("retention.ms", SET, "7200000")) == 0
@@ -44,7 +44,7 @@ def test_what_is_deleted_need_not_exist(admin: Client) -> None:
 
 
 @pytest.mark.parametrize("value", ["true", "maybe"])
-def test_what_there_is_not_is_refused_by_name(admin: Client, value: str) -> None:
+def test_invalid_remote_storage_setting_is_refused_with_its_name(admin: Client, value: str) -> None:
     entry = admin.try_create_topic("tiered", remote_storage_enable=value)
     assert entry.error_code == E.INVALID_CONFIG
     assert "remote.storage.enable" in entry.error_message
@@ -61,7 +61,7 @@ def test_records_of_a_topic_without_cleanup_policy_can_still_be_deleted(admin: C
     assert described(admin, TOPIC, topic, "cleanup.policy") == {"cleanup.policy": ""}
 
 
-def test_a_broker_says_where_it_listens(admin: Client) -> None:
+def test_broker_configs_describe_its_listeners(admin: Client) -> None:
     (node,) = admin.metadata().brokers
     found = described(admin, BROKER, str(node.node_id))
     assert f"://{node.host}:{node.port}" in (found["advertised.listeners"] or "")
@@ -69,7 +69,9 @@ def test_a_broker_says_where_it_listens(admin: Client) -> None:
 
 
 @pytest.mark.parametrize("version", [3, 4])
-def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) -> None:
+def test_api_versions_reports_the_feature_levels_by_which_consoles_detect_kafka(
+    admin: Client, version: int
+) -> None:
     asked = m.ApiVersionsRequest(client_software_name="console", client_software_version="1")
     answer = admin.call(ApiKey.API_VERSIONS, version, asked)
     assert [feature.name for feature in answer.supported_features] == [
@@ -85,7 +87,7 @@ def test_consoles_learn_which_kafka_this_is_like(admin: Client, version: int) ->
 
 
 @pytest.mark.slow
-def test_a_new_pause_of_the_cleaner_holds_at_once(own_directory) -> None:
+def test_changed_log_cleaner_backoff_takes_effect_at_once(own_directory) -> None:
     name = "log.cleaner.backoff.ms"
     with (
         ShippedBroker(own_directory, settings={name: 2**63 - 1}) as broker,

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.nightly
 SECONDS_MAX = 60.0
 
 
-def test_a_topic_without_its_keys_is_offline_alone_until_the_file_is_back(tmp_path: Path) -> None:
+def test_missing_key_file_takes_only_its_topic_offline_until_the_file_is_back(tmp_path: Path) -> None:
     broker = ShippedBroker(tmp_path / "one", extra=encrypted(tmp_path))
     with broker:
         use, keys = EncryptedUse(broker), KeysCommand(broker)

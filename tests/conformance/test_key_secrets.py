@@ -32,7 +32,7 @@ PASSPHRASE = "a passphrase, canary 8114"
 WRONG = "a wrong passphrase, canary 8115"
 
 
-def test_no_key_and_no_passphrase_is_found_anywhere(tmp_path: Path) -> None:
+def test_key_operations_leak_no_key_or_passphrase_outside_the_brokers_memory(tmp_path: Path) -> None:
     passphrase = tmp_path / "passphrase"
     passphrase.touch(0o600)
     passphrase.write_text(PASSPHRASE + "\n")

@@ -49,7 +49,7 @@ def read(client: Client, topic: str) -> int:
 class TestRotation:
     """New KEKs, and everything under the newest."""
 
-    def test_a_rotation_counts_at_once_and_a_rewrap_moves_the_rest(
+    def test_kek_rotation_applies_at_once_and_rewrap_moves_existing_keys(
         self, broker: ShippedBroker, admin: Client, keys: KeysCommand, topic: str
     ) -> None:
         before = keys.current_kek()
@@ -73,7 +73,9 @@ class TestRotation:
         assert keys.json("rewrap")["rewrapped"] == 0
         assert read(admin, topic) == 200
 
-    def test_a_topic_with_a_key_of_its_own(self, admin: Client, keys: KeysCommand, topic: str) -> None:
+    def test_topic_with_its_own_kek_is_isolated_from_topics_under_other_keks(
+        self, admin: Client, keys: KeysCommand, topic: str
+    ) -> None:
         refused = admin.try_create_topic("too-early", encryption_key="payments")
         assert refused.error_code == ErrorCode.INVALID_CONFIG
         assert "the first of its name" in keys("rotate", "--key", "payments")
@@ -87,7 +89,7 @@ class TestRotation:
         states = {kek["key_id"]: kek["state"] for kek in keys.keks()}
         assert states[other[0]] == "enabled"
 
-    def test_a_topic_that_had_another_key_before_is_shredded_under_both(
+    def test_topic_that_changed_its_kek_is_shredded_under_both_keks(
         self, admin: Client, keys: KeysCommand
     ) -> None:
         """A copy of the key store from before has its keys, wrapped by a key that lives on for others."""
@@ -107,7 +109,9 @@ class TestRotation:
         assert not set(keys.topic(stays)["keks"]) & destroyed
         assert admin.values(stays) == [b"paid"]
 
-    def test_what_is_under_a_key_is_counted(self, admin: Client, keys: KeysCommand, topic: str) -> None:
+    def test_key_listing_counts_what_is_wrapped_under_each_kek(
+        self, admin: Client, keys: KeysCommand, topic: str
+    ) -> None:
         one = keys.topic(topic)
         assert (one["encrypted"], one["topic_keys"], one["segments"]) == (True, 1, 2)
         assert one["bytes"] > 2 * 100 * len(MARKER)
@@ -120,7 +124,7 @@ class TestRotation:
 class TestReencryption:
     """Segments under a new topic key, also those that were in plain."""
 
-    def test_a_plain_topic_becomes_encrypted(
+    def test_reencrypt_turns_a_plaintext_topic_into_an_encrypted_one(
         self, broker: ShippedBroker, admin: Client, keys: KeysCommand
     ) -> None:
         marker = fresh("in-plain").encode()
@@ -145,7 +149,9 @@ class TestReencryption:
         [listed] = part["formerly_plain"]
         assert (listed["base_offset"], listed["end_offset"], part["formerly_plain_more"]) == (0, 50, 0)
 
-    def test_a_new_topic_key_for_old_segments(self, admin: Client, keys: KeysCommand, topic: str) -> None:
+    def test_reencrypt_moves_old_segments_to_a_new_topic_key(
+        self, admin: Client, keys: KeysCommand, topic: str
+    ) -> None:
         before = keys.topic(topic)["topic_key"]
         assert "newest topic key" in keys("reencrypt", "--topic", topic, "--follow")
         one = keys.topic(topic)
@@ -153,7 +159,7 @@ class TestReencryption:
         assert (one["topic_keys"], one["newest_percent"]) == (1, 100)
         assert read(admin, topic) == 200
 
-    def test_unknown_topics(self, keys: KeysCommand) -> None:
+    def test_reencrypt_and_shred_refuse_an_unknown_topic(self, keys: KeysCommand) -> None:
         assert "no such topic" in keys("reencrypt", "--topic", "nothing", code=13)
         assert "no such topic" in keys("shred", "--topic", "nothing", "--yes", code=13)
 
@@ -207,7 +213,7 @@ class TestShredding:
         keys.web.post("/v1/keys/shred", {"topic": name})
         assert held() < 4_000_000
 
-    def test_a_certificate_that_was_changed_proves_nothing(
+    def test_modified_shredding_certificate_fails_verification(
         self, admin: Client, keys: KeysCommand, topic: str
     ) -> None:
         keys("shred", "--topic", topic, "--yes", "--certificate", "d.json")
@@ -226,7 +232,7 @@ class TestShredding:
         )
         assert "no such certificate" in keys("certificate", "0" * 32, "x.json", code=13)
 
-    def test_a_topic_with_plaintext_history_is_refused_until_that_is_accepted(
+    def test_shredding_a_topic_with_plaintext_history_is_refused_until_that_is_accepted(
         self, broker: ShippedBroker, admin: Client, keys: KeysCommand
     ) -> None:
         name = admin.create_topic(encryption_enabled="false")
@@ -244,10 +250,10 @@ class TestShredding:
         assert [segment["topic_key_id"] is None for segment in segments] == [True, False]
         assert "unencrypted" in fields["does_not_cover"][0]
 
-    def test_the_brokers_own_topics_are_refused(self, keys: KeysCommand) -> None:
+    def test_shredding_refuses_internal_topics(self, keys: KeysCommand) -> None:
         assert "broker's own" in keys("shred", "--topic", "__consumer_offsets", "--yes", code=16)
 
-    def test_who_waits_for_records_hears_that_the_topic_is_gone(
+    def test_parked_fetch_gets_an_error_when_its_topic_is_shredded(
         self, broker: ShippedBroker, admin: Client, keys: KeysCommand, topic: str
     ) -> None:
         answers: list[Any] = []
@@ -264,7 +270,7 @@ class TestShredding:
         assert not waiting.is_alive()
         assert answers[0].error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
-    def test_a_topic_of_the_same_name_has_other_keys(self, admin: Client, keys: KeysCommand) -> None:
+    def test_topic_recreated_after_shredding_has_new_keys(self, admin: Client, keys: KeysCommand) -> None:
         name = admin.create_topic()
         admin.produced(name, b"first")
         before = keys.topic(name)["topic_key"]
@@ -278,7 +284,7 @@ class TestShredding:
 class TestSigningKeys:
     """Certificates and audit checkpoints stay verifiable after a rotation."""
 
-    def test_old_certificates_are_verified_with_the_old_key(
+    def test_old_shredding_certificates_verify_after_a_signing_key_rotation(
         self, keys: KeysCommand, topic: str, tmp_path: Path
     ) -> None:
         keys("shred", "--topic", topic, "--yes", "--certificate", tmp_path / "c.json")
@@ -294,7 +300,7 @@ class TestSigningKeys:
         assert old["key_id"] in refused
         assert "there are" in keys("export-public-key", "--key-id", "0" * 16, code=13)
 
-    def test_the_audit_trail_is_intact_across_a_rotation(
+    def test_audit_trail_verifies_across_a_signing_key_rotation(
         self, broker: ShippedBroker, keys: KeysCommand
     ) -> None:
         before = keys.json("export-public-key", "--signing", "audit")
@@ -303,7 +309,7 @@ class TestSigningKeys:
         assert shown[0]["key_id"] == made["key_id"]
         assert before["key_id"] in [item["key_id"] for item in shown]
 
-    def test_other_signers_do_not_exist(self, keys: KeysCommand) -> None:
+    def test_unknown_signing_key_name_gets_404(self, keys: KeysCommand) -> None:
         assert keys.web.get("/v1/keys/signing/token-hash").status == 404
         assert keys.web.post("/v1/keys/signing/other/rotate", {}).status == 404
 
@@ -326,7 +332,9 @@ class TestRights:
         ("GET", "/v1/keys/signing/audit"),
     )
 
-    def test_nobody_else(self, broker: ShippedBroker, user: Account, keys: KeysCommand, topic: str) -> None:
+    def test_key_routes_answer_403_to_a_user_without_rights(
+        self, broker: ShippedBroker, user: Account, keys: KeysCommand, topic: str
+    ) -> None:
         web = web_of(broker).as_user(user)
         before = keys.current_kek()
         for method, path in self.PATHS:
@@ -336,7 +344,7 @@ class TestRights:
         assert keys.current_kek() == before
         assert keys.topic(topic)["segments"] == 2
 
-    def test_operations_are_on_record(self, keys: KeysCommand, topic: str) -> None:
+    def test_key_operations_are_audited(self, keys: KeysCommand, topic: str) -> None:
         keys("rotate")
         keys("shred", "--topic", topic, "--yes")
         events = keys.web.get("/v1/audit/events?type=key_change&limit=10").json["items"]
@@ -360,7 +368,7 @@ def plain_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ShippedBr
         yield made
 
 
-def test_a_broker_without_encryption_says_so(plain_broker: ShippedBroker) -> None:
+def test_key_commands_report_that_the_broker_has_no_encryption(plain_broker: ShippedBroker) -> None:
     keys = KeysCommand(plain_broker)
     assert "storage.encryption" in keys("list", code=1)
     assert "storage.encryption" in keys("shred", "--topic", "t", "--yes", code=1)

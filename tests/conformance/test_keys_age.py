@@ -27,7 +27,7 @@ def everything_is_under(keys: KeysCommand, kek: str) -> bool:
     return rested_on == [kek]
 
 
-def test_a_key_of_ninety_days_is_replaced_and_what_a_rotation_left_is_rewrapped(tmp_path: Path) -> None:
+def test_ninety_day_old_kek_is_rotated_and_remaining_keys_are_rewrapped(tmp_path: Path) -> None:
     extra = encrypted(tmp_path, key_rotation_days=DAYS)
     broker = ShippedBroker(tmp_path / "broker", protocols=("sasl_ssl", PLAIN), extra=extra)
     keys = KeysCommand(broker)

@@ -67,7 +67,9 @@ def restored(copies: Copies, place: Path, store: Path, keyring: Path, bootstrap:
     return broker
 
 
-def test_with_the_keys_of_before_everything_can_be_read(copies: Copies, tmp_path: Path) -> None:
+def test_old_data_copy_is_readable_with_the_keys_from_before_shredding(
+    copies: Copies, tmp_path: Path
+) -> None:
     before = copies.keys_before
     with (
         restored(copies, tmp_path, before, before, copies.data / BOOTSTRAP) as broker,
@@ -77,7 +79,9 @@ def test_with_the_keys_of_before_everything_can_be_read(copies: Copies, tmp_path
             assert client.values(topic) == [MARKER] * 20
 
 
-def test_with_the_keys_of_after_the_shredded_topic_cannot(copies: Copies, tmp_path: Path) -> None:
+def test_shredded_topic_in_an_old_data_copy_is_unreadable_with_the_current_keys(
+    copies: Copies, tmp_path: Path
+) -> None:
     after = copies.keys_after
     with (
         restored(copies, tmp_path, after, after, copies.bootstrap_after) as broker,
@@ -91,7 +95,7 @@ def test_with_the_keys_of_after_the_shredded_topic_cannot(copies: Copies, tmp_pa
 
 
 @pytest.mark.parametrize("whose", ["data", "key store"])
-def test_old_wrapped_keys_do_not_open_with_the_keyring_of_after(
+def test_old_wrapped_keys_cannot_be_unwrapped_with_the_keyring_after_shredding(
     copies: Copies, tmp_path: Path, whose: str
 ) -> None:
     """An older copy of the key store is as useless as the data, once the KEK is destroyed."""

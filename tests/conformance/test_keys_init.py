@@ -32,7 +32,7 @@ def contents(*directories: Path) -> Mapping[Path, bytes]:
     }
 
 
-def test_keys_are_made_once_and_the_broker_starts_with_them(tmp_path: Path) -> None:
+def test_keys_init_creates_keys_once_and_the_broker_starts_with_them(tmp_path: Path) -> None:
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     made = init(broker)
     store = tmp_path / "key-store"
@@ -49,7 +49,7 @@ def test_keys_are_made_once_and_the_broker_starts_with_them(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("lost", ["encryption.key", "keyring"])
 @pytest.mark.nightly
-def test_lost_keys_are_never_replaced_by_new_ones(tmp_path: Path, lost: str) -> None:
+def test_keys_init_never_replaces_lost_keys_with_new_ones(tmp_path: Path, lost: str) -> None:
     broker = ShippedBroker(tmp_path / "broker", extra=encrypted(tmp_path))
     made = init(broker)
     Path(made["keyring" if lost == "keyring" else "metadata_key"]).unlink()
@@ -58,7 +58,7 @@ def test_lost_keys_are_never_replaced_by_new_ones(tmp_path: Path, lost: str) -> 
     assert contents(tmp_path / "key-store", broker.data) == before
 
 
-def test_not_without_encryption(tmp_path: Path) -> None:
+def test_keys_init_is_refused_when_encryption_is_disabled(tmp_path: Path) -> None:
     broker = ShippedBroker(tmp_path / "broker", extra={"storage": {"encryption": {"enabled": False}}})
     assert "storage.encryption.enabled" in init(broker, code=3)
     assert not broker.data.exists()

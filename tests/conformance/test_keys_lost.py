@@ -53,7 +53,7 @@ def outcome(client: Client, topic: str) -> tuple[int, int]:
     return client.produce(topic, batch(VALUE)).error_code, client.fetch(topic, 0).error_code
 
 
-def test_an_older_key_store_gives_no_new_keys_and_the_right_one_brings_everything_back(
+def test_outdated_key_store_creates_no_new_keys_and_the_right_one_restores_all_data(
     place: Place, tmp_path: Path
 ) -> None:
     with place.client() as client:
@@ -86,7 +86,7 @@ def test_an_older_key_store_gives_no_new_keys_and_the_right_one_brings_everythin
 
 
 @pytest.mark.nightly
-def test_a_topic_starts_over_when_its_keys_are_given_up(place: Place) -> None:
+def test_topic_starts_empty_when_its_lost_keys_are_given_up(place: Place) -> None:
     with place.client() as client:
         for topic in ("lost", "whole"):
             client.create_topic(topic)
@@ -114,7 +114,7 @@ def test_a_topic_starts_over_when_its_keys_are_given_up(place: Place) -> None:
 
 
 @pytest.mark.nightly
-def test_groups_are_there_again_when_their_keys_are(place: Place, tmp_path: Path) -> None:
+def test_groups_return_when_their_lost_keys_are_restored(place: Place, tmp_path: Path) -> None:
     with place.client() as client:
         client.create_topic("read")
         client.create_topic("besides")
@@ -134,7 +134,7 @@ def test_groups_are_there_again_when_their_keys_are(place: Place, tmp_path: Path
 
 
 @pytest.mark.nightly
-def test_groups_begin_anew_when_their_keys_are_given_up(place: Place) -> None:
+def test_groups_start_empty_when_their_lost_keys_are_given_up(place: Place) -> None:
     with place.client() as client:
         client.create_topic("counted")
         assert client.commit("group-of-before", "counted", 7) == 0
@@ -160,7 +160,7 @@ def test_groups_begin_anew_when_their_keys_are_given_up(place: Place) -> None:
 
 
 @pytest.mark.nightly
-def test_a_journal_that_was_sealed_is_not_replaced_by_switching_encryption_off(
+def test_encrypted_journal_is_not_replaced_when_encryption_is_switched_off(
     place: Place, tmp_path: Path
 ) -> None:
     """Who can write the data directory, and not the key store, must not become an administrator."""

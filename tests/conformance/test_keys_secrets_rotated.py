@@ -36,7 +36,9 @@ def admitted(broker: ShippedBroker, *callers: Web) -> list[bool]:
     ]
 
 
-def test_tokens_of_before_go_on_and_unknown_users_look_as_ever(broker: ShippedBroker) -> None:
+def test_secret_rotation_keeps_old_tokens_valid_and_decoys_of_unknown_users_unchanged(
+    broker: ShippedBroker,
+) -> None:
     keys = KeysCommand(broker)
     before = token(broker, "before")
     unknown, known = challenge(broker, "nobody-here"), challenge(broker, broker.admin.user)
@@ -92,7 +94,7 @@ def test_the_audit_trail_is_verified_across_rotations_of_its_key(broker: Shipped
     assert alone.returncode != 0, "some of it was signed with the keys that came after"
 
 
-def test_who_may_not_alter_the_cluster_may_not_rotate(broker: ShippedBroker) -> None:
+def test_secret_rotation_needs_alter_on_the_cluster(broker: ShippedBroker) -> None:
     place = "/v1/keys/secrets/token-hash/rotate"
     assert web_of(broker).as_nobody().post(place, {}).status == 401
     assert web_of(broker).post(place.replace("token-hash", "audit-signing"), {}).status == 404

@@ -52,7 +52,7 @@ def connect(broker: ShippedBroker) -> Client:
 
 @pytest.mark.parametrize("end", [pytest.param("stop", marks=pytest.mark.nightly), "kill"])
 @pytest.mark.no_fork  # Forks share one seed for `hash`, and nothing stored may depend on it.
-def test_everything_is_there_after_a_restart(own: ShippedBroker, end: str) -> None:
+def test_broker_keeps_all_its_data_across_a_restart(own: ShippedBroker, end: str) -> None:
     with connect(own) as client:
         topic, group = client.create_topic(partitions=2, retention_ms="123456789"), fresh("g")
         doomed = client.create_topic()
@@ -108,7 +108,7 @@ def setting(client: Client, topic: str, name: str) -> str:
 
 @pytest.mark.no_fork
 @pytest.mark.nightly
-def test_a_member_of_a_group_goes_on_after_a_restart(own: ShippedBroker) -> None:
+def test_group_member_continues_after_a_broker_restart(own: ShippedBroker) -> None:
     group = fresh("g")
     protocols = [m.JoinGroupRequest.JoinGroupRequestProtocol(name="range", metadata=b"meta")]
     join = m.JoinGroupRequest(
@@ -185,7 +185,7 @@ def test_sigterm_finishes_what_is_in_flight_and_exits_0(own: ShippedBroker) -> N
     assert stored in (len(acknowledged), len(acknowledged) + 1)
 
 
-def test_new_connections_are_refused_while_it_stops(own: ShippedBroker) -> None:
+def test_new_connections_are_refused_during_shutdown(own: ShippedBroker) -> None:
     with stalled(own):
         own.signal(signal.SIGTERM)
         deadline = time.monotonic() + 10
@@ -220,7 +220,7 @@ class stalled:
         self._client.close()
 
 
-def test_the_deadline_ends_what_a_stalled_client_holds_up(own_directory: Path) -> None:
+def test_shutdown_deadline_ends_the_wait_for_a_stalled_client(own_directory: Path) -> None:
     broker = ShippedBroker(own_directory, protocols=(PLAIN,), extra={"shutdown_timeout_secs": 4.0})
     with broker, stalled(broker):
         started = time.monotonic()
@@ -229,7 +229,7 @@ def test_the_deadline_ends_what_a_stalled_client_holds_up(own_directory: Path) -
         assert "not everything in flight was finished" in broker.logged()
 
 
-def test_a_second_interrupt_stops_at_once(own: ShippedBroker) -> None:
+def test_second_interrupt_stops_the_broker_at_once(own: ShippedBroker) -> None:
     with stalled(own):
         log = LogTail(own)
         own.signal(signal.SIGINT)
@@ -242,7 +242,7 @@ def test_a_second_interrupt_stops_at_once(own: ShippedBroker) -> None:
 
 
 @pytest.mark.no_fork
-def test_one_interrupt_stops_cleanly(own: ShippedBroker) -> None:
+def test_single_interrupt_stops_the_broker_cleanly(own: ShippedBroker) -> None:
     own.signal(signal.SIGINT)
     assert own.wait(10) == 0
 
@@ -250,7 +250,7 @@ def test_one_interrupt_stops_cleanly(own: ShippedBroker) -> None:
 # -- a disk that is nearly full ------------------------------------------------------------------------------
 
 
-def test_below_the_reserve_only_produce_is_refused(own: ShippedBroker) -> None:
+def test_only_produce_is_refused_when_free_disk_space_is_below_the_reserve(own: ShippedBroker) -> None:
     group = fresh("g")
     with connect(own) as client:
         topic = client.create_topic()
@@ -312,7 +312,7 @@ def initialise(path: Path) -> None:
     assert execute(command, timeout=20, text=False).returncode == 0
 
 
-def test_no_credential(own_directory: Path) -> None:
+def test_start_without_any_credential_is_refused_and_suggests_server_init(own_directory: Path) -> None:
     path = configuration(own_directory)
     code, lines = refused(path)
     assert code == 6
@@ -323,7 +323,7 @@ def test_no_credential(own_directory: Path) -> None:
     assert "rivven user create" in again.stderr
 
 
-def test_a_taken_port(own_directory: Path) -> None:
+def test_start_is_refused_when_the_port_is_taken(own_directory: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         path = configuration(own_directory, listeners=[{"name": "main", "bind": address, "protocol": PLAIN}])
@@ -335,7 +335,7 @@ def test_a_taken_port(own_directory: Path) -> None:
     assert not (own_directory / "data").exists(), "nothing is made before the addresses are had"
 
 
-def test_a_locked_directory(own: ShippedBroker, tmp_path: Path) -> None:
+def test_start_is_refused_when_the_data_directory_is_locked(own: ShippedBroker, tmp_path: Path) -> None:
     path = configuration(tmp_path / "second", data_dir=str(own.data))
     code, lines = refused(path)
     assert code == 5
@@ -345,7 +345,7 @@ def test_a_locked_directory(own: ShippedBroker, tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="the superuser may read and write everything")
-def test_a_directory_without_permission(own_directory: Path) -> None:
+def test_start_is_refused_without_permission_on_the_data_directory(own_directory: Path) -> None:
     path = configuration(own_directory)
     initialise(path)
     data = own_directory / "data"
@@ -357,7 +357,7 @@ def test_a_directory_without_permission(own_directory: Path) -> None:
     assert "chmod 700" in lines[1]
 
 
-def test_a_file_where_the_directory_should_be(own_directory: Path) -> None:
+def test_start_is_refused_when_the_data_directory_is_a_file(own_directory: Path) -> None:
     path = configuration(own_directory)
     (own_directory / "data").write_text("not a directory")
     code, lines = refused(path)
@@ -365,7 +365,7 @@ def test_a_file_where_the_directory_should_be(own_directory: Path) -> None:
     assert str(own_directory / "data") in lines[0]
 
 
-def test_what_is_stored_is_its_owners_only(own: ShippedBroker) -> None:
+def test_stored_files_are_accessible_only_to_their_owner(own: ShippedBroker) -> None:
     """Whatever the directory around it allows."""
     own.data.chmod(0o755)
     with connect(own) as client:
@@ -379,7 +379,7 @@ def test_what_is_stored_is_its_owners_only(own: ShippedBroker) -> None:
     assert not [path for path, status in found.items() if stat.S_IMODE(status.st_mode) & 0o077]
 
 
-def test_a_directory_of_a_newer_format(own_directory: Path) -> None:
+def test_start_is_refused_on_a_data_directory_of_a_newer_format(own_directory: Path) -> None:
     path = configuration(own_directory)
     initialise(path)
     (identity,) = [
@@ -396,7 +396,7 @@ def test_a_directory_of_a_newer_format(own_directory: Path) -> None:
     assert "newer" in lines[0] + lines[1]
 
 
-def test_a_wrong_configuration_names_the_key(own_directory: Path) -> None:
+def test_start_with_an_invalid_configuration_names_the_wrong_key(own_directory: Path) -> None:
     path = configuration(own_directory, listenerz=[])
     done = execute([RIVVEN, "server", "--config", path], timeout=20)
     assert done.returncode == 3
@@ -405,7 +405,7 @@ def test_a_wrong_configuration_names_the_key(own_directory: Path) -> None:
     assert "Traceback" not in done.stderr
 
 
-def test_the_ready_line_tells_the_real_addresses(own_directory: Path) -> None:
+def test_ready_line_reports_the_bound_addresses(own_directory: Path) -> None:
     path = configuration(own_directory)
     command = [RIVVEN, "server", "init", "--config", path, "--admin", "admin", "-o", "json"]
     done = execute(command, timeout=20, check=True)

@@ -90,7 +90,7 @@ def drip_until_closed(sock: socket.socket, drip: bytes) -> None:
         pytest.fail("still open")
 
 
-def test_a_slow_loris_is_closed_by_the_deadline_however_busy_it_seems(
+def test_slow_loris_connection_is_closed_at_the_login_deadline(
     broker: ShippedBroker, plain: Connection
 ) -> None:
     log = LogTail(broker)
@@ -100,7 +100,7 @@ def test_a_slow_loris_is_closed_by_the_deadline_however_busy_it_seems(
     assert len(log.lines("rivven.server")) == 1
 
 
-def test_answered_requests_do_not_extend_the_deadline(plain: Connection) -> None:
+def test_answered_requests_do_not_extend_the_login_deadline(plain: Connection) -> None:
     started = time.monotonic()
     with ends_at_the_deadline(), Client(plain, login=False) as client, pytest.raises(Closed):
         while time.monotonic() - started < 10:
@@ -119,13 +119,13 @@ def test_a_half_open_tls_handshake_is_closed_by_the_deadline(broker: ShippedBrok
 
 
 @pytest.mark.slow
-def test_a_finished_handshake_without_a_login_is_closed_too(own_directory) -> None:
+def test_tls_connection_without_a_login_is_closed_at_the_login_deadline(own_directory) -> None:
     broker = ShippedBroker(own_directory, extra={"limits": {"connection_timeout_secs": STEP_S}})
     with broker, Client(broker.connection(), login=False) as client:
         assert client.is_closed(STEP_S + SLACK_S)
 
 
-def test_a_silent_connection_is_closed_as_idle_but_not_while_it_waits(own_directory) -> None:
+def test_silent_connection_is_closed_as_idle_unless_it_waits_for_a_response(own_directory) -> None:
     broker = ShippedBroker(own_directory, extra={"limits": {"idle_timeout_secs": STEP_S}})
     with broker, Client(broker.connection()) as idle, Client(broker.connection()) as waiting:
         topic = waiting.create_topic()
@@ -171,7 +171,7 @@ def test_more_connections_than_the_broker_may_hold_are_refused(patient: ShippedB
         assert client.metadata().brokers
 
 
-def test_connections_that_never_log_in_keep_nobody_out(patient: ShippedBroker) -> None:
+def test_connections_that_never_log_in_do_not_lock_out_other_clients(patient: ShippedBroker) -> None:
     """Where they may stay for half a minute, as they may by default."""
     wait_for_connections(patient, 0)
     with contextlib.ExitStack() as stack:
@@ -195,7 +195,7 @@ def wait_for_connections(broker: ShippedBroker, count: int) -> None:
     broker.until(lambda: broker.metric("rivven_connections", required=False) == count, 20)
 
 
-def test_guessing_gets_slower(patient: ShippedBroker) -> None:
+def test_repeated_wrong_passwords_are_answered_ever_more_slowly(patient: ShippedBroker) -> None:
     """The refusal is held back, longer after each failure of the same address; nobody else waits."""
     plain = patient.connection(PLAIN)
     wait_for_connections(patient, 0)

@@ -54,7 +54,7 @@ def produce_to(client: Client, names: list[str]) -> set[int]:
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
-def test_who_may_nothing_leaves_nothing_behind(
+def test_long_names_from_a_user_without_rights_use_no_lasting_memory(
     broker: ShippedBroker, plain: Connection, user: Account
 ) -> None:
     def ask(number: int) -> None:

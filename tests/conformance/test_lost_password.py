@@ -28,7 +28,7 @@ def reset(broker: ShippedBroker, user: str, *options: str | Path) -> subprocess.
     return execute(command)
 
 
-def test_the_new_password_counts_the_old_one_does_not_and_the_audit_log_has_it(own_directory: Path) -> None:
+def test_reset_password_replaces_the_old_password_and_is_audited(own_directory: Path) -> None:
     with ShippedBroker(own_directory, protocols=(PLAIN,)) as broker:
         with Client(broker.connection(PLAIN)) as client:
             topic = client.create_topic()
@@ -57,7 +57,7 @@ def test_the_new_password_counts_the_old_one_does_not_and_the_audit_log_has_it(o
 
 
 @pytest.mark.nightly
-def test_the_development_servers_files_follow(tmp_path: Path) -> None:
+def test_reset_password_updates_the_client_files_of_the_development_server(tmp_path: Path) -> None:
     dev = DevBroker(tmp_path)
     with dev:
         pass
@@ -73,7 +73,9 @@ def test_the_development_servers_files_follow(tmp_path: Path) -> None:
 
 
 @pytest.mark.nightly
-def test_what_is_not_there_is_named(own_directory: Path, tmp_path: Path) -> None:
+def test_reset_password_names_the_missing_user_directory_or_audit_output(
+    own_directory: Path, tmp_path: Path
+) -> None:
     broker = ShippedBroker(own_directory, protocols=(PLAIN,))
     broker.init()
     unknown = reset(broker, "nobody")

@@ -11,7 +11,7 @@ def watch_from_now(web):
     return f"/v1/metadata/changes?since={web.get('/v1/metadata').json['metadata']['index']}"
 
 
-def test_changes_come_in_order_and_without_secrets(broker, admin):
+def test_metadata_watch_delivers_changes_in_order_and_without_secrets(broker, admin):
     web = web_of(broker)
     watch = watch_from_now(web)
     assert web.get(f"{watch}&wait=0").json["items"] == []
@@ -26,7 +26,7 @@ def test_changes_come_in_order_and_without_secrets(broker, admin):
     assert [item for item in snapshot if user in str(item) or topic in str(item)] == items
 
 
-def test_one_hidden_topic_refuses_the_whole_answer(broker, admin, user):
+def test_metadata_snapshot_is_refused_if_one_topic_is_hidden_from_the_caller(broker, admin, user):
     caller, _ = web_of(broker).as_user(user), admin.create_topic()
     for kind, name in ((ResourceType.CLUSTER, CLUSTER_NAME), (ResourceType.TOPIC, "*")):
         for operation in (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS):
@@ -38,14 +38,14 @@ def test_one_hidden_topic_refuses_the_whole_answer(broker, admin, user):
     assert {caller.get(path).status for path in (watch, "/v1/metadata", "/v1/cluster/rebalance")} == {403}
 
 
-def test_a_watch_does_not_go_on_across_the_restart_of_a_single_node(own_directory):
+def test_metadata_watch_cannot_resume_across_the_restart_of_a_single_node(own_directory):
     with ShippedBroker(own_directory / "broker") as broker:
         watch = watch_from_now(web_of(broker))
         broker.restart()
         assert web_of(broker).get(watch).status == 410
 
 
-def test_a_single_node_says_what_it_is(broker, admin):
+def test_single_node_reports_itself_unclustered_and_refuses_cluster_operations(broker, admin):
     web, replicas = web_of(broker), f"topics/{admin.create_topic()}/replicas"
     found = web.get("/v1/cluster").json
     assert (found["clustered"], found["whole"], len(found["nodes"])) == (False, True, 1)

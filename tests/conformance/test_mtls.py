@@ -74,7 +74,9 @@ def mtls(broker: ShippedBroker) -> Connection:
     return broker.connection(MTLS)
 
 
-def test_a_certificate_is_a_principal(mtls: Connection, authority: ClientAuthority, admin: Client) -> None:
+def test_client_certificate_authenticates_as_a_principal(
+    mtls: Connection, authority: ClientAuthority, admin: Client
+) -> None:
     topic = admin.create_topic()
     with Client(mtls.with_certificate(authority.issue("shop"))) as client:
         assert client.describe_topic(topic).error_code != 0, "nobody has allowed anything yet"
@@ -82,7 +84,7 @@ def test_a_certificate_is_a_principal(mtls: Connection, authority: ClientAuthori
         assert client.produced(topic, b"by certificate") == 0
 
 
-def test_tls_1_2_as_well(mtls: Connection, authority: ClientAuthority) -> None:
+def test_client_certificate_login_works_over_tls_1_2(mtls: Connection, authority: ClientAuthority) -> None:
     files = authority.issue("old-shop")
     context = mtls.with_certificate(files).ssl_context()
     context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -90,7 +92,7 @@ def test_tls_1_2_as_well(mtls: Connection, authority: ClientAuthority) -> None:
         assert client.metadata().brokers
 
 
-def test_without_a_certificate_of_this_authority_nobody_gets_in(
+def test_mtls_listener_refuses_clients_without_a_trusted_certificate(
     mtls: Connection, authority: ClientAuthority, tmp_path: Path, broker: ShippedBroker
 ) -> None:
     foreign = ClientAuthority(tmp_path / "foreign", "foreign").issue("shop")
@@ -118,7 +120,7 @@ def test_without_a_certificate_of_this_authority_nobody_gets_in(
         (("ANONYMOUS",), "means something else"),
     ],
 )
-def test_a_certificate_that_names_nobody_or_one_of_us_is_refused(
+def test_client_certificate_without_a_name_or_with_a_reserved_name_is_refused(
     mtls: Connection, authority: ClientAuthority, broker: ShippedBroker, names: tuple[str, ...], reason: str
 ) -> None:
     log = LogTail(broker)
@@ -126,7 +128,7 @@ def test_a_certificate_that_names_nobody_or_one_of_us_is_refused(
     log.wait_for(reason)
 
 
-def test_the_name_of_a_local_user_is_taken(
+def test_client_certificate_with_the_name_of_a_local_user_is_refused(
     mtls: Connection, authority: ClientAuthority, admin: Client
 ) -> None:
     """Before the connection and after: a user that comes later ends it."""
@@ -138,7 +140,7 @@ def test_the_name_of_a_local_user_is_taken(
         assert client.is_closed(PROMISED_S)
 
 
-def test_with_sasl_on_top_sasl_says_who_it_is(
+def test_sasl_login_over_mtls_determines_the_principal(
     broker: ShippedBroker, authority: ClientAuthority, admin: Client, user: Account
 ) -> None:
     topic = admin.create_topic()
@@ -154,7 +156,7 @@ def test_with_sasl_on_top_sasl_says_who_it_is(
 
 @pytest.mark.parametrize("protocol", [MTLS, BOTH])
 @pytest.mark.nightly_variants
-def test_it_ends_with_the_certificate(
+def test_session_ends_when_its_client_certificate_expires(
     broker: ShippedBroker, authority: ClientAuthority, protocol: str, user: Account
 ) -> None:
     files = authority.issue("brief", seconds=4)
@@ -169,7 +171,7 @@ def test_it_ends_with_the_certificate(
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("protocol", [MTLS, BOTH])
-def test_a_line_in_the_file_ends_live_connections(
+def test_new_entry_in_the_certificate_deny_list_file_ends_live_connections(
     broker: ShippedBroker,
     authority: ClientAuthority,
     denied: Path,
@@ -229,7 +231,7 @@ def test_a_token_ends_with_the_certificate_it_was_made_with(
         assert other.metadata().cluster_id
 
 
-def test_a_file_that_cannot_be_read_changes_nothing(
+def test_unreadable_certificate_deny_list_file_keeps_the_previous_list(
     mtls: Connection, authority: ClientAuthority, denied: Path, broker: ShippedBroker
 ) -> None:
     log = LogTail(broker)
@@ -248,13 +250,15 @@ def test_a_file_that_cannot_be_read_changes_nothing(
     put(before)
 
 
-def test_the_list_of_the_configuration(mtls: Connection, static: ClientFiles, broker: ShippedBroker) -> None:
+def test_certificate_on_the_configured_deny_list_is_refused(
+    mtls: Connection, static: ClientFiles, broker: ShippedBroker
+) -> None:
     log = LogTail(broker)
     assert is_refused(mtls.with_certificate(static))
     log.wait_for("deny-list")
 
 
-def test_a_broker_of_certificates_alone_needs_no_users(
+def test_broker_with_only_certificate_logins_starts_without_users(
     own_directory: Path, authority: ClientAuthority
 ) -> None:
     """Nobody to be taken for: the super user is named as the certificate names it."""
@@ -280,7 +284,7 @@ def test_a_broker_of_certificates_alone_needs_no_users(
         assert is_refused(made.connection(MTLS).with_certificate(authority.issue("taken")))
 
 
-def test_optional_certificates_need_the_word_insecure(
+def test_optional_client_certificates_need_the_insecure_setting(
     own_directory: Path, authority: ClientAuthority
 ) -> None:
     pki = own_directory / "pki"

@@ -51,7 +51,7 @@ def own_list(networks: list[str]) -> dict[str, Any]:
     ],
     ids=["allowlist", "its own list", "allowed by one of them", "allowed"],
 )
-def test_other_networks_get_no_byte_of_the_admin_api(
+def test_admin_api_sends_nothing_to_networks_that_are_not_allowed(
     own_directory: Path, extra: dict[str, Any], kafka: bool, http: bool
 ) -> None:
     with ShippedBroker(own_directory, extra=extra) as broker:

@@ -53,20 +53,20 @@ def broker(tmp_path_factory: pytest.TempPathFactory, issuer: ScriptedIssuer) -> 
         yield broker
 
 
-def test_a_good_token_of_either_key_is_a_login(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
+def test_valid_jwt_signed_by_either_issuer_key_logs_in(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     for key in issuer.keys:
         with login(broker, issuer.token(key=key)) as wire:
             assert works(wire)
     eventually(lambda: "authenticated User:kc-alice" in broker.logged())
 
 
-def test_a_token_needs_no_kid(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
+def test_jwt_without_kid_is_accepted(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     for key in issuer.keys:
         login(broker, key.token(claims(issuer.url), kid=None)).close()
 
 
 @pytest.mark.nightly
-def test_the_session_ends_with_the_token(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
+def test_session_ends_when_its_jwt_expires(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     end = int(time.time()) + 4
     with login(broker, issuer.token(exp=end)) as wire:
         assert int((end - time.time()) * 1000) <= wire.session_lifetime_ms <= 4_000
@@ -74,7 +74,7 @@ def test_the_session_ends_with_the_token(broker: ShippedBroker, issuer: Scripted
         assert wire.is_closed(7.0)
 
 
-def test_a_token_is_renewed_on_the_live_connection(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
+def test_jwt_is_renewed_on_the_live_connection(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     with login(broker, issuer.token(exp=int(time.time()) + 60)) as wire:
         first = wire.session_lifetime_ms
         wire.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism=MECHANISM))
@@ -118,7 +118,7 @@ def attacks(issuer: ScriptedIssuer) -> list[tuple[str, str]]:
     ]
 
 
-def test_every_bad_token_is_refused_alike_and_named_in_the_log(
+def test_every_bad_jwt_gets_the_same_refusal_and_its_reason_is_logged(
     broker: ShippedBroker, issuer: ScriptedIssuer
 ) -> None:
     asked = len(issuer.requests)
@@ -130,9 +130,7 @@ def test_every_bad_token_is_refused_alike_and_named_in_the_log(
     assert len(issuer.requests) == asked
 
 
-def test_no_token_is_found_in_log_metrics_or_what_the_client_hears(
-    broker: ShippedBroker, issuer: ScriptedIssuer
-) -> None:
+def test_jwt_appears_in_no_log_metric_or_response(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     good, bad = issuer.token(jti="canary"), issuer.token(aud="canary-audience", exp=1)
     login(broker, good).close()
     refusal(broker, bad)
@@ -143,7 +141,7 @@ def test_no_token_is_found_in_log_metrics_or_what_the_client_hears(
     assert leaks([good], {"control": good}) != []
 
 
-def test_a_failure_is_reported_although_the_client_hangs_up_at_the_challenge(
+def test_failed_oauthbearer_login_is_reported_although_the_client_hangs_up_early(
     broker: ShippedBroker, issuer: ScriptedIssuer
 ) -> None:
     before = len(broker.log.read_text())
@@ -154,7 +152,7 @@ def test_a_failure_is_reported_although_the_client_hangs_up_at_the_challenge(
     assert broker.log.read_text()[before:].count("aud: ") == 1
 
 
-def test_a_malformed_message_is_refused_at_once(broker: ShippedBroker) -> None:
+def test_malformed_oauthbearer_message_is_refused_at_once(broker: ShippedBroker) -> None:
     for data in (b"", b"\x01", b"n,,\x01auth=Basic x\x01\x01", b"\xff" * 100):
         with Wire(broker.connection(), login=False) as wire:
             wire.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism=MECHANISM))
@@ -163,7 +161,7 @@ def test_a_malformed_message_is_refused_at_once(broker: ShippedBroker) -> None:
             assert caught.value.code == 58
 
 
-def test_a_name_of_ours_is_refused_from_outside(tmp_path: Path, issuer: ScriptedIssuer) -> None:
+def test_jwt_that_claims_a_local_name_is_refused(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with broker_for(tmp_path / "b", issuer.settings(groups_claim="groups")) as broker:
         assert "super user" in refusal(broker, issuer.token("admin")) or broker.logs("local user")
         assert "the group name" in refusal(broker, issuer.token("bob", groups=["admin"]))
@@ -172,7 +170,7 @@ def test_a_name_of_ours_is_refused_from_outside(tmp_path: Path, issuer: Scripted
 
 
 @pytest.mark.nightly
-def test_a_rotated_key_is_no_outage(tmp_path: Path, issuer: ScriptedIssuer) -> None:
+def test_issuer_key_rotation_does_not_interrupt_logins(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with ScriptedIssuer(issuer.pki) as own, broker_for(tmp_path / "b", own.settings()) as broker:
         login(broker, own.token()).close()
         own.keys = [SigningKey("RS256", "new")]
@@ -184,7 +182,7 @@ def test_a_rotated_key_is_no_outage(tmp_path: Path, issuer: ScriptedIssuer) -> N
 
 
 @pytest.mark.nightly
-def test_an_outage_keeps_the_last_good_keys(tmp_path: Path, issuer: ScriptedIssuer) -> None:
+def test_issuer_outage_keeps_the_last_good_keys_in_use(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with ScriptedIssuer(issuer.pki) as own, broker_for(tmp_path / "b", own.settings()) as broker:
         login(broker, own.token()).close()
         own.script = lambda handler: answer(handler, 503, b"down") or True  # type: ignore[func-returns-value]
@@ -244,7 +242,7 @@ WRONG_ANSWERS = {
 
 
 @pytest.mark.nightly
-def test_keys_are_not_taken_from_an_answer_that_is_not_right(tmp_path: Path, issuer: ScriptedIssuer) -> None:
+def test_issuer_keys_are_not_taken_from_an_invalid_response(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with contextlib.ExitStack() as running:
         scripted = {script: running.enter_context(ScriptedIssuer(issuer.pki)) for script in WRONG_ANSWERS}
         for script, one in scripted.items():
@@ -365,7 +363,9 @@ def test_beside_client_certificates_an_issuer_needs_a_prefix(
     ],
 )
 @pytest.mark.nightly_variants
-def test_a_start_that_is_refused(tmp_path: Path, keys: dict[str, Any], reason: str) -> None:
+def test_invalid_oidc_configuration_stops_the_start_with_its_reason(
+    tmp_path: Path, keys: dict[str, Any], reason: str
+) -> None:
     broker = ShippedBroker(tmp_path / "b")
     broker.init()
     broker.change(**keys)

@@ -64,7 +64,7 @@ def as_bearer(broker: ShippedBroker, token: str) -> Client:
     return client
 
 
-def test_groups_of_the_token_have_the_roles_of_the_mapping(
+def test_jwt_groups_get_the_roles_that_the_issuer_maps_them_to(
     broker: ShippedBroker, issuer: ScriptedIssuer, topic: str
 ) -> None:
     answers = {}
@@ -102,7 +102,7 @@ def closed_within(wire: Wire, seconds: float) -> bool:
         return True
 
 
-def test_one_token_is_revoked_by_its_id(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
+def test_single_jwt_can_be_revoked_by_its_id(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
     bad, good = issuer.token(jti="bad"), issuer.token(jti="good")
     with login(broker, bad) as ends, login(broker, good) as stays:
         assert works(ends)
@@ -138,7 +138,9 @@ def made_token(wire: Wire) -> str:
     return format_token(answer.token_id, answer.hmac)
 
 
-def test_a_token_ends_with_the_jwt_it_was_made_with(broker: ShippedBroker, issuer: ScriptedIssuer) -> None:
+def test_token_ends_with_the_jwt_that_it_was_created_with(
+    broker: ShippedBroker, issuer: ScriptedIssuer
+) -> None:
     """By subject and by id, made by Kafka's API and by the Admin API; what others made stays."""
     now = int(time.time())
     with login(broker, issuer.token("erin", iat=now - 20)) as wire:
@@ -164,7 +166,7 @@ def test_a_token_ends_with_the_jwt_it_was_made_with(broker: ShippedBroker, issue
     login(broker, newer).close()
 
 
-def test_a_token_ends_with_the_issuer_of_its_maker(tmp_path: Path, issuer: ScriptedIssuer) -> None:
+def test_token_ends_when_the_issuer_of_its_creator_is_removed(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     """Taken out of the file; a start of the broker later it is still so."""
     path = tmp_path / "issuers.yaml"
     with ScriptedIssuer(issuer.pki) as second:
@@ -190,7 +192,7 @@ def test_a_token_ends_with_the_issuer_of_its_maker(tmp_path: Path, issuer: Scrip
             login(broker, tokens[0]).close()
 
 
-def test_a_user_created_under_the_name_of_an_external_one_ends_its_connections(
+def test_creating_a_local_user_ends_the_connections_of_an_external_user_of_that_name(
     broker: ShippedBroker, issuer: ScriptedIssuer
 ) -> None:
     from tests.interop.reference import Reference
@@ -202,7 +204,7 @@ def test_a_user_created_under_the_name_of_an_external_one_ends_its_connections(
 
 
 @pytest.mark.nightly
-def test_a_good_token_gets_in_while_strangers_invent_keys(
+def test_valid_jwt_logs_in_during_a_flood_of_unknown_key_ids(
     broker: ShippedBroker, issuer: ScriptedIssuer
 ) -> None:
     """From the same address. The provider hears of it a few times at most."""

@@ -92,7 +92,9 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
 @pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
 @pytest.mark.parametrize("which", [0, 1], ids=["closed", "active"])
 @pytest.mark.nightly_variants
-def test_it_is_refused_and_other_topics_go_on(place: Place, which: int, kill: bool) -> None:
+def test_planted_plaintext_segment_is_refused_while_other_topics_keep_working(
+    place: Place, which: int, kill: bool
+) -> None:
     topic, other = f"t-{which}-{kill}", f"other-{which}-{kill}"
     topic_id = place.filled(topic)
     place.filled(other)
@@ -123,7 +125,7 @@ def test_it_is_refused_and_other_topics_go_on(place: Place, which: int, kill: bo
 
 
 @pytest.mark.nightly
-def test_without_the_mark_it_is_believed(place: Place) -> None:
+def test_planted_plaintext_segment_is_accepted_without_the_only_sealed_mark(place: Place) -> None:
     """The control: what is forged here passes for a segment. So it is with a key store of before, until the
     topic is known to be only sealed."""
     topic_id = place.filled("unmarked")
@@ -143,7 +145,9 @@ def test_without_the_mark_it_is_believed(place: Place) -> None:
 
 @pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
 @pytest.mark.nightly
-def test_what_a_re_encrypted_topic_was_before_is_refused(place: Place, tmp_path: Path, kill: bool) -> None:
+def test_old_plaintext_segments_of_a_reencrypted_topic_are_refused(
+    place: Place, tmp_path: Path, kill: bool
+) -> None:
     """The plain files were genuine once, and nobody can tell them from forged ones."""
     topic = f"rewritten-{kill}"
     topic_id = place.filled(topic, encryption_enabled="false")
@@ -186,7 +190,7 @@ def believed_when_told_so(place: Place, topic: str, whole: list[bytes | None]) -
 
 
 @pytest.mark.nightly
-def test_switched_off_plain_segments_count_again_and_not_before_the_key_store_says_so(place: Place) -> None:
+def test_plaintext_segments_are_accepted_again_only_once_the_key_store_allows_them(place: Place) -> None:
     topic_id = place.filled("off")
     blocked = place.store / "topics" / f"{topic_id}.keys.tmp"
     blocked.mkdir()
@@ -220,7 +224,7 @@ def test_switched_off_plain_segments_count_again_and_not_before_the_key_store_sa
 
 
 @pytest.mark.nightly
-def test_offsets_of_groups_are_not_forged_so_either(place: Place) -> None:
+def test_planted_plaintext_segment_cannot_forge_group_offsets(place: Place) -> None:
     place.filled("grouped")
     with place.client() as client:
         assert client.commit("forgers", "grouped", 1) == 0

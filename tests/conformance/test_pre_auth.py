@@ -84,7 +84,7 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_hostile_bytes_cost_one_log_line_and_the_connection(
+def test_hostile_bytes_before_login_close_the_connection_with_one_log_line(
     broker: ShippedBroker, plain: Connection, name: str
 ) -> None:
     data, reason = HOSTILE[name]
@@ -106,7 +106,9 @@ def test_hostile_bytes_cost_one_log_line_and_the_connection(
     ],
     ids=["Kafka in the clear", "HTTP", "a TLS alert", "a broken TLS hello"],
 )
-def test_the_tls_port(broker: ShippedBroker, data: bytes, reason: str) -> None:
+def test_garbage_on_the_tls_port_closes_the_connection_with_one_log_line(
+    broker: ShippedBroker, data: bytes, reason: str
+) -> None:
     log = LogTail(broker)
     with connect(broker.connection("sasl_ssl").bootstrap) as sock:
         sock.sendall(data)
@@ -126,7 +128,7 @@ def test_unknown_tagged_fields_are_skipped_whatever_is_in_them(plain: Connection
 @pytest.mark.parametrize(
     "key", [key for key in APIS if key not in (17, 18, *TELEMETRY_APIS)], ids=lambda key: key.name
 )
-def test_nothing_works_before_the_login(plain: Connection, key: ApiKey) -> None:
+def test_other_apis_are_refused_before_the_sasl_login(plain: Connection, key: ApiKey) -> None:
     names = Names(fresh(), uuid4(), fresh(), "u")
     version = APIS[key].max
     asked = (
@@ -139,7 +141,7 @@ def test_nothing_works_before_the_login(plain: Connection, key: ApiKey) -> None:
         assert client.is_closed()
 
 
-def test_nothing_but_tokens_works_during_the_login(plain: Connection) -> None:
+def test_only_sasl_tokens_are_accepted_during_the_login(plain: Connection) -> None:
     for handshake in (0, 1):
         with Client(plain, login=False) as client:
             mechanism = m.SaslHandshakeRequest(mechanism="SCRAM-SHA-256")
@@ -148,7 +150,7 @@ def test_nothing_but_tokens_works_during_the_login(plain: Connection) -> None:
             assert client.is_closed()
 
 
-def test_hostile_lengths_after_the_login(plain: Connection, broker: ShippedBroker) -> None:
+def test_hostile_lengths_after_login_close_the_connection(plain: Connection, broker: ShippedBroker) -> None:
     """The same checks hold for those who are known; the limit is the larger one."""
     attacks = {
         (100 * MIB + 1).to_bytes(4, "big"): "frame of 104857601 bytes",
@@ -164,7 +166,7 @@ def test_hostile_lengths_after_the_login(plain: Connection, broker: ShippedBroke
         log.wait_for(reason)
 
 
-def test_a_hundred_tokens_that_never_end(plain: Connection) -> None:
+def test_flood_of_pipelined_sasl_tokens_closes_the_connection(plain: Connection) -> None:
     """A conversation is bounded; so is what is pipelined before it ended."""
     with Client(plain, login=False) as client:
         mechanism = m.SaslHandshakeRequest(mechanism="SCRAM-SHA-256")
@@ -197,7 +199,9 @@ def many_descriptors() -> Iterator[None]:
 @pytest.mark.parametrize("protocol", ["sasl_plaintext", "sasl_ssl"])
 @pytest.mark.usefixtures("many_descriptors")
 @pytest.mark.nightly
-def test_a_thousand_strangers_cost_at_most_64_kib_each(own_directory: Path, protocol: str) -> None:
+def test_a_thousand_unauthenticated_connections_cost_at_most_64_kib_each(
+    own_directory: Path, protocol: str
+) -> None:
     """On a fresh broker: one that has served before would hide the cost in memory it kept."""
     with ShippedBroker(own_directory, protocols=(protocol,), extra=EXTRA) as broker, ExitStack() as stack:
         connection = broker.connection(protocol)

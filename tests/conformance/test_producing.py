@@ -30,7 +30,7 @@ def code(client: Client, topic: str, records: bytes | None, **arguments: object)
 # -- acks ----------------------------------------------------------------------------------------------------
 
 
-def test_acks_0_has_no_answer(admin: Client, topic: str) -> None:
+def test_produce_with_acks_0_gets_no_response(admin: Client, topic: str) -> None:
     admin.send(ApiKey.PRODUCE, 9, produce_request(topic, batch(b"silent"), acks=0))
     assert admin.metadata(topic).topics[0].error_code == 0, "the next answer is the next request's"
     entry = admin.fetch(topic, 0, max_wait_ms=10_000)  # it may not be durable yet, so not visible
@@ -38,7 +38,7 @@ def test_acks_0_has_no_answer(admin: Client, topic: str) -> None:
 
 
 @pytest.mark.parametrize("failing", ["unknown topic", "too large", "no key, opened in a worker"])
-def test_acks_0_closes_when_something_is_wrong(admin: Client, failing: str) -> None:
+def test_failed_produce_with_acks_0_closes_the_connection(admin: Client, failing: str) -> None:
     topic = admin.create_topic(max_message_bytes="5000", cleanup_policy="compact")
     records = batch(*[b"v" * 20] * 200, keys=[None] * 200, codec=CODECS["gzip"])
     if failing == "unknown topic":
@@ -50,7 +50,7 @@ def test_acks_0_closes_when_something_is_wrong(admin: Client, failing: str) -> N
 
 
 @pytest.mark.parametrize("acks", [2, -2, 100])
-def test_other_acks_are_refused(admin: Client, topic: str, acks: int) -> None:
+def test_produce_with_invalid_acks_is_refused(admin: Client, topic: str, acks: int) -> None:
     assert code(admin, topic, batch(b"v"), acks=acks) is E.INVALID_REQUIRED_ACKS
     assert admin.values(topic) == []
 
@@ -68,7 +68,7 @@ def test_a_topic_definition_copied_from_a_cluster_takes_records(admin: Client) -
 # -- where ---------------------------------------------------------------------------------------------------
 
 
-def test_what_does_not_exist(admin: Client, topic: str) -> None:
+def test_produce_to_an_unknown_topic_or_partition_is_refused(admin: Client, topic: str) -> None:
     assert code(admin, fresh("unknown"), batch(b"v")) is E.UNKNOWN_TOPIC_OR_PARTITION
     assert code(admin, topic, batch(b"v"), partition=1) is E.UNKNOWN_TOPIC_OR_PARTITION
     assert code(admin, topic, batch(b"v"), partition=-1) is E.UNKNOWN_TOPIC_OR_PARTITION
@@ -78,7 +78,7 @@ def test_clients_cannot_write_to_internal_topics(admin: Client) -> None:
     assert code(admin, "__consumer_offsets", batch(b"v")) is E.INVALID_TOPIC_EXCEPTION
 
 
-def test_each_partition_gets_its_own_answer(admin: Client) -> None:
+def test_produce_answers_each_partition_separately(admin: Client) -> None:
     topic = admin.create_topic(partitions=3)
     damaged = bytearray(batch(b"damaged"))
     damaged[-1] ^= 1
@@ -147,7 +147,9 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_is_refused(admin: Client, topic: str, name: str) -> None:
+def test_invalid_batch_is_refused_with_its_error_code_and_nothing_is_stored(
+    admin: Client, topic: str, name: str
+) -> None:
     records, expected = REFUSED[name]
     assert code(admin, topic, records) == expected
     assert admin.values(topic) == []
@@ -155,7 +157,9 @@ def test_what_is_refused(admin: Client, topic: str, name: str) -> None:
 
 
 @pytest.mark.parametrize(("version", "expected"), [(6, E.UNSUPPORTED_COMPRESSION_TYPE), (7, E.NONE)])
-def test_zstd_since_version_7(admin: Client, topic: str, version: int, expected: E) -> None:
+def test_produce_accepts_zstd_only_from_version_7(
+    admin: Client, topic: str, version: int, expected: E
+) -> None:
     assert code(admin, topic, batch(b"v", codec=ZSTD), version=version) is expected
 
 
@@ -167,21 +171,23 @@ def exactly(size: int) -> bytes:
 
 
 @pytest.mark.parametrize(("limit", "configs"), [(2000, {"max_message_bytes": "2000"}), (1_048_588, {})])
-def test_max_message_bytes(admin: Client, limit: int, configs: dict[str, str]) -> None:
+def test_batch_one_byte_over_max_message_bytes_is_refused(
+    admin: Client, limit: int, configs: dict[str, str]
+) -> None:
     topic = admin.create_topic(**configs)
     assert len(exactly(limit)) == limit
     assert code(admin, topic, exactly(limit)) is E.NONE
     assert code(admin, topic, exactly(limit + 1)) is E.MESSAGE_TOO_LARGE
 
 
-def test_records_older_than_the_topic_allows(admin: Client) -> None:
+def test_records_older_than_the_topic_allows_are_refused(admin: Client) -> None:
     topic = admin.create_topic(message_timestamp_before_max_ms="60000")
     assert code(admin, topic, batch(b"v", timestamps=[now_ms() - 120_000])) is E.INVALID_TIMESTAMP
     assert code(admin, topic, batch(b"v", timestamps=[now_ms() - 1000])) is E.NONE
 
 
 @pytest.mark.parametrize("size", [3, 200], ids=["looked at on the loop", "opened in a worker"])
-def test_a_compacted_topic_needs_keys_and_says_which_are_missing(admin: Client, size: int) -> None:
+def test_compacted_topic_refuses_records_without_keys_and_names_them(admin: Client, size: int) -> None:
     topic = admin.create_topic(cleanup_policy="compact")
     keys = [b"k"] * size
     assert code(admin, topic, batch(*[b"v"] * size, keys=keys)) is E.NONE
@@ -195,7 +201,9 @@ def test_a_compacted_topic_needs_keys_and_says_which_are_missing(admin: Client, 
 
 @pytest.mark.parametrize("claimed", [-1, 5, 2**62])
 @pytest.mark.parametrize("codec", [NONE, GZIP])
-def test_a_largest_time_that_is_not_true(admin: Client, topic: str, claimed: int, codec: int) -> None:
+def test_wrong_max_timestamp_in_a_batch_header_is_corrected(
+    admin: Client, topic: str, claimed: int, codec: int
+) -> None:
     """Old sarama leaves it at -1: look-ups by time, retention and compaction go by what the records say."""
     times = [now_ms() - 5000, now_ms() - 3000, now_ms() - 4000]
     sent = with_header(batch(b"0", b"1", b"2", timestamps=times, codec=codec), max_timestamp=claimed)
@@ -207,7 +215,7 @@ def test_a_largest_time_that_is_not_true(admin: Client, topic: str, claimed: int
     assert admin.list_offset(topic, times[1] + 1).offset == -1
 
 
-def test_offsets_that_a_client_numbered_wrongly(admin: Client, topic: str) -> None:
+def test_wrong_offset_deltas_in_a_produced_batch_are_renumbered(admin: Client, topic: str) -> None:
     """As Kafka: the records are taken, and consumers see the offsets that were acknowledged."""
     for codec in (NONE, GZIP):
         first, second = records(b"0", b"1")
@@ -222,7 +230,9 @@ def test_offsets_that_a_client_numbered_wrongly(admin: Client, topic: str) -> No
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_every_codec_is_kept_as_it_was_sent(admin: Client, topic: str, codec: str) -> None:
+def test_batches_are_stored_with_the_codec_that_the_producer_used(
+    admin: Client, topic: str, codec: str
+) -> None:
     sent = batch(*[b"value %d" % index for index in range(50)], codec=CODECS[codec])
     assert code(admin, topic, sent) is E.NONE
     assert code(admin, topic, sent) is E.NONE
@@ -261,7 +271,7 @@ def test_recompression_keeps_the_order_of_pipelined_requests(admin: Client) -> N
     assert admin.values(topic) == [b"%d" % index for index in range(30)]
 
 
-def test_log_append_time(admin: Client) -> None:
+def test_log_append_time_replaces_the_producers_timestamps(admin: Client) -> None:
     topic = admin.create_topic(message_timestamp_type="LogAppendTime")
     before = now_ms()
     entry = admin.produce(topic, batch(b"v", timestamps=[1000]))
@@ -283,7 +293,7 @@ def numbered(producer: tuple[int, int], sequence: int, count: int = 1, epoch: in
     )
 
 
-def test_a_duplicate_gets_its_original_offset(admin: Client, topic: str) -> None:
+def test_duplicate_batch_is_answered_with_its_original_offset(admin: Client, topic: str) -> None:
     producer = admin.producer_id()
     offsets = [admin.produce(topic, numbered(producer, 2 * n, 2)).base_offset for n in range(6)]
     assert offsets == [0, 2, 4, 6, 8, 10]
@@ -293,7 +303,7 @@ def test_a_duplicate_gets_its_original_offset(admin: Client, topic: str) -> None
     assert len(admin.values(topic)) == 12
 
 
-def test_gaps_and_forgotten_duplicates_are_out_of_order(admin: Client, topic: str) -> None:
+def test_sequence_gaps_and_forgotten_duplicates_get_out_of_order_sequence(admin: Client, topic: str) -> None:
     producer = admin.producer_id()
     for n in range(7):
         assert code(admin, topic, numbered(producer, n)) is E.NONE
@@ -305,7 +315,7 @@ def test_gaps_and_forgotten_duplicates_are_out_of_order(admin: Client, topic: st
     assert code(admin, topic, numbered(producer, 7)) is E.NONE
 
 
-def test_epochs_of_a_producer(admin: Client, topic: str) -> None:
+def test_new_producer_epoch_starts_at_sequence_0_and_fences_the_old_epoch(admin: Client, topic: str) -> None:
     producer = admin.producer_id()
     assert code(admin, topic, numbered(producer, 0)) is E.NONE
     assert code(admin, topic, numbered(producer, 5, epoch=1)) is E.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -313,7 +323,7 @@ def test_epochs_of_a_producer(admin: Client, topic: str) -> None:
     assert code(admin, topic, numbered(producer, 1, epoch=0)) is E.INVALID_PRODUCER_EPOCH
 
 
-def test_sequences_wrap(admin: Client, topic: str) -> None:
+def test_producer_sequence_numbers_wrap_around(admin: Client, topic: str) -> None:
     producer = admin.producer_id()
     last = 2**31 - 1
     assert code(admin, topic, numbered(producer, last - 1, 2)) is E.NONE, "unknown ids start anywhere"
@@ -330,7 +340,7 @@ def test_producers_do_not_share_sequences(admin: Client, topic: str) -> None:
     assert len(admin.values(topic)) == len(admin.values(other_topic)) == 2
 
 
-def test_a_duplicate_in_flight_waits_for_its_original(admin: Client, topic: str) -> None:
+def test_duplicate_batch_waits_for_its_original_that_is_still_in_flight(admin: Client, topic: str) -> None:
     producer = admin.producer_id()
     sent = [admin.send(ApiKey.PRODUCE, 9, produce_request(topic, numbered(producer, 0))) for _ in range(5)]
     answers = [admin.receive(ApiKey.PRODUCE, 9, correlation) for correlation in sent]
@@ -339,7 +349,7 @@ def test_a_duplicate_in_flight_waits_for_its_original(admin: Client, topic: str)
     assert len(admin.values(topic)) == 1
 
 
-def test_an_answer_comes_with_the_commit_and_not_with_the_timeout(admin: Client, topic: str) -> None:
+def test_produce_is_answered_at_the_commit_and_not_at_the_timeout(admin: Client, topic: str) -> None:
     started = time.monotonic()
     assert code(admin, topic, batch(b"v"), timeout_ms=15_000) is E.NONE
     assert time.monotonic() - started < 5

@@ -77,7 +77,7 @@ def throttle_of_produce(client: Client, topic: str, size: int) -> int:
     return int(answer.throttle_time_ms)
 
 
-def test_records_in_a_transaction_are_charged(admin, limited):
+def test_transactional_records_count_against_the_produce_quota(admin, limited):
     topic, producer = admin.create_topic(), Transactional(limited)
     admin.allow(limited.entity[0][1], Operation.WRITE, ResourceType.TRANSACTIONAL_ID, producer.name)
     assert producer.init() == producer.add(topic) == 0
@@ -88,7 +88,7 @@ def test_records_in_a_transaction_are_charged(admin, limited):
     assert Transactional(admin, producer.name).init() == 0  # This aborts it.
 
 
-def test_a_producer_over_its_rate_is_told_and_its_connection_is_silent(
+def test_producer_over_its_quota_gets_a_throttle_time_and_its_connection_is_muted(
     admin: Client, limited: Limited
 ) -> None:
     topic = admin.create_topic()
@@ -104,7 +104,7 @@ def test_a_producer_over_its_rate_is_told_and_its_connection_is_silent(
     assert admin.list_offset(topic, -1).offset == 3, "everything is there, throttled or not"
 
 
-def test_a_consumer_over_its_rate_is_told(admin: Client, limited: Limited) -> None:
+def test_consumer_over_its_quota_gets_a_throttle_time(admin: Client, limited: Limited) -> None:
     topic = admin.create_topic()
     admin.produced(topic, b"v" * (RATE * 2))
     set_quotas(admin, limited.entity, consumer_byte_rate=RATE)
@@ -113,7 +113,7 @@ def test_a_consumer_over_its_rate_is_told(admin: Client, limited: Limited) -> No
     assert len(answer.responses[0].partitions[0].records) > RATE
 
 
-def test_quiet_clients_do_not_wait_for_noisy_ones(admin: Client, limited: Limited) -> None:
+def test_throttling_one_client_does_not_delay_other_clients(admin: Client, limited: Limited) -> None:
     topic, elsewhere = admin.create_topic(), admin.create_topic()
     set_quotas(admin, limited.entity, producer_byte_rate=RATE)
     for _ in range(20):
@@ -127,7 +127,7 @@ def test_quiet_clients_do_not_wait_for_noisy_ones(admin: Client, limited: Limite
     assert admin.list_offset(topic, -1).offset < 20
 
 
-def test_a_topics_quota_holds_for_everybody(admin: Client) -> None:
+def test_topic_quota_applies_to_all_clients(admin: Client) -> None:
     topic = admin.create_topic()
     entity: QuotaEntity = (("topic", topic),)
     set_quotas(admin, entity, producer_byte_rate=RATE)
@@ -136,7 +136,7 @@ def test_a_topics_quota_holds_for_everybody(admin: Client) -> None:
     set_quotas(admin, entity, producer_byte_rate=None)
 
 
-def test_creating_partitions_counts(admin: Client, limited: Limited) -> None:
+def test_creating_partitions_counts_against_the_mutation_quota(admin: Client, limited: Limited) -> None:
     set_quotas(admin, limited.entity, controller_mutation_rate=10)
     creatable = m.CreateTopicsRequest.CreatableTopic(name=fresh(), num_partitions=15, replication_factor=1)
     request = m.CreateTopicsRequest(topics=[creatable], timeout_ms=10_000)
@@ -149,7 +149,7 @@ def test_creating_partitions_counts(admin: Client, limited: Limited) -> None:
     set_quotas(admin, limited.entity, controller_mutation_rate=None)
 
 
-def test_work_of_the_broker_counts(admin: Client, limited: Limited) -> None:
+def test_client_over_its_request_percentage_quota_is_throttled(admin: Client, limited: Limited) -> None:
     set_quotas(admin, limited.entity, request_percentage=0.01)
     topic = admin.create_topic()
     assert any(limited.metadata(topic).throttle_time_ms > 0 for _ in range(100))
@@ -168,7 +168,7 @@ def test_requests_to_a_topic_above_the_configured_rate_wait(admin: Client, plain
     assert waits[-1] > 0, "a machine that does 25 a second is above 20 a second with a burst of 400"
 
 
-def test_quotas_are_described_by_what_is_asked_for(admin: Client) -> None:
+def test_describe_client_quotas_returns_the_entities_that_match_the_filter(admin: Client) -> None:
     name = fresh("user")
     both: QuotaEntity = (("client-id", None), ("user", name))
     one: QuotaEntity = (("user", name),)
@@ -208,7 +208,7 @@ def test_quotas_survive_a_restart_and_need_permissions(
 # -- addresses -----------------------------------------------------------------------------------------------
 
 
-def test_an_address_that_connects_too_often_is_held_and_closed(
+def test_address_over_its_connection_rate_is_delayed_and_closed(
     broker: ShippedBroker, plain: Connection
 ) -> None:
     host, _, port = plain.bootstrap.rpartition(":")
@@ -236,7 +236,9 @@ def test_an_address_that_connects_too_often_is_held_and_closed(
     ids=["allowlist", "listener"],
 )
 @pytest.mark.slow
-def test_other_networks_get_no_byte(own_directory: Any, extra: dict[str, Any]) -> None:
+def test_broker_sends_nothing_to_networks_that_are_not_allowed(
+    own_directory: Any, extra: dict[str, Any]
+) -> None:
     broker = ShippedBroker(own_directory, protocols=("sasl_plaintext",), extra=extra)
     with broker, pytest.raises((Closed, ConnectionError)):
         Client(broker.connection("sasl_plaintext"))
@@ -246,7 +248,7 @@ def test_other_networks_get_no_byte(own_directory: Any, extra: dict[str, Any]) -
 
 
 @pytest.mark.parametrize("name", ["Capital", "under_score", "x" * 61])
-def test_topics_are_named_as_the_operator_wants(admin: Client, name: str) -> None:
+def test_topic_names_must_follow_the_configured_naming_policy(admin: Client, name: str) -> None:
     entry = admin.try_create_topic(name)
     assert entry.error_code == E.INVALID_TOPIC_EXCEPTION
     assert "validation.topic_name" in entry.error_message
@@ -268,7 +270,7 @@ def test_records_over_a_limit_are_refused_by_index(admin: Client, codec: int) ->
 # -- the command and the Admin API ---------------------------------------------------------------------------
 
 
-def test_the_command_and_kafkas_api_show_the_same_quotas(
+def test_quota_command_and_kafka_api_show_the_same_quotas(
     admin: Client, broker: ShippedBroker, tmp_path: Path
 ) -> None:
     profile = broker.connection("sasl_ssl").librdkafka_file(tmp_path / "admin.properties")

@@ -22,13 +22,15 @@ MINUTE_MS = 60_000
 
 @pytest.mark.parametrize("version", [4, 5, 9, 12, 13])
 @pytest.mark.parametrize("auto_create", [False, True])
-def test_names_no_topic_can_have(admin: Client, version: int, auto_create: bool) -> None:
+def test_metadata_answers_illegal_topic_names_with_invalid_topic(
+    admin: Client, version: int, auto_create: bool
+) -> None:
     answer = admin.metadata(*ILLEGAL, version=version, auto_create=auto_create)
     codes = {topic.name: topic.error_code for topic in answer.topics}
     assert codes == dict.fromkeys(ILLEGAL, E.INVALID_TOPIC_EXCEPTION)
 
 
-def test_a_stock_producer_gives_up_on_such_a_name_at_once(plain: Connection) -> None:
+def test_standard_producer_fails_at_once_on_an_illegal_topic_name(plain: Connection) -> None:
     """With UNKNOWN_TOPIC_OR_PARTITION librdkafka goes on asking until the message times out."""
     producer = Producer(plain.librdkafka() | {"message.timeout.ms": 30_000})
     started, errors = time.monotonic(), []
@@ -58,14 +60,14 @@ def test_every_record_is_held_to_the_age_a_topic_allows(admin: Client, size: int
     assert len(admin.values(topic)) == size
 
 
-def test_the_brokers_own_times_are_never_too_old(admin: Client) -> None:
+def test_log_append_timestamps_are_never_refused_as_too_old(admin: Client) -> None:
     topic = admin.create_topic(
         message_timestamp_before_max_ms=str(MINUTE_MS), message_timestamp_type="LogAppendTime"
     )
     assert admin.produce(topic, batch(b"v", timestamps=[now_ms() - 2 * MINUTE_MS])).error_code == 0
 
 
-def test_age_is_held_as_soon_as_the_setting_changes(admin: Client) -> None:
+def test_changed_limit_on_record_age_takes_effect_at_once(admin: Client) -> None:
     topic = admin.create_topic()
     old = batch(b"a", b"b", timestamps=[now_ms(), now_ms() - 2 * MINUTE_MS])
     assert admin.produce(topic, old).error_code == 0

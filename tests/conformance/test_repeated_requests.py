@@ -22,7 +22,7 @@ def test_a_thousand_small_requests_in_one_write_are_all_appended(admin, acks):
     assert admin.values(topic) == [*values, b"last"]
 
 
-def test_a_revocation_meets_the_next_repetition(admin, plain, user):
+def test_revoked_right_denies_the_next_repetition_of_an_identical_request(admin, plain, user):
     topic = admin.create_topic()
     admin.allow(user.user, Operation.ALL, ResourceType.TOPIC, topic)
     with Client(plain, login=False) as client:

@@ -41,7 +41,7 @@ def forget(admin: Client, user: str) -> None:
 
 @pytest.mark.parametrize("protocol", ["sasl_plaintext", "sasl_ssl"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_deleted_user_is_gone_within_a_second(
+def test_deleted_user_is_disconnected_within_a_second(
     broker: ShippedBroker, admin: Client, user: Account, topic: str, kind: str, protocol: str
 ) -> None:
     with Client(broker.connection(protocol, user)) as client:
@@ -52,7 +52,7 @@ def test_a_deleted_user_is_gone_within_a_second(
         Client(broker.connection(protocol, user))
 
 
-def test_a_peer_that_takes_no_answers_is_gone_as_well(
+def test_deleted_user_is_disconnected_even_if_the_client_reads_no_responses(
     broker: ShippedBroker, plain: Connection, admin: Client, user: Account, topic: str
 ) -> None:
     for _ in range(8):
@@ -69,7 +69,7 @@ def test_a_peer_that_takes_no_answers_is_gone_as_well(
             client.receive_frame(2)
 
 
-def test_a_changed_password_ends_what_the_old_one_began(
+def test_password_change_ends_the_sessions_of_the_old_password(
     plain: Connection, admin: Client, user: Account, topic: str
 ) -> None:
     with Client(plain.as_user(user)) as client:
@@ -78,7 +78,9 @@ def test_a_changed_password_ends_what_the_old_one_began(
         assert live.closed_after(running_time()) <= PROMISED_S
 
 
-def test_others_stay(plain: Connection, admin: Client, user: Account, topic: str) -> None:
+def test_deleting_a_user_leaves_other_users_connected(
+    plain: Connection, admin: Client, user: Account, topic: str
+) -> None:
     other = admin.create_user()
     with Client(plain.as_user(other)) as client:
         forget(admin, user.user)
@@ -86,7 +88,7 @@ def test_others_stay(plain: Connection, admin: Client, user: Account, topic: str
         assert admin.metadata().brokers
 
 
-def test_a_revoked_grant_denies_the_next_request_and_what_is_parked(
+def test_revoked_grant_denies_the_next_request_and_parked_requests(
     plain: Connection, admin: Client, user: Account, topic: str
 ) -> None:
     with Client(plain.as_user(user)) as parked, Client(plain.as_user(user)) as writer:
@@ -103,7 +105,7 @@ def test_a_revoked_grant_denies_the_next_request_and_what_is_parked(
         assert parked.metadata().brokers, "the connection itself goes on"
 
 
-def test_answers_in_flight_leave_before_the_end(
+def test_responses_in_flight_are_sent_before_a_revoked_session_closes(
     plain: Connection, admin: Client, user: Account, topic: str
 ) -> None:
     """Whatever was acknowledged is there, and nothing was written twice."""
@@ -117,7 +119,9 @@ def test_answers_in_flight_leave_before_the_end(
     assert live.acknowledged <= stored <= live.acknowledged + 1, "one may be written whose answer was cut off"
 
 
-def test_the_log_says_who_and_why(broker: ShippedBroker, plain: Connection, admin: Client) -> None:
+def test_ended_session_is_logged_with_its_principal_and_reason(
+    broker: ShippedBroker, plain: Connection, admin: Client
+) -> None:
     user = admin.create_user()
     log = LogTail(broker)
     with Client(plain.as_user(user)) as client:
@@ -126,7 +130,9 @@ def test_the_log_says_who_and_why(broker: ShippedBroker, plain: Connection, admi
     log.wait_for(f"User:{user.user}")
 
 
-def test_many_at_once(plain: Connection, admin: Client, user: Account, topic: str) -> None:
+def test_deleting_a_user_closes_all_of_its_many_connections_in_time(
+    plain: Connection, admin: Client, user: Account, topic: str
+) -> None:
     clients = [Client(plain.as_user(user)) for _ in range(20)]
     lives = [Live(client, KINDS[index % 3], topic) for index, client in enumerate(clients)]
     forget(admin, user.user)

@@ -19,7 +19,7 @@ FRAME_BYTES = 48
 HEADER_BYTES = 128
 
 
-def test_the_segments_are_sealed(admin: Client, broker: ShippedBroker) -> None:
+def test_segments_of_an_encrypting_broker_are_encrypted_on_disk(admin: Client, broker: ShippedBroker) -> None:
     topic = admin.create_topic()
     admin.produced(topic, b"a value that nobody finds")
     path = broker.data / "partitions" / f"{admin.topic_id(topic)}-0" / f"{0:020d}.log"
@@ -27,7 +27,7 @@ def test_the_segments_are_sealed(admin: Client, broker: ShippedBroker) -> None:
     assert content[:4] == b"RVNS" and b"nobody finds" not in content
 
 
-def test_the_first_batch_is_whole_however_small_the_limit(admin: Client) -> None:
+def test_encrypted_fetch_returns_the_complete_first_batch_however_small_the_limit(admin: Client) -> None:
     topic = admin.create_topic()
     admin.produced(topic, b"v" * 50_000)
     admin.produced(topic, b"w" * 50_000)
@@ -36,7 +36,7 @@ def test_the_first_batch_is_whole_however_small_the_limit(admin: Client) -> None
         assert [record.value for record in read_all(entry.records)] == [b"v" * 50_000]
 
 
-def test_a_limit_of_exactly_two_batches_gives_two(admin: Client) -> None:
+def test_encrypted_fetch_with_a_limit_of_exactly_two_batches_returns_two(admin: Client) -> None:
     topic = admin.create_topic()
     size = len(batch(b"v" * 1000))
     for _ in range(3):
@@ -46,7 +46,7 @@ def test_a_limit_of_exactly_two_batches_gives_two(admin: Client) -> None:
         assert len(read_all(entry.records)) == count, "what sealing adds is not counted"
 
 
-def test_the_largest_message_is_measured_as_the_client_sent_it(admin: Client) -> None:
+def test_max_message_bytes_of_an_encrypted_topic_applies_to_the_size_as_sent(admin: Client) -> None:
     size = len(batch(b"v" * 5000))
     topic = admin.create_topic(**{"max.message.bytes": str(size)})
     assert admin.produced(topic, b"v" * 5000) == 0
@@ -54,7 +54,9 @@ def test_the_largest_message_is_measured_as_the_client_sent_it(admin: Client) ->
     assert refused.error_code == E.MESSAGE_TOO_LARGE
 
 
-def test_log_dirs_tell_stored_bytes(admin: Client, broker: ShippedBroker) -> None:
+def test_describe_log_dirs_reports_the_stored_size_of_encrypted_segments(
+    admin: Client, broker: ShippedBroker
+) -> None:
     topic = admin.create_topic()
     size = len(batch(b"v" * 1000))
     for _ in range(3):

@@ -88,7 +88,7 @@ def locked_key(broker: ShippedBroker) -> Path:
     return path
 
 
-def test_no_secret_is_found_anywhere(
+def test_no_secret_leaks_even_at_the_most_verbose_log_level(
     broker: ShippedBroker, issuer: ScriptedIssuer, authority: ClientAuthority
 ) -> None:
     found = Gathered([PASSWORD, SECOND_PASSWORD, WRONG_PASSWORD, KEY_PASSWORD, broker.admin.password])

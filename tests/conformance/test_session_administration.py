@@ -84,7 +84,7 @@ def sessions_of(api: AdminApi, name: str) -> list[dict[str, Any]]:
     return [item for item in api.listing(path("sessions")) if item["principal"] == f"User:{name}"]
 
 
-def test_what_is_known_of_a_session(
+def test_session_list_shows_the_principal_mechanism_and_credential(
     api: AdminApi, broker: ShippedBroker, user: Account, authority: ClientAuthority
 ) -> None:
     with (
@@ -127,7 +127,7 @@ def test_a_killed_session_is_over_within_a_second(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_revoked_certificate_is_gone_within_a_second_and_stays_out(
+def test_revoked_certificate_is_disconnected_within_a_second_and_cannot_reconnect(
     api: AdminApi, broker: ShippedBroker, admin: Client, authority: ClientAuthority, kind: str
 ) -> None:
     topic = admin.create_topic()
@@ -154,7 +154,7 @@ def test_a_revoked_certificate_is_gone_within_a_second_and_stays_out(
 
 
 @pytest.mark.slow
-def test_revocations_outlive_the_broker(
+def test_revocations_survive_a_broker_restart(
     api: AdminApi, broker: ShippedBroker, authority: ClientAuthority
 ) -> None:
     files = authority.issue("stays-out")
@@ -164,7 +164,7 @@ def test_revocations_outlive_the_broker(
     assert entry["id"] in {item["id"] for item in api_of(broker, broker.admin).listing(path("revocations"))}
 
 
-def test_the_client_library_revokes_lists_and_takes_back(broker: ShippedBroker) -> None:
+def test_client_library_adds_lists_and_removes_revocations(broker: ShippedBroker) -> None:
     login = {"tls": TLS(broker.pki.ca), "auth": (broker.admin.user, broker.admin.password)}
     with sync.Admin(servers=broker.connection().bootstrap, admin_url=broker.admin_url(), **login) as admin:
         entry = admin.create_revocation("certificate-serial", "00:0A", issuer="CN=Other", reason="lost")
@@ -174,7 +174,9 @@ def test_the_client_library_revokes_lists_and_takes_back(broker: ShippedBroker) 
         assert entry not in admin.revocations()
 
 
-def test_who_may_not_alter_the_cluster_ends_and_revokes_nothing(broker: ShippedBroker, user: Account) -> None:
+def test_killing_sessions_and_revoking_need_alter_on_the_cluster(
+    broker: ShippedBroker, user: Account
+) -> None:
     stranger = api_of(broker, user)
     for call in (
         lambda: stranger.get(path("sessions")),
@@ -199,14 +201,14 @@ def test_who_may_not_alter_the_cluster_ends_and_revokes_nothing(broker: ShippedB
         {"kind": "jwt-id", "value": "x", "surprise": 1},
     ],
 )
-def test_what_cannot_be_revoked(api: AdminApi, body: dict[str, str]) -> None:
+def test_invalid_revocation_request_is_refused(api: AdminApi, body: dict[str, str]) -> None:
     with pytest.raises(ClientFailed) as refused:
         api.post(path("revocations"), body)
     assert refused.value.kind is FailureKind.INVALID
 
 
 @pytest.mark.slow
-def test_the_commands(
+def test_session_and_revocation_commands_list_kill_and_revoke(
     command: Command, broker: ShippedBroker, user: Account, authority: ClientAuthority
 ) -> None:
     with Client(broker.connection("sasl_ssl", user)) as client:
@@ -253,7 +255,7 @@ def test_the_commands(
     command("revocation", "add", "--jti", "a", "--serial", "b", code=Exit.USAGE)
 
 
-def test_the_principal_of_a_certificate_is_told_offline(
+def test_tls_principal_test_command_maps_a_certificate_offline(
     command: Command, broker: ShippedBroker, authority: ClientAuthority, tmp_path: Path
 ) -> None:
     files = authority.issue("Duke")

@@ -27,7 +27,7 @@ SETTINGS = {
 
 
 @pytest.mark.slow
-def test_a_session_is_renewed_on_the_live_connection(plain: Connection) -> None:
+def test_sasl_session_is_reauthenticated_on_the_live_connection(plain: Connection) -> None:
     assert plain.account is not None
     with Client(plain) as client:
         assert 3000 < client.session_lifetime_ms <= LIFETIME_S * 1000
@@ -38,7 +38,7 @@ def test_a_session_is_renewed_on_the_live_connection(plain: Connection) -> None:
             assert client.metadata().brokers
 
 
-def test_at_its_end_the_connection_closes(broker: ShippedBroker, plain: Connection) -> None:
+def test_connection_closes_when_its_sasl_session_expires(broker: ShippedBroker, plain: Connection) -> None:
     """Three connections wait for their ends at the same time."""
     log = LogTail(broker)
     with ThreadPoolExecutor() as pool:
@@ -69,7 +69,7 @@ def closes_after_answering_what_was_begun(plain: Connection) -> None:
         assert client.is_closed(2)
 
 
-def test_renewing_twice_within_a_second_is_illegal_and_harmless(plain: Connection) -> None:
+def test_second_reauthentication_within_a_second_is_refused_but_keeps_the_session(plain: Connection) -> None:
     assert plain.account is not None
     with Client(plain) as client:
         began = time.monotonic()
@@ -81,7 +81,7 @@ def test_renewing_twice_within_a_second_is_illegal_and_harmless(plain: Connectio
         assert client.metadata().brokers
 
 
-def test_a_session_without_an_end_is_not_renewed(own_directory: Path) -> None:
+def test_session_without_expiry_cannot_be_reauthenticated(own_directory: Path) -> None:
     with ShippedBroker(own_directory, settings={"connections.max.reauth.ms": 0}) as broker:
         connection = broker.connection()
         assert connection.account is not None
@@ -94,7 +94,7 @@ def test_a_session_without_an_end_is_not_renewed(own_directory: Path) -> None:
         assert broker.stop() == 0
 
 
-def test_renewing_as_another_user_or_mechanism_closes(plain: Connection) -> None:
+def test_reauthentication_as_another_user_or_mechanism_closes_the_connection(plain: Connection) -> None:
     assert plain.account is not None
     with Client(plain) as client:
         other = client.create_user()

@@ -39,7 +39,7 @@ SETTINGS = {
 }
 
 
-def test_acquired_ranges_follow_the_batch_size(admin):
+def test_share_fetch_acquires_ranges_according_to_the_batch_size(admin):
     name = admin.create_topic()
     assert configure(admin, name, auto_offset_reset="earliest") == 0
     for _ in range(5):
@@ -50,7 +50,7 @@ def test_acquired_ranges_follow_the_batch_size(admin):
     assert [(each.first_offset, each.last_offset) for each in ranges] == [(0, 3), (4, 7), (8, 9)]
 
 
-def test_partitions_with_many_ranges_are_all_answered(admin):
+def test_share_fetch_answers_all_partitions_even_with_many_ranges(admin):
     name, both = admin.create_topic(partitions=2), {"partitions": (0, 1)}
     assert configure(admin, name, auto_offset_reset="earliest") == 0
     for index in (0, 1):
@@ -62,7 +62,7 @@ def test_partitions_with_many_ranges_are_all_answered(admin):
     )
 
 
-def test_a_group_with_a_huge_name_is_deleted_in_parts(admin):
+def test_share_group_with_a_huge_name_is_deleted_in_parts(admin):
     name, group, kind = admin.create_topic(partitions=40), "g" * 32_000, m.AlterShareGroupOffsetsRequest
     topic = kind.Topic(topic_name=name, partitions=[kind.Partition(partition_index=n) for n in range(40)])
     assert worst(ask(admin, kind(group_id=group, topics=[topic]))) == 0
@@ -72,7 +72,7 @@ def test_a_group_with_a_huge_name_is_deleted_in_parts(admin):
     assert (worst(ask(admin, m.DeleteGroupsRequest(groups_names=[group]))), listed(admin, group)) == (0, None)
 
 
-def test_each_record_has_one_holder_and_its_own_fate(admin):
+def test_share_group_locks_each_record_for_one_member_and_settles_it_separately(admin):
     _, one, two = queue(admin, b"a", b"b", b"c", b"d", b"e", delivery_count_limit=2)
     assert one.wait(max_records=4, share_acquire_mode=1) == [(b"a", 1), (b"b", 1), (b"c", 1), (b"d", 1)]
     assert (two.fetch(), two.fetch(), two.progress()) == ([(b"e", 1)], [], (0, 5))
@@ -83,20 +83,20 @@ def test_each_record_has_one_holder_and_its_own_fate(admin):
     assert (one.acknowledge(share_session_epoch=-1), two.fetch()) == (0, [(b"d", 2)])
 
 
-def test_a_parked_fetch_gets_a_record_whose_lock_expires(admin):
+def test_parked_share_fetch_gets_a_record_whose_lock_expires(admin):
     _, one, two = queue(admin, b"a", record_lock_duration_ms=100)
     assert (one.wait(), one.answer.acquisition_lock_timeout_ms) == ([(b"a", 1)], 100)
     assert two.fetch(max_wait_ms=60_000) == [(b"a", 2)]
     assert one.acknowledge((0, 0, ACCEPT)) == E.INVALID_RECORD_STATE
 
 
-def test_unfinished_records_are_bounded(admin):
+def test_share_group_bounds_its_unacknowledged_records(admin):
     _, one, two = queue(admin, *[b"x"] * 250, partition_max_record_locks=100)
     assert (len(one.wait(max_records=1)), two.fetch()) == (100, [])
     assert len(one.fetch((1, 99, ACCEPT))) == 99
 
 
-def test_partitions_take_turns_and_can_be_forgotten(admin):
+def test_share_session_rotates_its_partitions_and_can_forget_them(admin):
     name, one, _ = queue(admin, name=admin.create_topic(partitions=2))
     for index in (0, 0, 0, 1, 1):
         admin.produced(name, b"%d" % index, partition=index)
@@ -105,7 +105,7 @@ def test_partitions_take_turns_and_can_be_forgotten(admin):
     assert one.wait(partitions=(), forgotten_topics_data=[gone], min_bytes=1 << 20) == [(b"1", 1)]
 
 
-def test_more_partitions_than_one_command_takes(admin):
+def test_share_group_fetches_and_acknowledges_70_partitions_at_once(admin):
     (name, one, _), indexes = queue(admin, name=admin.create_topic(partitions=70)), range(70)
     for index in indexes:
         admin.produced(name, b"%d" % index, partition=index)
@@ -116,7 +116,7 @@ def test_more_partitions_than_one_command_takes(admin):
 
 
 @pytest.mark.parametrize(("start", "count"), [("latest", 1), ("by_duration:P1DT1H", 2)])
-def test_where_a_group_begins(admin, start, count):
+def test_share_group_starts_where_auto_offset_reset_says(admin, start, count):
     name, one, _ = queue(admin, b"old", auto_offset_reset=start)
     before = one.fetch()
     admin.produced(name, b"new")
@@ -135,7 +135,7 @@ def test_where_a_group_begins(admin, start, count):
 
 
 @pytest.mark.parametrize("level", ["read_committed", "read_uncommitted"])
-def test_transactions(admin, level):
+def test_share_group_delivers_transactional_records_by_its_isolation_level(admin, level):
     (name, one, _), producer = queue(admin, isolation_level=level), Transactional(admin)
     assert producer.init() == producer.send(name, b"aborted") == producer.end(commit=False) == 0
     assert producer.send(name, b"kept") == producer.end() == producer.send(name, b"open") == 0
@@ -145,7 +145,7 @@ def test_transactions(admin, level):
     until(lambda: one.fetch() == [] and one.progress() == (6, 0))
 
 
-def test_deleted_records_and_topics(admin):
+def test_share_group_moves_past_deleted_records_and_recreated_topics(admin):
     name, one, two = queue(admin, b"a", b"b", b"c", b"d")
     assert one.wait(max_records=2, share_acquire_mode=1) and one.acknowledge((0, 0, RELEASE)) == 0
     kind = m.DeleteRecordsRequest
@@ -161,7 +161,7 @@ def test_deleted_records_and_topics(admin):
 
 
 @pytest.mark.slow
-def test_gaps_from_compaction(admin):
+def test_share_group_skips_offsets_removed_by_compaction(admin):
     configs = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0.01"}
     name, one, _ = queue(admin, name=admin.create_topic(**configs))
     admin.produced(name, b"old")
@@ -172,7 +172,7 @@ def test_gaps_from_compaction(admin):
     assert (one.wait(max_records=1), one.progress()[0]) == ([(b"new", 1)], 2)
 
 
-def test_requests_that_are_refused(admin):
+def test_invalid_share_group_requests_get_their_error_codes(admin):
     name, one, _ = queue(admin, b"a", b"b")
     assert one.acknowledge() == E.INVALID_SHARE_SESSION_EPOCH
     assert one.acknowledge(share_session_epoch=1) == E.SHARE_SESSION_NOT_FOUND
@@ -193,7 +193,7 @@ def test_requests_that_are_refused(admin):
     assert worst(one.beat(group_id=other)) == E.GROUP_ID_NOT_FOUND
 
 
-def test_a_reset_that_would_be_too_large_to_write_is_refused(admin):
+def test_share_group_offset_reset_too_large_to_write_is_refused(admin):
     kind, topic = m.AlterShareGroupOffsetsRequest, fresh()
     assert admin.try_create_topic(topic, 600).error_code == 0
     asked = kind.Topic(topic_name=topic, partitions=[kind.Partition(partition_index=n) for n in range(600)])
@@ -211,7 +211,7 @@ def test_a_reset_that_would_be_too_large_to_write_is_refused(admin):
     )
 
 
-def test_only_an_empty_group_is_reset_or_deleted(admin):
+def test_only_an_empty_share_group_can_be_reset_or_deleted(admin):
     name, one, two = queue(admin, b"a", b"b")
     changes = reset(one.names, 1), delete_offsets(one.names), m.DeleteGroupsRequest(groups_names=[name])
     assert one.wait() and listed(admin, name, types_filter=["share"]) == ("share", "Stable")
@@ -236,7 +236,7 @@ def reader(admin, plain, user):
 
 
 @pytest.mark.parametrize("lost", [ResourceType.TOPIC, ResourceType.GROUP])
-def test_a_right_is_revoked_while_a_fetch_is_parked(admin, reader, lost):
+def test_parked_share_fetch_is_denied_when_its_right_is_revoked(admin, reader, lost):
     name, one, two = reader
     with ThreadPoolExecutor() as pool:
         parked = pool.submit(one.fetch, max_wait_ms=60_000)
@@ -257,7 +257,7 @@ def test_a_right_is_revoked_while_a_fetch_is_parked(admin, reader, lost):
     assert (worst(one.answer), two.wait()) == (code, [(b"secret", 1)])
 
 
-def test_reads_are_audited_and_charged(admin, broker, user, reader):
+def test_share_fetches_are_audited_and_count_against_quotas(admin, broker, user, reader):
     (name, one, _), kind = reader, m.AlterClientQuotasRequest
     entry = kind.EntryData(
         entity=[kind.EntityData(entity_type="user", entity_name=user.user)],
@@ -271,7 +271,7 @@ def test_reads_are_audited_and_charged(admin, broker, user, reader):
         assert wait_for(broker, lambda event, wanted=wanted: wanted.items() <= event.items())
 
 
-def test_one_user_cannot_keep_all_sessions(admin, reader):
+def test_one_user_cannot_occupy_all_share_sessions(admin, reader):
     name, one, two = reader
     for number in range(5):
         one.fetch(member_id=str(number), share_session_epoch=0)
@@ -280,7 +280,7 @@ def test_one_user_cannot_keep_all_sessions(admin, reader):
     assert two.wait() == [(b"a", 1)]
 
 
-def test_a_kill_keeps_acknowledgements_locks_and_counts(admin, broker, plain):
+def test_share_group_keeps_acknowledgements_locks_and_counts_across_a_broker_kill(admin, broker, plain):
     name, one, two = queue(admin, b"a", b"b", b"c")
     assert one.wait() and one.acknowledge((1, 2, ACCEPT, RELEASE)) == 0
     admin.produced(name, b"d")

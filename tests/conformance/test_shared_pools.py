@@ -81,7 +81,7 @@ def test_batches_that_occupy_a_worker_hold_up_nobody_else(broker, admin, greedy,
     assert not select.select([client.sock for client in clients], [], [], 0)[0]
 
 
-def test_a_user_leaves_connections_of_its_address_to_others(broker, admin, plain, greedy, held):
+def test_one_user_cannot_take_all_connections_of_its_address(broker, admin, plain, greedy, held):
     until(lambda: broker.metric("rivven_connections") == 1)
     with pytest.raises(Closed):
         for taken in range(CONNECTIONS):  # noqa: B007
@@ -97,7 +97,7 @@ def test_a_user_leaves_connections_of_its_address_to_others(broker, admin, plain
         assert again.metadata().brokers
 
 
-def test_a_user_leaves_connections_of_the_admin_api_to_others(broker, admin, greedy, held):
+def test_one_user_cannot_take_all_admin_api_connections(broker, admin, greedy, held):
     web = web_of(broker).as_user(greedy.account)
     place, context = urlsplit(web.url), ssl.create_default_context(cafile=str(web.ca))
     statuses = []
@@ -110,7 +110,7 @@ def test_a_user_leaves_connections_of_the_admin_api_to_others(broker, admin, gre
     assert web_of(broker).get("/v1/users").status == 200
 
 
-def test_requests_that_never_arrive_leave_memory_to_others(broker, admin, greedy, held):
+def test_incomplete_requests_of_one_user_leave_memory_for_others(broker, admin, greedy, held):
     topic, clients = admin.create_topic(), [held.enter_context(Client(greedy)) for _ in range(8)]
     received = broker.metric("rivven_received_bytes_total")
     for client in clients:
@@ -119,7 +119,7 @@ def test_requests_that_never_arrive_leave_memory_to_others(broker, admin, greedy
     assert admin.produce(topic, batch(bytes(300_000))).error_code == 0
 
 
-def test_a_user_leaves_fetch_sessions_to_others(admin, greedy):
+def test_one_user_cannot_take_all_fetch_sessions(admin, greedy):
     request = fetch_request(admin.create_topic(), 0, session_epoch=0)
     with Client(greedy) as client:
         sessions = [client.call(ApiKey.FETCH, 12, request).session_id for _ in range(SESSIONS_MAX)]

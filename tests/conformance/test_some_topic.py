@@ -83,7 +83,7 @@ def _prepare(admin: Client, *, with_rules: bool) -> None:
 
 
 @pytest.mark.parametrize("user", EVERYBODY)
-def test_a_producer_id_and_its_first_batch(
+def test_write_on_one_topic_grants_a_producer_id_with_every_authorizer(
     broker: ShippedBroker, engines: tuple[str, ...], user: str
 ) -> None:
     if user in GRANTED.values():

@@ -104,14 +104,14 @@ KAFKA: dict[str, Callable[[Client, int], int]] = {
 
 
 @pytest.mark.parametrize("what", KAFKA)
-def test_a_client_gets_the_error_the_page_names(admin: Client, what: str) -> None:
+def test_kafka_request_past_a_limit_gets_the_documented_error(admin: Client, what: str) -> None:
     limit = ROWS[what]
     code = re.search(r"\((\d+)\)", limit.refusal)
     assert code is not None
     assert KAFKA[what](admin, value_of(limit) + 1) == int(code[1])
 
 
-def test_too_many_elements_close_the_connection_alone(plain: Connection, admin: Client) -> None:
+def test_request_with_too_many_elements_closes_only_its_connection(plain: Connection, admin: Client) -> None:
     most = value_of(ROWS["array elements in one request"])
     with Client(plain) as client, pytest.raises(Closed):
         leave(client, most + 1)
@@ -161,7 +161,7 @@ HTTP: dict[str, Callable[[int], tuple[str, dict[str, Any]]]] = {
 
 
 @pytest.mark.parametrize("what", HTTP)
-def test_the_admin_api_answers_with_the_status_the_page_names(broker: ShippedBroker, what: str) -> None:
+def test_admin_request_past_a_limit_gets_the_documented_status(broker: ShippedBroker, what: str) -> None:
     limit = ROWS[what]
     route, body = HTTP[what](value_of(limit) + 1)
     answer = web_of(broker).post(f"/v1/{route}", body)
@@ -169,7 +169,7 @@ def test_the_admin_api_answers_with_the_status_the_page_names(broker: ShippedBro
     assert answer.json["detail"]
 
 
-def test_a_page_has_an_end(broker: ShippedBroker) -> None:
+def test_admin_api_refuses_a_page_size_above_the_limit(broker: ShippedBroker) -> None:
     for what, route in (("items of one page", "users"), ("events of one audit search", "audit/events")):
         assert web_of(broker).get(f"/v1/{route}?limit={value_of(ROWS[what]) + 1}").status == 422
 
@@ -247,7 +247,7 @@ def checked(path: Path, content: dict[str, Any]) -> str:
 
 @pytest.mark.parametrize("what", FILES)
 @pytest.mark.nightly_variants
-def test_a_configuration_past_a_limit_ends_with_its_key(tmp_path: Path, what: str) -> None:
+def test_configuration_past_a_limit_is_refused_with_the_name_of_its_key(tmp_path: Path, what: str) -> None:
     limit, path = ROWS[what], tmp_path / "rivven.yaml"
     problem = checked(path, FILES[what](value_of(limit) + 1))
     assert str(path) in problem and limit.setting.partition("[")[0].split(".")[-1] in problem

@@ -35,7 +35,9 @@ def as_stored_before(data: Path, topic_id: object) -> Path:
     return segment
 
 
-def test_it_is_examined_once(own_directory: Path) -> None:
+def test_unchecked_batches_of_an_old_version_are_examined_once_and_unreadable_ones_named(
+    own_directory: Path,
+) -> None:
     with ShippedBroker(own_directory, protocols=(PLAIN,)) as broker:
         times = [now_ms() - 3 * DAY_MS + index * 1000 for index in range(10)]
         with Client(broker.connection(PLAIN)) as client:

@@ -54,7 +54,9 @@ def harmless(text: str) -> bool:
     return text.replace("\n", "").isprintable()
 
 
-def test_a_group_is_listed_in_every_format(broker: ShippedBroker, group: str) -> None:
+def test_group_with_a_hostile_name_is_listed_safely_in_every_output_format(
+    broker: ShippedBroker, group: str
+) -> None:
     for output, read in (("json", json.loads), ("yaml", yaml.safe_load)):
         text = rivven(broker, "group", "list", "-o", output)
         assert group in [item["group"] for item in read(text)] and harmless(text)
@@ -62,7 +64,9 @@ def test_a_group_is_listed_in_every_format(broker: ShippedBroker, group: str) ->
     assert harmless(table) and "\\n=1+41\\x1b[31m\\x9b2J\\u202egnp.exe \\x20result=allowed" in table
 
 
-def test_an_export_has_one_row_for_each_event_and_no_formula(broker: ShippedBroker, group: str) -> None:
+def test_audit_export_of_hostile_names_has_one_row_per_event_and_no_formula(
+    broker: ShippedBroker, group: str
+) -> None:
     log = log_of(broker)
     events = [json.loads(line) for line in rivven(broker, "audit", "export", log).splitlines()]
     text = rivven(broker, "audit", "export", "--format", "csv", log)
@@ -78,7 +82,9 @@ def test_an_export_has_one_row_for_each_event_and_no_formula(broker: ShippedBrok
 
 
 @pytest.mark.parametrize("output", ["json", "yaml", "table"])
-def test_the_trail_shows_it(broker: ShippedBroker, group: str, output: str) -> None:
+def test_audit_search_prints_a_hostile_group_name_safely(
+    broker: ShippedBroker, group: str, output: str
+) -> None:
     for place in (["--remote"], [str(log_of(broker))]):
         text = rivven(broker, "audit", "search", *place, "--resource", "group:*", "-o", output)
         assert harmless(text)
@@ -86,14 +92,14 @@ def test_the_trail_shows_it(broker: ShippedBroker, group: str, output: str) -> N
             assert f"group:{group}" in [json.loads(line)["resource"] for line in text.splitlines()]
 
 
-def test_the_admin_api_answers_with_harmless_json(broker: ShippedBroker, group: str) -> None:
+def test_admin_api_returns_hostile_names_as_harmless_json(broker: ShippedBroker, group: str) -> None:
     answer = web_of(broker).get("/v1/audit/events?type=authorization&limit=1000")
     assert f"group:{group}" in [item["resource"] for item in answer.json["items"]]
     assert harmless(answer.text.decode())
     assert int(answer.headers["content-length"]) == len(answer.text)
 
 
-def test_an_error_about_it_is_one_harmless_line(broker: ShippedBroker) -> None:
+def test_error_about_a_hostile_name_is_one_harmless_line(broker: ShippedBroker) -> None:
     settings = broker.connection().librdkafka_file(broker.directory / "client.properties")
     done = execute(
         [RIVVEN, "--command-config", settings, "group", "reset-offsets", f"none{STRANGE}", "--to-latest"]
@@ -102,7 +108,9 @@ def test_an_error_about_it_is_one_harmless_line(broker: ShippedBroker) -> None:
     assert "\\x1b[31m" in done.stderr
 
 
-def test_records_on_a_terminal_are_text_between_tabs(broker: ShippedBroker, admin: Client) -> None:
+def test_records_printed_to_a_terminal_are_plain_text_between_tabs(
+    broker: ShippedBroker, admin: Client
+) -> None:
     topic = admin.create_topic()
     admin.produced(topic, STRANGE.encode())
     settings = broker.connection().librdkafka_file(broker.directory / "client.properties")
@@ -115,11 +123,15 @@ def test_records_on_a_terminal_are_text_between_tabs(broker: ShippedBroker, admi
     assert shown == "k\t\\n=1+41\\x1b[31m\\x9b2J\\u202egnp.exe  result=allowed\r\n"
 
 
-def test_the_broker_logs_no_order_to_a_terminal(broker: ShippedBroker, group: str) -> None:
+def test_broker_log_contains_no_terminal_escapes_from_hostile_names(
+    broker: ShippedBroker, group: str
+) -> None:
     assert harmless(broker.logged())
 
 
-def test_no_metric_has_it_as_a_label(broker: ShippedBroker, plain: Connection, group: str) -> None:
+def test_hostile_name_appears_in_no_metric_label(
+    broker: ShippedBroker, plain: Connection, group: str
+) -> None:
     """A mechanism is a name that anybody can make up before a login."""
     with Client(plain, login=False) as client:
         request = m.SaslHandshakeRequest(mechanism=group)

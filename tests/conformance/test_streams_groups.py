@@ -32,7 +32,7 @@ SETTINGS = {
 }
 
 
-def test_a_task_moves_only_after_it_is_revoked(either):
+def test_streams_task_is_reassigned_only_after_its_owner_revoked_it(either):
     name, first = first_thread(either)
     second, old, topic_id = stateful(either, name), first.epoch, either.topic_id(name)
     assert second.join() == 0
@@ -62,7 +62,7 @@ def test_a_task_moves_only_after_it_is_revoked(either):
     assert (listed(either, name), worst(first.described())) == (None, E.GROUP_ID_NOT_FOUND)
 
 
-def test_internal_topics_get_their_sizes_from_the_topology(either):
+def test_streams_internal_topics_are_sized_from_the_topology(either):
     name, small = fresh(), either.create_topic(partitions=2)
     joined, free, fixed, log = (f"{name}-{suffix}" for suffix in "abcd")
     together = Beat.CopartitionGroup(source_topics=[0], repartition_source_topics=[0])
@@ -96,7 +96,7 @@ def test_internal_topics_get_their_sizes_from_the_topology(either):
         assert other.join() == 0 and StreamsStatus.INCORRECTLY_PARTITIONED_TOPICS in other.statuses
 
 
-def test_standbys_endpoints_and_a_session_that_ends(admin):
+def test_streams_group_assigns_standbys_and_endpoints_and_drops_an_expired_member(admin):
     name, first = first_thread(admin, user_endpoint=Beat.Endpoint(host="a", port=65_000))
     second = stateful(admin, name, user_endpoint=Beat.Endpoint(host="b", port=1))
     assert configure(admin, name, "streams", num_standby_replicas=3) == E.INVALID_CONFIG
@@ -129,7 +129,7 @@ def test_standbys_endpoints_and_a_session_that_ends(admin):
     until(lambda: admin.committed(name, name).committed_offset == 5)
 
 
-def test_the_first_tasks_wait_and_go_to_their_state(admin):
+def test_first_streams_assignment_is_delayed_and_follows_reported_task_offsets(admin):
     name = admin.create_topic(partitions=2)
     assert configure(admin, name, "streams", initial_rebalance_delay_ms=600_000) == 0
     for index in (1, 0):
@@ -148,7 +148,7 @@ def test_the_first_tasks_wait_and_go_to_their_state(admin):
         assert each.target_assignment.active_tasks[0].partitions == [each.task_offsets[0].partition]
 
 
-def test_static_members_and_new_topologies(admin):
+def test_streams_group_handles_static_members_and_topology_updates(admin):
     name, first = first_thread(admin, instance_id="i", process_id="p")
     again, changed, epoch = (
         stateful(admin, name, instance_id="i", process_id="p"),
@@ -173,7 +173,7 @@ def test_static_members_and_new_topologies(admin):
     assert [stateful(admin, name).join() for _ in range(2)] == [0, E.GROUP_MAX_SIZE_REACHED]
 
 
-def test_a_stopped_application_changes_its_protocol_and_keeps_its_offsets(admin):
+def test_stopped_streams_application_can_switch_protocol_and_keeps_its_offsets(admin):
     name, thread = first_thread(admin)
     assert thread.commit(admin.topic_id(name), 0, thread.epoch) == thread.beat(member_epoch=-1) == 0
     classic = classic_join(admin, name, name)
@@ -198,7 +198,7 @@ INVALID_TOPOLOGIES = {
 }
 
 
-def test_refusals(admin):
+def test_streams_group_refuses_invalid_topologies_and_heartbeats(admin):
     thread = Thread(admin, fresh(), part("a"))
     for reason, parts in INVALID_TOPOLOGIES.items():
         assert thread.join(**joining(*parts)) == E.STREAMS_INVALID_TOPOLOGY
@@ -224,7 +224,9 @@ def test_refusals(admin):
     assert other.join() == 0 and "retention.ms" in other.statuses[StreamsStatus.MISSING_INTERNAL_TOPICS]
 
 
-def test_topics_are_created_with_the_rights_audit_and_quota_of_the_member(admin, broker, plain, user):
+def test_streams_internal_topics_are_created_with_the_members_rights_audit_and_quota(
+    admin, broker, plain, user
+):
     name, kind = admin.create_topic(partitions=2), m.AlterClientQuotasRequest
     log = f"{name}-log"
     admin.allow(user.user, Operation.READ, ResourceType.GROUP, name)
@@ -258,7 +260,7 @@ def test_topics_are_created_with_the_rights_audit_and_quota_of_the_member(admin,
         assert log not in repr((thread.answer, thread.described()))
 
 
-def test_the_command_shows_them(admin, broker, user, tmp_path):
+def test_group_command_shows_streams_groups_to_users_who_may_describe_them(admin, broker, user, tmp_path):
     name, thread = first_thread(admin)
     assert thread.commit(admin.topic_id(name), 0, thread.epoch) == 0
     command = Cli(broker.connection(), broker.admin_url(), tmp_path / "admin")
@@ -275,7 +277,7 @@ def test_the_command_shows_them(admin, broker, user, tmp_path):
     assert viewer.json("group", "list", "--streams") == []
 
 
-def test_a_kill_changes_nothing_for_the_members(admin, broker, plain):
+def test_streams_group_members_are_unaffected_by_a_broker_kill(admin, broker, plain):
     name, first = first_thread(admin, client_tags=[Beat.KeyValue(key="zone", value="a")])
     second = stateful(admin, name, user_endpoint=Beat.Endpoint(host="b", port=1))
     assert second.join(shutdown_application=True) == first.beat() == 0

@@ -40,7 +40,7 @@ def user(broker: ShippedBroker, *arguments: str) -> subprocess.CompletedProcess[
     return execute(command)
 
 
-def test_it_has_no_rules_so_that_what_nobody_ruled_about_is_open(broker: ShippedBroker) -> None:
+def test_super_user_needs_no_acls_so_topics_without_acls_stay_open(broker: ShippedBroker) -> None:
     with Client(broker.connection()) as admin:
         assert admin.call(ApiKey.DESCRIBE_ACLS, 3, EVERY_RULE).resources == []
         topic, ruled = admin.create_topic(), admin.create_topic()
@@ -51,7 +51,7 @@ def test_it_has_no_rules_so_that_what_nobody_ruled_about_is_open(broker: Shipped
         assert admin.produce(ruled, batch(b"v")).error_code == 0
 
 
-def test_no_rule_binds_it_until_it_is_demoted(broker: ShippedBroker) -> None:
+def test_no_acl_binds_the_super_user_until_it_is_demoted(broker: ShippedBroker) -> None:
     topic = fresh()
     with Client(broker.connection()) as admin:
         admin.create_topic(topic)
@@ -66,7 +66,7 @@ def test_no_rule_binds_it_until_it_is_demoted(broker: ShippedBroker) -> None:
         assert '"super_user": false' in user(broker, "show", ADMIN, "-o", "json").stdout
 
 
-def test_whoever_gets_its_name_later_is_a_user_like_others(broker: ShippedBroker) -> None:
+def test_later_user_with_the_name_of_a_deleted_super_user_is_an_ordinary_user(broker: ShippedBroker) -> None:
     with Client(broker.connection()) as admin:
         topic = admin.create_topic()
         admin.allow("somebody", Operation.READ, ResourceType.TOPIC, topic)

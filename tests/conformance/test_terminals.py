@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 START_SECONDS_MAX = 60.0
 
 
-def test_without_a_terminal_the_watched_files_are_looked_at(tmp_path: Path, own_directory: Path) -> None:
+def test_sighup_without_a_terminal_reloads_the_watched_files(tmp_path: Path, own_directory: Path) -> None:
     broker = ShippedBroker(own_directory, protocols=("sasl_ssl",))
     broker.program = program(tmp_path, "os.setsid()")
     with broker:
@@ -35,7 +35,7 @@ def test_without_a_terminal_the_watched_files_are_looked_at(tmp_path: Path, own_
 
 @pytest.mark.parametrize("outlives", [False, True])
 @pytest.mark.nightly_variants
-def test_a_closed_terminal_stops_it_cleanly_unless_it_is_to_outlive_it(
+def test_closed_terminal_stops_the_broker_cleanly_unless_it_is_meant_to_outlive_it(
     tmp_path: Path, outlives: bool
 ) -> None:
     ours, its = pty.openpty()

@@ -81,7 +81,7 @@ def openssl(directory, command):
     subprocess.run(["openssl", *command.split()], cwd=directory, check=True, capture_output=True)
 
 
-def test_the_start_names_the_engine_of_each_listener(broker):
+def test_startup_log_names_the_tls_engine_of_each_listener(broker):
     engines = dict.fromkeys(("sasl_ssl", "several", "renewed"), ENGINE) | {"asking": "ssl"}
     assert broker.ready["tls_engines"] == engines
     broker.logs("listener asking runs TLS on")
@@ -92,18 +92,18 @@ def test_the_start_names_the_engine_of_each_listener(broker):
     ("name", "shown"),
     [(None, ECDSA), ("localhost", ECDSA), ("B1.Kafka.Example", NAMED), ("a.b1.kafka.example", ECDSA)],
 )
-def test_both_engines_show_the_same_certificate(broker, name, shown):
+def test_both_tls_engines_present_the_same_certificate(broker, name, shown):
     assert served(broker, "several", client(), name) == (ENGINE, shown.der)
 
 
-def test_a_group_that_rustls_lacks_is_served_by_ssl(broker):
+def test_key_exchange_group_that_rustls_lacks_is_served_by_the_ssl_engine(broker):
     context = client()
     context.set_ecdh_curve("secp521r1")
     assert served(broker, "several", context) == ("ssl", ECDSA.der)
 
 
 @pytest.mark.parametrize("name", ["a b.kafka.example", "-.kafka.example", "b1.kafka.example.", "1.2.3"])
-def test_an_odd_host_name_is_served(broker, name):
+def test_tls_client_with_an_odd_server_name_is_served(broker, name):
     shown = NAMED if name.endswith(".kafka.example") else ECDSA
     assert served(broker, "several", client(), name)[1] == shown.der
 
@@ -113,7 +113,7 @@ def test_an_odd_host_name_is_served(broker, name):
     [(ssl.TLSVersion.TLSv1_2, "ssl", True), (ssl.TLSVersion.TLSv1_3, ENGINE, False)],
     ids=["1.2", "1.3"],
 )
-def test_only_tls_1_2_is_resumed(broker, version, engine, resumed):
+def test_tls_sessions_are_resumed_only_with_tls_1_2(broker, version, engine, resumed):
     before = handshakes(broker, "sasl_ssl").get(engine, 0)
     with Returning(broker.connection(), version) as returning:
         assert returning.is_answered()
@@ -129,7 +129,7 @@ def test_a_client_certificate_with_a_key_that_rustls_lacks_gets_in(broker, tmp_p
     assert served(broker, "asking", context)[0] == "ssl"
 
 
-def test_a_reload_changes_the_engine_with_the_key_and_drops_nobody(broker, tmp_path):
+def test_certificate_reload_switches_the_tls_engine_for_the_key_and_drops_no_client(broker, tmp_path):
     def renew(certificate, private):
         (broker.directory / "renewed.crt").write_bytes(certificate)
         (broker.directory / "renewed.key").write_bytes(private)
@@ -154,7 +154,7 @@ def test_a_reload_changes_the_engine_with_the_key_and_drops_nobody(broker, tmp_p
 
 @WITH_RUSTLS
 @pytest.mark.no_fork
-def test_a_broker_without_tls_listeners_does_not_load_the_wheel(own_directory):
+def test_broker_without_tls_listeners_does_not_import_the_rustls_extension(own_directory):
     with ShippedBroker(own_directory, protocols=("plaintext",)) as broker:
         assert broker.ready["tls_engines"] == {}
         assert "rivven_raft" not in Path(f"/proc/{broker.pid}/maps").read_text()

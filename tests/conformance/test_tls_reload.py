@@ -172,7 +172,7 @@ def same_inode_old_times(world: World, leaf: Issued) -> None:
 @pytest.mark.parametrize(
     "way", [by_rename, in_place, half_written, kubernetes, same_inode_old_times, kubernetes]
 )
-def test_a_new_certificate_is_shown_at_once_and_nobody_is_dropped(
+def test_reloaded_certificate_is_served_at_once_and_drops_no_client(
     world: World, way: Callable[[World, Issued], None], admin: Client
 ) -> None:
     if way not in (kubernetes, by_rename) and (world.tls / "leaf.crt").is_symlink():
@@ -197,7 +197,9 @@ def test_a_new_certificate_is_shown_at_once_and_nobody_is_dropped(
 @pytest.mark.parametrize("what", ["another key", "half", "ended"])
 @pytest.mark.slow
 @pytest.mark.nightly_variants
-def test_a_broken_pair_keeps_the_old_one_and_raises_the_alarm(world: World, what: str) -> None:
+def test_broken_certificate_and_key_pair_keeps_the_old_one_and_raises_an_alarm(
+    world: World, what: str
+) -> None:
     leaf = world.show(world.root.issue())
     world.wait_shown(leaf)
     log = LogTail(world.broker)
@@ -229,7 +231,7 @@ def test_a_broken_pair_keeps_the_old_one_and_raises_the_alarm(world: World, what
     assert world.broker.metric('rivven_tls_refused{section="server.tls"}') == 0
 
 
-def test_days_to_the_end_follow_what_is_in_force(world: World) -> None:
+def test_certificate_expiry_metric_follows_the_certificate_in_use(world: World) -> None:
     for days in (3, 2):
         leaf = world.show(world.root.issue(seconds=days * 86_400.0))
         world.wait_shown(leaf)
@@ -237,7 +239,7 @@ def test_days_to_the_end_follow_what_is_in_force(world: World) -> None:
         assert world.broker.metric(name) == pytest.approx(days, abs=0.01)
 
 
-def test_the_admin_api_tells_what_is_in_force(world: World) -> None:
+def test_admin_api_reports_the_certificate_in_use_after_a_reload(world: World) -> None:
     leaf = world.show(world.root.issue())
     world.wait_shown(leaf)
     (world.tls / "leaf.crt").write_bytes(b"broken")
@@ -251,7 +253,7 @@ def test_the_admin_api_tells_what_is_in_force(world: World) -> None:
 class TestClients:
     @pytest.mark.parametrize("kind", KINDS)
     @pytest.mark.parametrize("how", ["authority", "list"])
-    def test_who_is_no_longer_trusted_is_gone_within_a_second(
+    def test_client_whose_ca_is_no_longer_trusted_is_disconnected_within_a_second(
         self, world: World, admin: Client, kind: str, how: str
     ) -> None:
         topic = admin.create_topic()
@@ -282,7 +284,7 @@ class TestClients:
         while is_refused(world.connection(MTLS, client)):
             assert time.monotonic() < deadline, world.broker.tail()
 
-    def test_more_authorities_drop_nobody(self, world: World) -> None:
+    def test_adding_client_cas_disconnects_no_client(self, world: World) -> None:
         """The first step of changing an authority."""
         newcomers = Authority("newcomers")
         client = newcomers.issue("new")
@@ -296,7 +298,7 @@ class TestClients:
         self.restore(world, world.clients.issue("old"))
 
     @pytest.mark.slow
-    def test_a_session_ends_with_the_authority_above_its_certificate(self, world: World) -> None:
+    def test_session_ends_with_the_ca_that_issued_its_client_certificate(self, world: World) -> None:
         brief = Authority("brief", seconds=3.0)
         client = brief.issue("outlives")
         world.trust(world.clients, world.others, brief)
@@ -311,12 +313,14 @@ class TestClients:
         assert is_refused(world.connection(MTLS, client))
         self.restore(world, world.clients.issue("old"))
 
-    def test_an_authority_without_a_list_is_not_checked(self, world: World) -> None:
+    def test_ca_without_a_crl_is_not_checked_for_revocation(self, world: World) -> None:
         assert not is_refused(world.connection(MTLS, world.others.issue("unchecked")))
 
     @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
     @pytest.mark.parametrize("how", ["authority", "list"])
-    def test_an_old_session_is_not_resumed(self, world: World, how: str, version: ssl.TLSVersion) -> None:
+    def test_tls_session_from_before_a_trust_change_is_not_resumed(
+        self, world: World, how: str, version: ssl.TLSVersion
+    ) -> None:
         """Neither by ticket nor by id; with TLS 1.2 OpenSSL would resume by id in the same context, so
         the broker itself looks at the chain after every handshake."""
         authority = world.others if how == "authority" else world.clients
@@ -336,7 +340,7 @@ class TestClients:
         self.restore(world, client)
 
     @pytest.mark.nightly
-    def test_an_expired_list_refuses_its_authority_and_alarms(self, world: World) -> None:
+    def test_expired_crl_refuses_the_clients_of_its_ca_and_raises_an_alarm(self, world: World) -> None:
         log = LogTail(world.broker)
         client = world.clients.issue("late")
         with Client(world.connection(MTLS, client)) as live:
@@ -357,7 +361,9 @@ class TestClients:
         assert wait_for(world.broker, lambda item: item["action"] == "expire" and item["result"] == "failure")
         self.restore(world, client)
 
-    def test_the_admin_api_drops_who_is_no_longer_trusted(self, world: World, admin: Client) -> None:
+    def test_admin_api_disconnects_clients_whose_ca_is_no_longer_trusted(
+        self, world: World, admin: Client
+    ) -> None:
         client = world.clients.issue("operator")
         web = admin_api(world).with_certificate(world.files(client))
         assert web.get("/v1/whoami").json["principal"] == "User:operator"

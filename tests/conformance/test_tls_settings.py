@@ -42,7 +42,7 @@ def cipher_with(port: int, ciphers: str) -> tuple[str, bytes] | None:
     return used[0], shown
 
 
-def test_everything_a_section_can_say(own_directory: Path) -> None:
+def test_every_setting_of_a_tls_section_takes_effect_for_clients(own_directory: Path) -> None:
     tls = own_directory / "tls"
     root, clients = Authority(), Authority("clients")
     leaf, rsa, named = root.issue(), root.issue(key=rsa_key()), root.issue()
@@ -102,7 +102,7 @@ def test_everything_a_section_can_say(own_directory: Path) -> None:
     assert not any(password in text for password in PASSWORDS)
 
 
-def test_each_kind_of_client_is_shown_its_kind_of_key(own_directory: Path) -> None:
+def test_tls_client_is_shown_the_certificate_of_a_key_type_that_it_supports(own_directory: Path) -> None:
     root = Authority()
     ecdsa, rsa = root.issue(), root.issue(key=rsa_key())
     paths = [item.write(own_directory / "tls", name) for name, item in (("ecdsa", ecdsa), ("rsa", rsa))]

@@ -51,7 +51,7 @@ class Librdkafka:
         return errors[0] and errors[0].code()
 
 
-def test_a_check_reaches_a_connection_that_repeats_its_produce(broker, admin):
+def test_topic_handle_check_applies_to_repeated_identical_produce_requests(broker, admin):
     topic, producer = admin.create_topic(), Librdkafka(broker, Producer)
     assert [producer.send(topic, b"fine") for _ in range(3)] == [None] * 3
     assert producer.broker.until(producer.decoded) == 1
@@ -60,7 +60,7 @@ def test_a_check_reaches_a_connection_that_repeats_its_produce(broker, admin):
     assert admin.values(topic) == [b"fine"] * 3
 
 
-def test_a_change_of_reading_reaches_fetch_share_fetch_and_the_console(broker, admin):
+def test_topic_handle_read_change_applies_to_fetch_share_fetch_and_the_console(broker, admin):
     topic = admin.create_topic()
     assert configure(admin, topic, auto_offset_reset="earliest") == 0
     admin.produced(topic, b"a secret")

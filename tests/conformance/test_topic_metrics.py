@@ -32,7 +32,7 @@ def of(broker, topic, figure):
     return broker.metric(f'rivven_topic_{figure}{{topic="{topic}"')
 
 
-def test_traffic_and_disk_are_counted_until_the_topic_is_deleted(broker, client):
+def test_topic_metrics_count_traffic_and_disk_until_the_topic_is_deleted(broker, client):
     topic, producer = client.create_topic(partitions=2), Producer(broker.connection().librdkafka())
     for number in range(20):
         producer.produce(topic, b"x" * 100, partition=number % 2)
@@ -48,7 +48,7 @@ def test_traffic_and_disk_are_counted_until_the_topic_is_deleted(broker, client)
     assert (of(broker, topic, "produced_records_total"), of(broker, "(deleted)", "log_bytes")) == (20, 0)
 
 
-def test_share_fetches_count(broker, client):
+def test_share_fetches_count_in_the_topic_metrics(broker, client):
     topic, records = client.create_topic(), batch(b"a", b"b")
     assert configure(client, topic, auto_offset_reset="earliest") == 0
     assert client.produce(topic, records).error_code == 0
@@ -56,7 +56,7 @@ def test_share_fetches_count(broker, client):
     assert of(broker, topic, "fetched_bytes_total") == len(records)
 
 
-def test_the_topics_of_tenants_are_named_only_where_tenants_are(broker, client):
+def test_topic_metrics_hide_tenant_names_from_a_user_who_may_only_describe_the_cluster(broker, client):
     with Client(make_tenant(broker, "umbrella").connection()) as theirs:
         theirs.produced(theirs.create_topic("mergers"), b"x", b"y")
     reader, web = client.create_user(), web_of(broker)
@@ -68,7 +68,7 @@ def test_the_topics_of_tenants_are_named_only_where_tenants_are(broker, client):
     assert "umbrella" not in text and "mergers" not in text
 
 
-def test_commits_and_admin_requests_are_timed_without_the_callers_text(broker, client):
+def test_latency_metrics_of_commits_and_admin_requests_contain_no_caller_text(broker, client):
     before, web = broker.metric("rivven_metadata_commit_seconds_count"), web_of(broker)
     client.create_topic()
     assert broker.metric("rivven_metadata_commit_seconds_count") > before
@@ -80,7 +80,7 @@ def test_commits_and_admin_requests_are_timed_without_the_callers_text(broker, c
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_a_cluster_shows_replicas_snapshots_elections_and_a_node_that_is_cut_off(tmp_path):
+def test_cluster_metrics_show_replicas_snapshots_elections_and_an_isolated_node(tmp_path):
     cluster = ShippedCluster(tmp_path)
     for node_id in cluster.nodes:
         cluster.patch(node_id, "import rivven.machine.local_journal as j; j.COMPACTION_BYTES_MIN = 1")

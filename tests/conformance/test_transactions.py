@@ -48,7 +48,7 @@ def begun(client, protocol=1, **arguments):
 
 
 @both_protocols
-def test_records_and_offsets_count_with_the_commit(either, protocol):
+def test_transactional_records_and_offsets_become_visible_at_the_commit(either, protocol):
     (producer, topic), group = begun(either, protocol), fresh()
     for offset, commit in ((1, False), (2, True), (3, False)):
         before = committed_values(either, topic)
@@ -80,7 +80,7 @@ def test_a_producer_is_described_with_the_start_of_its_open_transaction(either):
 
 
 @both_protocols
-def test_an_end_may_be_repeated_but_not_changed(either, protocol):
+def test_end_txn_may_be_repeated_but_not_with_the_opposite_outcome(either, protocol):
     producer, topic = begun(either, protocol)
     assert producer.end() == E.INVALID_TXN_STATE
     assert producer.end(False) == (E.NONE if protocol == 2 else E.INVALID_TXN_STATE)
@@ -91,7 +91,7 @@ def test_an_end_may_be_repeated_but_not_changed(either, protocol):
 
 
 @both_protocols
-def test_a_successor_fences_every_request_of_a_zombie(either, protocol):
+def test_new_producer_epoch_fences_every_request_of_the_zombie_producer(either, protocol):
     zombie, topic = begun(either, protocol)
     assert zombie.send(topic, b"zombie") == 0
     successor = Transactional(either, zombie.name, protocol)
@@ -110,7 +110,7 @@ def test_a_successor_fences_every_request_of_a_zombie(either, protocol):
     assert until(lambda: committed_values(either, topic)) == [b"new"]
 
 
-def test_a_producer_goes_on_with_a_higher_epoch_even_if_it_asks_twice(either):
+def test_transactional_producer_continues_after_an_epoch_bump_even_if_it_asks_twice(either):
     producer, _ = begun(either)
     again = copy.copy(producer)
     assert (producer.init(), again.init(), producer.epoch, again.epoch) == (0, 0, 1, 1)
@@ -118,7 +118,7 @@ def test_a_producer_goes_on_with_a_higher_epoch_even_if_it_asks_twice(either):
     assert [Transactional(either, name, producer=claimed).init() for _ in range(2)] == [0, E.PRODUCER_FENCED]
 
 
-def test_a_partition_that_was_not_added_takes_nothing(either):
+def test_produce_to_a_partition_not_added_to_the_transaction_is_refused(either):
     producer, topic = begun(either)
     answer = settled(either, 3, producer.add_request(topic, "missing"))
     assert set(error_codes(answer)) == {E.OPERATION_NOT_ATTEMPTED, E.UNKNOWN_TOPIC_OR_PARTITION}
@@ -132,7 +132,7 @@ def test_a_partition_that_was_not_added_takes_nothing(either):
     assert either.values(topic) == []
 
 
-def test_bad_requests(either):
+def test_invalid_transaction_requests_get_their_error_codes(either):
     producer, topic = begun(either, 2)
     assert producer.init(0) == producer.init(900_001) == E.INVALID_TRANSACTION_TIMEOUT
     assert (
@@ -147,7 +147,7 @@ def test_bad_requests(either):
     assert other.described().error_code == E.TRANSACTIONAL_ID_NOT_FOUND
 
 
-def test_listing_with_filters(either):
+def test_list_transactions_applies_its_filters(either):
     producer, topic = begun(either)
     assert producer.add(topic) == 0
 
@@ -164,7 +164,7 @@ def test_listing_with_filters(either):
     )
 
 
-def test_a_deleted_topic_does_not_hold_up_the_end(either):
+def test_deleted_topic_does_not_block_the_end_of_a_transaction(either):
     producer, topic = begun(either)
     assert producer.send(topic, b"a") == either.delete_topic(topic) == producer.end() == 0
     producer.wait_for("CompleteCommit")
@@ -180,7 +180,7 @@ def test_a_transaction_that_times_out_is_aborted(admin, protocol):
     assert producer.init() == producer.send(topic, b"a") == producer.end() == 0
 
 
-def test_batches_keep_their_order_while_the_first_is_verified_or_opened(admin):
+def test_transactional_batches_keep_their_order_while_the_first_is_being_verified(admin):
     producer, topic = begun(admin, 2)
     values = [b"a", b"b" * 900_000, b"c", b"d" * 900_000, b"e"]
     requests = [producer.produce_request(topic, value, codec=GZIP) for value in values]
@@ -190,7 +190,7 @@ def test_batches_keep_their_order_while_the_first_is_verified_or_opened(admin):
     assert until(lambda: committed_values(admin, topic)) == values
 
 
-def test_an_operator_aborts_but_neither_commits_nor_fences_the_coordinator(admin):
+def test_operator_can_abort_a_transaction_but_not_commit_it_or_fence_the_coordinator(admin):
     producer, topic = begun(admin)
     assert producer.send(topic, b"hangs") == 0
     admin.produced(topic, b"behind")
@@ -221,7 +221,7 @@ def test_producing_needs_write_on_the_transactional_id(admin, plain, user):
     assert admin.values(topic) == [b"a"]
 
 
-def test_errors_of_produce_by_topic_id(admin, plain, user):
+def test_produce_by_topic_id_reports_unknown_ids_partitions_and_denials(admin, plain, user):
     def code(client, topic_id, partition=0):
         request = produce_request("", batch(b"a"), partition=partition)
         request.topic_data[0].topic_id = topic_id
@@ -239,7 +239,7 @@ def test_errors_of_produce_by_topic_id(admin, plain, user):
         assert code(client, topic_id) == E.TOPIC_AUTHORIZATION_FAILED
 
 
-def test_the_longest_id_and_the_fixed_durability(admin):
+def test_overlong_transactional_id_and_weaker_transaction_log_durability_are_refused(admin):
     assert Transactional(admin, "x" * ID_BYTES_MAX).init() == 0
     assert Transactional(admin, "x" * (ID_BYTES_MAX + 1)).init() == E.INVALID_REQUEST
     kind = m.IncrementalAlterConfigsRequest
@@ -250,7 +250,7 @@ def test_the_longest_id_and_the_fixed_durability(admin):
     assert worst(settled(admin, 1, kind(resources=[resource]))) == E.INVALID_CONFIG
 
 
-def test_transactions_are_encrypted_outlive_a_kill_and_expire(own_directory):
+def test_transaction_state_is_encrypted_survives_a_kill_and_expires(own_directory):
     with ShippedBroker(own_directory, extra={"storage": encryption()}) as broker:
         with Client(broker.connection()) as client:
             assert settled(client, 1, m.ListTransactionsRequest()).transaction_states == []
@@ -290,6 +290,6 @@ def test_large_encrypted_batches_of_a_coordinator_are_loaded_again(own_directory
             assert client.committed("g", topic).committed_offset == 7
 
 
-def test_an_id_that_is_named_many_times_is_described_once(admin):
+def test_transactional_id_named_many_times_is_described_once(admin):
     request = m.DescribeTransactionsRequest(transactional_ids=[begun(admin)[0].name] * 3)
     assert len(settled(admin, 0, request).transaction_states) == 1

@@ -19,7 +19,7 @@ ENCRYPTED = {"storage": {"encryption": {"enabled": True}}}
 SAID = "volume may not be mounted"
 
 
-def test_a_single_node_waits_for_its_volume_or_begins_anew(tmp_path):
+def test_single_node_refuses_an_empty_data_directory_beside_a_used_key_store(tmp_path):
     broker = ShippedBroker(tmp_path, extra=ENCRYPTED)
     broker.init()
     store, config = tmp_path / "broker-data-keys", ("--config", broker.config_path)
@@ -47,7 +47,7 @@ def test_a_single_node_waits_for_its_volume_or_begins_anew(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_a_node_keeps_its_place_until_its_key_store_is_moved(tmp_path):
+def test_node_with_an_empty_data_directory_is_replaced_only_after_its_key_store_is_moved(tmp_path):
     with ShippedCluster(tmp_path, cluster={"lost_disk": "replace"}, extra=ENCRYPTED) as cluster:
         topic, node = cluster.create_topic(replicas=[[1, 2, 3]]), cluster[3]
         with cluster.client(cluster.leader(topic)) as client:
@@ -71,7 +71,7 @@ def test_a_node_keeps_its_place_until_its_key_store_is_moved(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_several_processes_write_nothing_and_one_without_data_ends_no_other(tmp_path):
+def test_multi_process_broker_writes_nothing_without_its_volume_and_survives_one_empty_process(tmp_path):
     port, broker = free_ports(6), ShippedBroker(tmp_path, extra=ENCRYPTED)
     broker.change(
         listeners=[{"name": "sasl_ssl", "protocol": "sasl_ssl", "bind": f"127.0.0.1:{port}"}],

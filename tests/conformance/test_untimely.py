@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.nightly_variants]
     [(3, "uncompressed", False), (20_000, "zstd", True)],
     ids=["on the loop", "in a worker"],
 )
-def test_many_refusals_make_one_line(tmp_path, count, codec, in_nanoseconds):
+def test_many_timestamp_refusals_are_logged_in_one_line(tmp_path, count, codec, in_nanoseconds):
     wrong_ms = now_ms() * 10**6 if in_nanoseconds else now_ms() + 8 * 86_400_000
     records = batch(*[b"v"] * count, timestamps=[wrong_ms] * count, codec=CODECS[codec])
     with ShippedBroker(tmp_path).unharmed() as broker, Client(broker.connection()) as client:

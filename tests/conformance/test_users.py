@@ -101,29 +101,37 @@ class TestLoggingIn:
     """Who gets in, by which mechanism."""
 
     @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
-    def test_a_user_of_the_file(self, broker: ShippedBroker, mechanism: str) -> None:
+    def test_user_from_the_users_file_logs_in_only_with_the_right_password(
+        self, broker: ShippedBroker, mechanism: str
+    ) -> None:
         assert logs_in(broker, FRED, mechanism)
         assert not logs_in(broker, Account("fred", "fred-pa55word"), mechanism)
 
-    def test_an_argon2id_hash_serves_plain_only(self, broker: ShippedBroker) -> None:
+    def test_user_with_an_argon2id_hash_can_log_in_by_plain_but_not_by_scram(
+        self, broker: ShippedBroker
+    ) -> None:
         assert logs_in(broker, ARGON)
         assert not logs_in(broker, Account("argon", "wrong"))
         assert not logs_in(broker, ARGON, "SCRAM-SHA-256")
 
     @pytest.mark.parametrize("mechanism", ["PLAIN", *SCRAM])
-    def test_a_user_of_the_metadata(self, broker: ShippedBroker, admin: Client, mechanism: str) -> None:
+    def test_user_stored_in_the_metadata_logs_in_only_with_the_right_password(
+        self, broker: ShippedBroker, admin: Client, mechanism: str
+    ) -> None:
         account = admin.create_user()
         assert logs_in(broker, account, mechanism)
         assert not logs_in(broker, Account(account.user, "wrong"), mechanism)
 
     @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256"])
-    def test_disabled_and_unknown_users_hear_what_a_wrong_password_hears(
+    def test_disabled_and_unknown_users_get_the_same_error_as_a_wrong_password(
         self, broker: ShippedBroker, mechanism: str
     ) -> None:
         assert not logs_in(broker, DISABLED, mechanism)
         assert not logs_in(broker, Account("nobody", FRED.password), mechanism)
 
-    def test_unknown_users_cost_a_derivation_like_known_ones(self, broker: ShippedBroker) -> None:
+    def test_login_of_an_unknown_user_costs_the_same_key_derivation_as_a_known_one(
+        self, broker: ShippedBroker
+    ) -> None:
         def made(account: Account) -> float:
             before = broker.metric("rivven_password_derivations_total")
             assert not logs_in(broker, account)
@@ -132,7 +140,7 @@ class TestLoggingIn:
         wrong = [Account("fred", "x"), DISABLED, Account("nobody", "x")]
         assert [made(account) for account in wrong] == [1, 1, 1]
 
-    def test_plain_is_not_offered_without_tls(self, broker: ShippedBroker) -> None:
+    def test_sasl_plain_is_not_offered_without_tls(self, broker: ShippedBroker) -> None:
         connection = broker.connection("sasl_plaintext", FRED).with_mechanism("PLAIN")
         with pytest.raises(Refused) as refused:
             Client(connection)
@@ -149,7 +157,7 @@ class TestLoggingIn:
 class TestFileChanges:
     """The file is followed while the broker runs."""
 
-    def test_a_user_who_comes_can_log_in_and_one_who_goes_is_out_within_a_second(
+    def test_users_file_additions_can_log_in_and_removals_are_disconnected_within_a_second(
         self, broker: ShippedBroker, users_file: Path
     ) -> None:
         new = Account("new", "New-Pa55word")
@@ -174,7 +182,7 @@ class TestFileChanges:
             ("groups: []", "the user was taken out of a group"),
         ],
     )
-    def test_what_is_taken_away_ends_the_session(
+    def test_access_withdrawn_in_the_users_file_ends_the_session(
         self, broker: ShippedBroker, users_file: Path, entry: str, reason: str
     ) -> None:
         hashed = f'password_hash: "{scram_hash(FRED.password)}"'
@@ -187,7 +195,7 @@ class TestFileChanges:
             assert live.closed_after(moment) <= PROMISED_S
         log.wait_for(reason)
 
-    def test_a_broken_file_leaves_everything_as_it_was_and_says_so(
+    def test_broken_users_file_keeps_the_previous_users_and_is_reported(
         self, broker: ShippedBroker, users_file: Path
     ) -> None:
         with Client(broker.connection("sasl_ssl", FRED)) as client:
@@ -198,7 +206,7 @@ class TestFileChanges:
         replace(broker, users_file, good_lines())
         assert broker.metric("rivven_users_file_refused") == 0
 
-    def test_a_name_the_metadata_has_too_is_not_taken_over(
+    def test_users_file_cannot_take_over_a_name_that_exists_in_the_metadata(
         self, broker: ShippedBroker, admin: Client, users_file: Path
     ) -> None:
         account = admin.create_user(fresh("both"))
@@ -211,7 +219,7 @@ class TestFileChanges:
 class TestKafkasApi:
     """API 50 shows users of the file, API 51 leaves them alone."""
 
-    def test_a_user_of_the_file_is_shown_and_cannot_be_changed_or_deleted(
+    def test_kafka_api_shows_a_user_of_the_users_file_but_cannot_change_or_delete_it(
         self, broker: ShippedBroker, admin: Client
     ) -> None:
         answer = admin.call(
@@ -273,7 +281,7 @@ class TestAttack:
 class TestCommands:
     """`rivven user` over Kafka's API and the Admin API."""
 
-    def test_disable_ends_sessions_and_enable_lets_in_again(
+    def test_disabling_a_user_ends_its_sessions_and_enabling_allows_logins_again(
         self, broker: ShippedBroker, admin: Client
     ) -> None:
         account = admin.create_user()
@@ -288,7 +296,9 @@ class TestCommands:
         assert rivven(broker, "user", "enable", account.user).returncode == 0
         assert logs_in(broker, account)
 
-    def test_a_user_from_creation_to_deletion(self, broker: ShippedBroker, tmp_path: Path) -> None:
+    def test_user_commands_create_change_and_delete_a_user(
+        self, broker: ShippedBroker, tmp_path: Path
+    ) -> None:
         import json
 
         name = fresh("made")
@@ -329,12 +339,14 @@ class TestCommands:
             (("groups", "fred"), "Give --add or --remove"),
         ],
     )
-    def test_refusals(self, broker: ShippedBroker, arguments: tuple[str, ...], says: str) -> None:
+    def test_invalid_user_commands_fail_with_an_explanation(
+        self, broker: ShippedBroker, arguments: tuple[str, ...], says: str
+    ) -> None:
         done = rivven(broker, "user", *arguments)
         assert done.returncode != 0
         assert says in done.stderr
 
-    def test_groups_that_cannot_be_set_leave_nobody_without_a_password(
+    def test_failure_to_set_groups_leaves_no_user_without_a_password(
         self, broker: ShippedBroker, admin: Client
     ) -> None:
         import json
@@ -350,7 +362,7 @@ class TestCommands:
         assert logs_in(broker, Account(name, json.loads(done.stdout)["password"]))
 
     @pytest.mark.nightly
-    def test_a_hash_of_the_command_is_a_user(
+    def test_hash_from_the_password_command_works_in_the_users_file(
         self, broker: ShippedBroker, users_file: Path, tmp_path: Path
     ) -> None:
         password = tmp_path / "password"
@@ -366,7 +378,7 @@ class TestCommands:
             assert not logs_in(broker, Account(name, "hashed-Pa55word"))
 
 
-def test_the_admin_api_makes_typed_passwords_as_configured(own_directory: Path) -> None:
+def test_admin_api_hashes_typed_passwords_as_configured(own_directory: Path) -> None:
     keys: dict[str, Any] = {"auth": {"mechanism": "plain", "scram": {"iterations": 5000}}}
     with ShippedBroker(own_directory, extra=keys) as broker:
         connection = broker.connection().with_mechanism("PLAIN")
@@ -381,7 +393,7 @@ def test_the_admin_api_makes_typed_passwords_as_configured(own_directory: Path) 
         assert refused.value.code == ErrorCode.UNSUPPORTED_SASL_MECHANISM
 
 
-def test_fewer_iterations_than_configured_are_refused_whoever_salts(own_directory: Path) -> None:
+def test_too_few_scram_iterations_are_refused_whether_client_or_broker_salts(own_directory: Path) -> None:
     keys: dict[str, Any] = {"auth": {"scram": {"min_iterations": 9000}}}
     with ShippedBroker(own_directory, extra=keys) as broker:
         few = rivven(broker, "user", "create", "few", "--generate")  # 8,192
@@ -391,7 +403,7 @@ def test_fewer_iterations_than_configured_are_refused_whoever_salts(own_director
         assert "4096<=x<=1000000" in rivven(broker, "user", "passwd", "enough", "--iterations", "1").stderr
 
 
-def test_a_token_of_a_super_user_lets_through_what_its_scope_says(own_directory: Path) -> None:
+def test_token_of_a_super_user_allows_what_its_scope_names(own_directory: Path) -> None:
     keys: dict[str, Any] = {"listeners": [dict(LISTENERS[0])]}
     with ShippedBroker(own_directory, extra=keys) as broker:
         connection = broker.connection().with_mechanism("PLAIN")
@@ -419,7 +431,9 @@ class TestStarts:
             broker.start()
         return str(told.value)
 
-    def test_a_file_with_errors(self, own_directory: Path, tmp_path: Path) -> None:
+    def test_invalid_users_file_stops_the_start_and_names_the_line(
+        self, own_directory: Path, tmp_path: Path
+    ) -> None:
         path = tmp_path / "users.yaml"
         path.write_text("users:\n  ann:\n    rolls: [x]\n")
         broker = ShippedBroker(own_directory)
@@ -430,7 +444,9 @@ class TestStarts:
         ):
             broker.start()
 
-    def test_a_name_in_both_places(self, own_directory: Path, tmp_path: Path) -> None:
+    def test_user_name_in_both_the_users_file_and_the_metadata_stops_the_start(
+        self, own_directory: Path, tmp_path: Path
+    ) -> None:
         path = tmp_path / "users.yaml"
         path.write_text(user_lines(admin=f'password_hash: "{scram_hash("x")}"'))
         broker = ShippedBroker(own_directory)
@@ -441,13 +457,15 @@ class TestStarts:
         assert "in the users file and in the metadata at once: admin" in str(told.value)
         assert "exit code 3" in str(told.value)
 
-    def test_users_of_a_file_are_enough(self, own_directory: Path, users_file: Path) -> None:
+    def test_broker_starts_with_users_only_in_the_users_file(
+        self, own_directory: Path, users_file: Path
+    ) -> None:
         broker = ShippedBroker(own_directory, extra={"auth": {"users_file": str(users_file)}})
         broker.admin = FRED  # nobody is stored with `rivven server init`
         with broker:
             assert logs_in(broker, FRED, "SCRAM-SHA-256")
 
-    def test_plain_on_a_listener_without_tls(self, own_directory: Path) -> None:
+    def test_sasl_plain_on_a_listener_without_tls_stops_the_start(self, own_directory: Path) -> None:
         broker = ShippedBroker(own_directory, protocols=("sasl_plaintext",))
         broker.init()
         broker.change(auth={"mechanism": "plain"})

@@ -83,12 +83,12 @@ def joined(client: Client, names: Names, *, synced: bool) -> Names:
     return names
 
 
-def test_every_api_of_the_table_has_a_case() -> None:
+def test_version_tests_have_a_case_for_every_offered_api() -> None:
     assert set(CALLS) == set(APIS) - SASL_APIS - TELEMETRY_APIS
 
 
 @pytest.mark.parametrize(("key", "version"), EVERY_VERSION, ids=lambda item: getattr(item, "name", str(item)))
-def test_an_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, version: int) -> None:
+def test_each_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, version: int) -> None:
     case = CALLS[key]
     if not leaves_names_alone(key):
         names = new_names(admin)
@@ -121,7 +121,9 @@ def test_an_api_answers_sensibly(admin: Client, names: Names, key: ApiKey, versi
 
 
 @pytest.mark.parametrize("version", [0, 1, 4, 9, 10, 13])
-def test_metadata_of_everything_and_of_nothing(admin: Client, names: Names, version: int) -> None:
+def test_metadata_returns_all_topics_for_null_and_none_for_an_empty_list(
+    admin: Client, names: Names, version: int
+) -> None:
     everything = m.MetadataRequest(topics=[] if version == 0 else None)
     assert names.topic in {topic.name for topic in admin.call(ApiKey.METADATA, version, everything).topics}
     if version > 0:
@@ -130,7 +132,9 @@ def test_metadata_of_everything_and_of_nothing(admin: Client, names: Names, vers
 
 @pytest.mark.parametrize("version", [12, 13])
 @pytest.mark.parametrize("name", [None, ""])
-def test_metadata_by_topic_id(admin: Client, names: Names, version: int, name: str | None) -> None:
+def test_metadata_finds_a_topic_by_its_id(
+    admin: Client, names: Names, version: int, name: str | None
+) -> None:
     asked = m.MetadataRequest.MetadataRequestTopic(name=name, topic_id=names.topic_id)
     (topic,) = admin.call(ApiKey.METADATA, version, m.MetadataRequest(topics=[asked])).topics
     assert (topic.error_code, topic.name) == (0, names.topic)
@@ -143,7 +147,7 @@ def test_metadata_without_a_name_needs_version_12(admin: Client, names: Names, v
     assert (topic.error_code, topic.name) == (ErrorCode.INVALID_REQUEST, "")
 
 
-def test_delete_by_topic_id(admin: Client) -> None:
+def test_delete_topics_accepts_a_topic_id(admin: Client) -> None:
     names = new_names(admin)
     state = m.DeleteTopicsRequest.DeleteTopicState(topic_id=names.topic_id)
     request = m.DeleteTopicsRequest(topics=[state], timeout_ms=10_000)
@@ -156,7 +160,9 @@ def test_delete_by_topic_id(admin: Client) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-def test_old_produce_is_listed_and_closes(plain: Connection, version: int) -> None:
+def test_old_produce_versions_are_advertised_but_close_the_connection(
+    plain: Connection, version: int
+) -> None:
     """Listed so that old librdkafka compresses (KAFKA-18659); a request of it ends the connection."""
     assert API_RANGES[ApiKey.PRODUCE][0] == 0
     with Client(plain) as client:
@@ -171,7 +177,7 @@ def test_old_produce_is_listed_and_closes(plain: Connection, version: int) -> No
     + [(key, api.min - 1) for key, api in APIS.items() if api.min > 0]
     + [(4, 0), (99, 0), (-1, 0), (ApiKey.METADATA, -1), (ApiKey.API_VERSIONS, -1), (52, 0)],
 )
-def test_an_unknown_api_or_version_closes(plain: Connection, key: int, version: int) -> None:
+def test_unknown_api_key_or_version_closes_the_connection(plain: Connection, key: int, version: int) -> None:
     with Client(plain) as client:
         client.send_raw(_header(key, version) + bytes(30))
         assert client.is_closed()
@@ -213,7 +219,7 @@ def test_too_new_api_versions_is_answered_in_version_0(
     stranger.login(plain.account)
 
 
-def test_a_client_that_expects_another_broker_is_told_so(admin: Client, stranger: Client) -> None:
+def test_client_that_expects_another_broker_gets_an_error(admin: Client, stranger: Client) -> None:
     own = admin.metadata().cluster_id
     for cluster_id, node_id, code in (
         (own, 2, ErrorCode.REBOOTSTRAP_REQUIRED),
@@ -239,7 +245,9 @@ def test_a_nonsense_software_name_is_refused_and_the_connection_goes_on(stranger
 
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
 @pytest.mark.parametrize("version", [0, 1, 2])
-def test_sasl_authenticate(stranger: Client, plain: Connection, version: int, mechanism: str) -> None:
+def test_every_sasl_authenticate_version_logs_in(
+    stranger: Client, plain: Connection, version: int, mechanism: str
+) -> None:
     assert plain.account is not None
     stranger.login(plain.account, mechanism, version=version)
     assert stranger.session_lifetime_ms == 0, "a password has no end"
@@ -247,7 +255,7 @@ def test_sasl_authenticate(stranger: Client, plain: Connection, version: int, me
 
 
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
-def test_bare_tokens_after_a_handshake_of_version_0(
+def test_raw_sasl_tokens_log_in_after_a_version_0_handshake(
     stranger: Client, plain: Connection, mechanism: str
 ) -> None:
     assert plain.account is not None
@@ -255,7 +263,7 @@ def test_bare_tokens_after_a_handshake_of_version_0(
     assert stranger.metadata().brokers
 
 
-def test_over_tls_too(broker, names: Names) -> None:
+def test_both_sasl_handshake_versions_log_in_over_tls(broker, names: Names) -> None:
     for handshake in (0, 1):
         connection = broker.connection("sasl_ssl")
         with Client(connection, login=False) as client:
@@ -265,7 +273,9 @@ def test_over_tls_too(broker, names: Names) -> None:
 
 @pytest.mark.parametrize("name", ["admin", "nobody-of-that-name"])
 @pytest.mark.parametrize("handshake", [0, 1])
-def test_a_wrong_password_says_nothing_and_closes(stranger: Client, name: str, handshake: int) -> None:
+def test_wrong_password_gives_no_detail_and_closes_the_connection(
+    stranger: Client, name: str, handshake: int
+) -> None:
     if handshake == 0:
         with pytest.raises(Closed):
             stranger.login(Account(name, "wrong"), handshake=0)
@@ -279,19 +289,19 @@ def test_a_wrong_password_says_nothing_and_closes(stranger: Client, name: str, h
     assert stranger.is_closed()
 
 
-def test_an_unknown_mechanism_is_answered_with_the_list_and_closes(stranger: Client) -> None:
+def test_unknown_sasl_mechanism_gets_the_supported_list_and_closes_the_connection(stranger: Client) -> None:
     answer = stranger.call(ApiKey.SASL_HANDSHAKE, 1, m.SaslHandshakeRequest(mechanism="PLAIN"))
     assert answer.error_code == ErrorCode.UNSUPPORTED_SASL_MECHANISM
     assert answer.mechanisms == ["SCRAM-SHA-256", "SCRAM-SHA-512"]
     assert stranger.is_closed()
 
 
-def test_a_token_before_a_handshake_closes(stranger: Client) -> None:
+def test_sasl_token_before_a_handshake_closes_the_connection(stranger: Client) -> None:
     stranger.send(ApiKey.SASL_AUTHENTICATE, 2, m.SaslAuthenticateRequest(auth_bytes=b"n,,n=a,r=b"))
     assert stranger.is_closed()
 
 
-def test_garbage_as_a_token_is_refused_like_a_wrong_password(stranger: Client) -> None:
+def test_garbage_sasl_token_is_refused_like_a_wrong_password(stranger: Client) -> None:
     stranger.call(ApiKey.SASL_HANDSHAKE, 1, m.SaslHandshakeRequest(mechanism="SCRAM-SHA-256"))
     with pytest.raises(Refused) as refused:
         stranger.token(b"\x00\xff garbage")
@@ -299,14 +309,14 @@ def test_garbage_as_a_token_is_refused_like_a_wrong_password(stranger: Client) -
     assert stranger.is_closed()
 
 
-def test_a_token_without_a_handshake_on_a_live_session_is_illegal_and_harmless(plain: Connection) -> None:
+def test_sasl_token_without_a_handshake_is_refused_but_keeps_the_live_session(plain: Connection) -> None:
     with Client(plain) as client:
         token = client.call(ApiKey.SASL_AUTHENTICATE, 2, m.SaslAuthenticateRequest(auth_bytes=b"n,,n=a,r=b"))
         assert token.error_code == ErrorCode.ILLEGAL_SASL_STATE
         assert client.metadata().brokers
 
 
-def test_wire_refuses_an_answer_out_of_order(admin: Client) -> None:
+def test_wire_test_client_rejects_a_response_with_the_wrong_correlation_id(admin: Client) -> None:
     first = admin.send(ApiKey.METADATA, 12, m.MetadataRequest(topics=[]))
     with pytest.raises(AssertionError, match="instead of"):
         Wire.receive(admin, ApiKey.METADATA, 12, first + 1)

@@ -22,7 +22,7 @@ def passes_twice(broker):
             broker.until(lambda offset=offset: first_offset(broker, topic) > offset)
 
 
-def test_a_leap_ahead_is_held_back_through_a_restart_until_an_operator_trusts_it(tmp_path):
+def test_forward_clock_jump_is_held_back_across_a_restart_until_an_operator_trusts_it(tmp_path):
     broker = ShippedBroker(tmp_path, settings=OFTEN, protocols=("sasl_ssl",))
     clock = WallClock(broker)
     with broker:
@@ -49,7 +49,7 @@ def test_a_leap_ahead_is_held_back_through_a_restart_until_an_operator_trusts_it
 
 
 @pytest.mark.nightly
-def test_a_hold_ends_by_itself_and_a_session_ends_whatever_the_clock_does(tmp_path):
+def test_hold_after_a_clock_jump_ends_by_itself_and_sessions_expire_regardless(tmp_path):
     broker = ShippedBroker(tmp_path, settings=OFTEN | {"clock.leap.hold.ms": 2000})
     clock = WallClock(broker)
     with broker, Client(broker.connection()) as client:

@@ -58,7 +58,7 @@ async def described(world: World, version: int = 3, **change: Any) -> list[tuple
 
 
 @pytest.mark.parametrize("version", [1, 2, 3])
-async def test_rules_are_created_described_and_deleted(world: World, version: int) -> None:
+async def test_acls_are_created_described_and_deleted(world: World, version: int) -> None:
     rules = (rule(), rule(operation=4), rule("ord", resource_pattern_type=4), rule("*"))
     assert await create(world, *rules, version=version) == [0, 0, 0, 0]
     assert await described(world, version) == [
@@ -79,13 +79,13 @@ async def test_rules_are_created_described_and_deleted(world: World, version: in
     assert len(await described(world, version)) == 2
 
 
-async def test_a_match_filter_finds_all_that_applies_to_a_name(world: World) -> None:
+async def test_acl_match_filter_finds_all_acls_that_apply_to_a_name(world: World) -> None:
     await create(world, rule(), rule("ord", resource_pattern_type=4), rule("*"), rule("other"))
     found = await described(world, resource_name_filter="orders", pattern_type_filter=2)
     assert {name for _, name, _, _, _ in found} == {"orders", "ord", "*"}
 
 
-async def test_rules_of_users_and_tokens(world: World) -> None:
+async def test_acl_on_a_user_resource_is_created_and_described(world: World) -> None:
     assert await create(world, rule("bob", resource_type=7, operation=13)) == [0]
     assert await described(world, resource_type_filter=7) == [(7, "bob", 3, "User:ann", 13)]
 
@@ -108,7 +108,9 @@ async def test_rules_of_users_and_tokens(world: World) -> None:
         {"resource_type": 4},
     ],
 )
-async def test_rules_that_are_refused_do_not_stop_the_others(world: World, change: dict[str, Any]) -> None:
+async def test_refused_acls_do_not_stop_the_others_in_the_request(
+    world: World, change: dict[str, Any]
+) -> None:
     assert await create(world, rule(**change), rule()) == [ErrorCode.INVALID_REQUEST, 0]
     assert len(await described(world)) == 1
 
@@ -123,14 +125,14 @@ async def test_rules_that_are_refused_do_not_stop_the_others(world: World, chang
         {"permission_type": 0},
     ],
 )
-async def test_filters_with_unknown_codes_are_refused(world: World, change: dict[str, int]) -> None:
+async def test_acl_filters_with_unknown_codes_are_refused(world: World, change: dict[str, int]) -> None:
     answer = await world.call(DESCRIBE, 3, asked(m.DescribeAclsRequest, **change))
     assert answer.error_code == ErrorCode.INVALID_REQUEST
     answer = await world.call(DELETE, 3, m.DeleteAclsRequest(filters=[asked(**change), asked()]))
     assert [result.error_code for result in answer.filter_results] == [ErrorCode.INVALID_REQUEST, 0]
 
 
-async def test_a_rule_works_as_soon_as_its_creation_is_answered(world: World) -> None:
+async def test_acl_takes_effect_as_soon_as_its_creation_is_answered(world: World) -> None:
     request = asked(m.DescribeAclsRequest)
     assert (await world.call(DESCRIBE, 3, request, user="ann")).error_code == 31
     await world.allow("ann", Operation.DESCRIBE)
@@ -145,7 +147,7 @@ async def test_a_rule_works_as_soon_as_its_creation_is_answered(world: World) ->
     assert (await world.call(DESCRIBE, 3, request, user="ann")).error_code == 31
 
 
-async def test_without_an_authorizer_rules_are_not_promised() -> None:
+async def test_acl_apis_answer_security_disabled_without_an_authorizer() -> None:
     world = World(Tasks())
     world.acl_enabled = False
     await world.start()
@@ -156,7 +158,9 @@ async def test_without_an_authorizer_rules_are_not_promised() -> None:
     assert answer.filter_results[0].error_code == ErrorCode.SECURITY_DISABLED
 
 
-async def test_rules_that_change_nothing_still_give_the_loop_back(world: World, monkeypatch) -> None:
+async def test_acl_requests_that_change_nothing_still_yield_to_the_event_loop(
+    world: World, monkeypatch
+) -> None:
     monkeypatch.setattr("rivven.api.acls.RULES_AT_ONCE", 1)
     creating, turns = asyncio.ensure_future(create(world, *[rule(operation=0)] * 100)), 0
     while not creating.done():
@@ -165,7 +169,7 @@ async def test_rules_that_change_nothing_still_give_the_loop_back(world: World, 
     assert all(creating.result()) and turns >= 100
 
 
-async def test_a_node_that_may_be_behind_does_not_say_that_no_rule_matches(node) -> None:
+async def test_node_with_possibly_stale_metadata_does_not_claim_that_no_acl_matches(node) -> None:
     request = m.DeleteAclsRequest(filters=[asked()])
     await create(node, rule())
     assert len((await node.call(DELETE, 3, request)).filter_results[0].matching_acls) == 1

@@ -62,7 +62,7 @@ def told(sink: MemorySink) -> list[tuple[str, str, str | None]]:
     ]
 
 
-async def test_the_intent_is_stored_before_the_handler_and_the_result_before_the_answer() -> None:
+async def test_audit_intent_is_stored_before_the_handler_and_the_result_before_the_response() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
 
@@ -77,7 +77,7 @@ async def test_the_intent_is_stored_before_the_handler_and_the_result_before_the
     assert {event["request_id"] for event in sink.events if event["event_type"] == "topic_create"} != {None}
 
 
-async def test_without_a_stored_intent_the_handler_does_not_run() -> None:
+async def test_handler_does_not_run_if_the_audit_intent_cannot_be_stored() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     sink.failure = SinkFailed("the disk is full")
@@ -89,7 +89,7 @@ async def test_without_a_stored_intent_the_handler_does_not_run() -> None:
     assert [topic.error_code for topic in answer.topics] == [ErrorCode.POLICY_VIOLATION]
 
 
-async def test_a_result_that_cannot_be_stored_does_not_change_the_answer() -> None:
+async def test_failure_to_store_the_audit_result_does_not_change_the_response() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
 
@@ -101,7 +101,7 @@ async def test_a_result_that_cannot_be_stored_does_not_change_the_answer() -> No
     assert [topic.error_code for topic in answer.topics] == [0]
 
 
-async def test_what_is_denied_leaves_a_denial_and_no_intent() -> None:
+async def test_denied_change_is_audited_as_denial_without_an_intent() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
 
@@ -114,7 +114,7 @@ async def test_what_is_denied_leaves_a_denial_and_no_intent() -> None:
     assert [event["result"] for event in sink.events] == ["denied"]
 
 
-async def test_a_dry_run_leaves_nothing() -> None:
+async def test_dry_run_writes_no_audit_event() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(types=frozenset({"topic_create"})))
 
@@ -125,7 +125,7 @@ async def test_a_dry_run_leaves_nothing() -> None:
     assert sink.lines == []
 
 
-async def test_a_change_whose_connection_went_away_is_said_to_be_unknown() -> None:
+async def test_change_whose_connection_closed_is_audited_with_an_unknown_result() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True))
     started = asyncio.Event()
@@ -147,7 +147,7 @@ async def test_a_change_whose_connection_went_away_is_said_to_be_unknown() -> No
     assert [result for _, result, _ in told(sink)] == ["intent", "unknown"]
 
 
-async def test_requests_are_held_back_while_the_trail_is_full() -> None:
+async def test_requests_wait_while_the_audit_trail_is_full() -> None:
     sink = MemorySink()
     world = await memory_world((sink, True), settings=TrailSettings(backlog_max=1, block=True))
     made = dispatch(world, row(lambda *_: None))
@@ -163,7 +163,7 @@ async def test_requests_are_held_back_while_the_trail_is_full() -> None:
     assert resumed == [1] and not made.holds_back(lambda: None)
 
 
-def test_topics_named_by_id_and_values_of_settings() -> None:
+def test_audit_event_names_topics_given_by_id_and_the_values_of_settings() -> None:
     one = m.DeleteTopicsRequest.DeleteTopicState(name=None, topic_id=UUID(int=7))
     assert (
         DELETE_TOPICS.changes(m.DeleteTopicsRequest(topics=[one]), 6)[0].resource == f"topic-id:{UUID(int=7)}"
@@ -174,7 +174,7 @@ def test_topics_named_by_id_and_values_of_settings() -> None:
     assert "a-secret-by-mistake" not in repr(changes) and "retention.ms" in repr(changes)
 
 
-def test_odd_codes_and_lengths_do_not_break_the_record() -> None:
+def test_odd_codes_and_lengths_do_not_break_the_audit_event() -> None:
     creation = m.CreateAclsRequest.AclCreation(
         resource_type=99,
         resource_name="x",

@@ -114,7 +114,7 @@ async def test_a_login_gives_the_session_its_identity() -> None:
 
 
 @pytest.mark.parametrize("years", [-1, 1])
-async def test_a_clock_that_is_set_neither_ends_nor_prolongs_a_session(years: int) -> None:
+async def test_clock_change_neither_ends_nor_prolongs_a_sasl_session(years: int) -> None:
     world = World(max_reauth_ms=60_000)
     world.session.count_on(world.clock.now_ms)
     world.session.certificate_expires_at_ms = NOW_MS + HOUR
@@ -134,7 +134,9 @@ async def test_a_clock_that_is_set_neither_ends_nor_prolongs_a_session(years: in
 
 
 @pytest.mark.parametrize("user", ["alice", "bob"])
-async def test_a_refusal_says_the_same_whoever_asks(user: str, caplog: pytest.LogCaptureFixture) -> None:
+async def test_failed_login_gets_the_same_message_for_every_user(
+    user: str, caplog: pytest.LogCaptureFixture
+) -> None:
     world = World()
     with caplog.at_level(logging.WARNING):
         answer = await world.login(user, "letmein")
@@ -147,7 +149,7 @@ async def test_a_refusal_says_the_same_whoever_asks(user: str, caplog: pytest.Lo
     assert "letmein" not in caplog.text
 
 
-async def test_bare_tokens_have_no_words_for_a_refusal() -> None:
+async def test_refused_raw_sasl_token_raises_a_protocol_error_instead_of_a_response() -> None:
     world = World()
     await world.handshake(version=0)
     assert world.session.expects_raw_token
@@ -164,7 +166,7 @@ async def test_an_unknown_mechanism_ends_the_connection_after_its_answer() -> No
     assert world.heard.events == [("no", "unknown")], "what a stranger wrote is no label of a metric"
 
 
-async def test_sasl_where_there_is_none() -> None:
+async def test_sasl_requests_on_a_listener_without_sasl_get_illegal_sasl_state() -> None:
     world = World()
     world.session = Session(LISTENER, "10.0.0.1", None)
     assert (await world.handshake()).error_code == E.ILLEGAL_SASL_STATE
@@ -175,7 +177,7 @@ async def test_sasl_where_there_is_none() -> None:
 @pytest.mark.parametrize(
     ("name", "version", "kept"), [("librdkafka", "2.12", "librdkafka/2.12"), ("a b", "1", ""), ("", "", "")]
 )
-async def test_the_clients_software_is_remembered_if_it_is_a_name(name: str, version: str, kept: str) -> None:
+async def test_client_software_name_is_remembered_only_if_valid(name: str, version: str, kept: str) -> None:
     asked = context(3)
     request = m.ApiVersionsRequest(client_software_name=name, client_software_version=version)
     await VersionsHandler(lambda: ApiVersionsAnswers({18: (0, 4)}), "c", 1).api_versions(asked, request)

@@ -19,11 +19,11 @@ def table() -> Any:
     return build_table(Handlers())  # type: ignore[arg-type]
 
 
-def test_rows_and_ranges_are_the_same_set(table: Any) -> None:
+def test_api_table_and_version_ranges_list_the_same_apis(table: Any) -> None:
     assert set(table.rows) == set(APIS)
 
 
-def test_only_what_must_work_before_a_login_is_open(table: Any) -> None:
+def test_only_apis_needed_for_login_are_open_before_authentication(table: Any) -> None:
     opened = {key for key, row in table.rows.items() if any(isinstance(rule, Open) for rule in row.rules)}
     assert opened == {ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE}
     for row in table.rows.values():
@@ -31,21 +31,21 @@ def test_only_what_must_work_before_a_login_is_open(table: Any) -> None:
         assert all(isinstance(rule, kinds) for rule in row.rules)
 
 
-def test_what_reaches_beyond_data(table):
+def test_only_the_listed_apis_have_namespace_tenant_or_operator_reach(table):
     keys = {reach: {key for key, row in table.rows.items() if row.reach is reach} for reach in Reach}
     assert keys[Reach.NAMESPACE] == {29, 30, 31, 48, 49}
     assert keys[Reach.TENANT] == {38, 39, 40, 41, 50, 51}
     assert keys[Reach.OPERATOR] == {27, 34, 43, 45, 55, 57, 64}
 
 
-def test_every_rule_that_a_handler_can_apply_stands_in_the_table(table):
+def test_api_table_declares_every_permission_rule_that_a_handler_can_apply(table):
     stated = {id(rule) for row in table.rows.values() for rule in row.rules}
     for name in select(*REQUEST_PATH).keys() & sys.modules.keys():
         members = vars(sys.modules[name])
         assert not [key for key, value in members.items() if type(value) is Each and id(value) not in stated]
 
 
-def test_every_row_can_say_that_it_failed(table: Any) -> None:
+def test_every_api_can_build_an_error_response(table: Any) -> None:
     """With an empty request of any version, so that the answer can be written."""
     from rivven.protocol.codec import write_response
 
@@ -56,7 +56,7 @@ def test_every_row_can_say_that_it_failed(table: Any) -> None:
             write_response(key, version, answer)
 
 
-def test_an_offered_api_without_a_row_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_offered_api_without_a_row_in_the_api_table_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catalogue, "_cluster_rows", lambda handlers: [])
     with pytest.raises(ValueError, match="DESCRIBE_CLUSTER"):
         build_table(Handlers())  # type: ignore[arg-type]

@@ -19,7 +19,9 @@ NOT_ASKED = -2147483648
 
 
 @pytest.mark.parametrize("version", [0, 1])
-async def test_the_cluster_is_this_node_at_the_address_of_the_listener(world: World, version: int) -> None:
+async def test_describe_cluster_returns_this_node_with_the_listeners_address(
+    world: World, version: int
+) -> None:
     key = ApiKey.DESCRIBE_CLUSTER
     answer = await world.call(key, version, m.DescribeClusterRequest(), user="ann")
     assert (answer.error_code, answer.controller_id, answer.cluster_id) == (
@@ -38,7 +40,9 @@ async def test_the_cluster_is_this_node_at_the_address_of_the_listener(world: Wo
 
 
 @pytest.mark.parametrize(("endpoints", "code"), [(2, 114), (3, 115)])
-async def test_other_endpoints_than_brokers(world: World, endpoints: int, code: int) -> None:
+async def test_describe_cluster_refuses_endpoint_types_other_than_brokers(
+    world: World, endpoints: int, code: int
+) -> None:
     request = m.DescribeClusterRequest(endpoint_type=endpoints)
     assert (await world.call(ApiKey.DESCRIBE_CLUSTER, 1, request)).error_code == code
 
@@ -47,7 +51,9 @@ async def test_other_endpoints_than_brokers(world: World, endpoints: int, code: 
 
 
 @pytest.mark.parametrize("version", [1, 2, 3, 4])
-async def test_log_dirs(world: World, version: int) -> None:
+async def test_describe_log_dirs_reports_partition_sizes_and_needs_permission(
+    world: World, version: int
+) -> None:
     await world.topic("orders", 2)
     await world.topic("other")
     world.replicas.partition("orders", 1).log.disk_bytes = 77
@@ -69,7 +75,7 @@ async def test_log_dirs(world: World, version: int) -> None:
     assert denied.error_code == (31 if version >= 3 else 0)
 
 
-async def test_a_copy_moves_only_to_the_directory_it_is_in(world: World) -> None:
+async def test_replica_can_be_moved_only_to_its_current_log_directory(world: World) -> None:
     async def moved(path: str) -> list[int]:
         move = m.AlterReplicaLogDirsRequest
         topic = move.AlterReplicaLogDirTopic(name="orders", partitions=[0, 9])
@@ -84,7 +90,7 @@ async def test_a_copy_moves_only_to_the_directory_it_is_in(world: World) -> None
     assert await moved("/var/lib/rivven") == [ErrorCode.KAFKA_STORAGE_ERROR] * 2
 
 
-async def test_an_offline_disk(world: World) -> None:
+async def test_describe_log_dirs_reports_a_storage_error_for_an_offline_disk(world: World) -> None:
     world.disk.online = False
     request = m.DescribeLogDirsRequest(topics=None)
     (result,) = (await world.call(ApiKey.DESCRIBE_LOG_DIRS, 4, request)).results
@@ -95,7 +101,7 @@ async def test_an_offline_disk(world: World) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-async def test_an_election_is_never_needed(world: World, version: int) -> None:
+async def test_elect_leaders_on_a_single_node_answers_election_not_needed(world: World, version: int) -> None:
     await world.topic("orders")
     asked = m.ElectLeadersRequest.TopicPartitions(topic="orders", partitions=[0, 5])
     request = m.ElectLeadersRequest(topic_partitions=[asked])
@@ -112,12 +118,12 @@ async def test_an_election_is_never_needed(world: World, version: int) -> None:
         assert (denied.error_code, denied.replica_election_results) == (31, [])
 
 
-async def test_an_unknown_kind_of_election(world: World) -> None:
+async def test_elect_leaders_refuses_an_unknown_election_type(world: World) -> None:
     request = m.ElectLeadersRequest(election_type=2, topic_partitions=None)
     assert (await world.call(ApiKey.ELECT_LEADERS, 2, request)).error_code == ErrorCode.INVALID_REQUEST
 
 
-async def test_reassignments(world: World) -> None:
+async def test_single_node_accepts_only_reassignments_to_itself(world: World) -> None:
     await world.topic("orders", 4)
     request = m.AlterPartitionReassignmentsRequest
     wishes: list[tuple[int, list[int] | None]] = [(0, [1]), (1, None), (2, [2]), (3, []), (4, [1])]
@@ -133,7 +139,7 @@ async def test_reassignments(world: World) -> None:
     assert (denied.error_code, denied.responses) == (31, [])
 
 
-async def test_no_reassignment_is_under_way(world: World) -> None:
+async def test_single_node_lists_no_ongoing_reassignment(world: World) -> None:
     key = ApiKey.LIST_PARTITION_REASSIGNMENTS
     answer = await world.call(key, 0, m.ListPartitionReassignmentsRequest(topics=None))
     assert (answer.error_code, answer.topics) == (0, [])
@@ -153,12 +159,12 @@ async def test_every_producer_gets_its_own_id(world: World, version: int) -> Non
     assert {answer.producer_epoch for answer in answers} == {0}
 
 
-async def test_half_an_old_producer_id_is_refused(world: World) -> None:
+async def test_init_producer_id_refuses_an_old_id_or_epoch_without_the_other(world: World) -> None:
     request = m.InitProducerIdRequest(transactional_id=None, producer_id=5)
     assert (await world.call(ApiKey.INIT_PRODUCER_ID, 3, request)).error_code == ErrorCode.INVALID_REQUEST
 
 
-async def test_who_may_write_somewhere_may_produce_idempotently(world: World) -> None:
+async def test_write_right_on_any_topic_allows_idempotent_producing(world: World) -> None:
     request = m.InitProducerIdRequest(transactional_id=None)
     denied = await world.call(ApiKey.INIT_PRODUCER_ID, 4, request, user="ann")
     assert (denied.error_code, denied.producer_id) == (ErrorCode.CLUSTER_AUTHORIZATION_FAILED, -1)
@@ -168,7 +174,7 @@ async def test_who_may_write_somewhere_may_produce_idempotently(world: World) ->
         assert (await world.call(ApiKey.INIT_PRODUCER_ID, 4, request, user=user)).error_code == 0
 
 
-async def test_producers_of_a_partition(world: World) -> None:
+async def test_describe_producers_lists_a_partitions_producers_and_needs_permission(world: World) -> None:
     await world.topic("orders", 2)
     world.replicas.partition("orders", 0).log.producers = [(9, producer(epoch=2, last_sequence=41))]
     world.replicas.partition("orders", 1).online = False
@@ -218,7 +224,7 @@ async def pages(
     raise AssertionError("the pages do not end")
 
 
-async def test_pages_cover_every_partition_once(world: World) -> None:
+async def test_describe_topic_partitions_pages_cover_every_partition_once(world: World) -> None:
     await world.topic("b", 3)
     await world.topic("a", 2)
     await world.topic("c", 1)
@@ -231,7 +237,7 @@ async def test_pages_cover_every_partition_once(world: World) -> None:
     assert len(await pages(world, 0)) == 6
 
 
-async def test_named_topics_unknown_ones_and_hidden_ones(world: World) -> None:
+async def test_describe_topic_partitions_reports_unknown_and_unauthorized_topics(world: World) -> None:
     await world.topic("seen", 1)
     await world.topic("hidden", 1)
     await world.allow("ann", Operation.READ, ResourceType.TOPIC, "seen")
@@ -242,7 +248,9 @@ async def test_named_topics_unknown_ones_and_hidden_ones(world: World) -> None:
     assert await pages(world, 10, ("nothing", "a/b")) == [[("a/b", 17, []), ("nothing", 3, [])]]
 
 
-async def test_a_page_tells_leader_epoch_operations_and_offline_replicas(world: World) -> None:
+async def test_describe_topic_partitions_reports_leader_epoch_operations_and_offline_replicas(
+    world: World,
+) -> None:
     topic = await world.topic("orders", 2)
     world.replicas.partition("orders", 0).leader_epoch = 4
     world.replicas.partition("orders", 1).online = False
@@ -257,7 +265,7 @@ async def test_a_page_tells_leader_epoch_operations_and_offline_replicas(world: 
     assert (offline.error_code, offline.leader_id, offline.offline_replicas) == (5, -1, [1])
 
 
-async def test_a_negative_cursor_is_refused(world: World) -> None:
+async def test_describe_topic_partitions_refuses_a_negative_cursor(world: World) -> None:
     request = m.DescribeTopicPartitionsRequest(
         topics=[m.DescribeTopicPartitionsRequest.TopicRequest(name="a")],
         cursor=m.DescribeTopicPartitionsRequest.Cursor(topic_name="a", partition_index=-1),

@@ -43,7 +43,7 @@ async def create(node):
     return (await node.call(ApiKey.CREATE_TOPICS, 7, m.CreateTopicsRequest(topics=[topic]))).topics[0]
 
 
-async def test_a_dead_node_is_noticed_although_the_row_stays(node, metadata):
+async def test_metadata_responses_reflect_a_dead_node_although_the_partition_is_unchanged(node, metadata):
     topic = await node.placed((3, 2))
     answer = await metadata()
     assert [(broker.host, broker.rack) for broker in answer.brokers][1:] == [("host2", "b"), ("host3", "c")]
@@ -58,14 +58,14 @@ async def test_a_dead_node_is_noticed_although_the_row_stays(node, metadata):
     assert page.topics[0].partitions[0].eligible_leader_replicas == [2]
 
 
-async def test_addresses_of_another_listener_are_never_told(node, metadata):
+async def test_cluster_metadata_never_reveals_addresses_of_another_listener(node, metadata):
     await node.placed((2, 1))
     for listener, brokers, leader in (("main", 3, 2), ("outside", 1, -1), ("main", 3, 2)):
         answer = await metadata(listener)
         assert (len(answer.brokers), answer.topics[0].partitions[0].leader_id) == (brokers, leader)
 
 
-async def test_the_coordinator_leads_the_partition_of_the_group(node):
+async def test_group_coordinator_is_the_leader_of_the_groups_offsets_partition(node):
     await node.placed((2,), (3,), name="__consumer_offsets")
     await node.fence(2)
     request = m.FindCoordinatorRequest(coordinator_keys=["a", "b"])
@@ -83,7 +83,7 @@ async def test_producers_get_errors_that_they_retry_without_a_quorum(node, metad
     assert answer.error_code == E.COORDINATOR_LOAD_IN_PROGRESS
 
 
-async def test_a_topic_stands_although_the_own_copy_cannot_be_made(node):
+async def test_topic_creation_succeeds_although_the_local_replica_cannot_be_created(node):
     node.replicas.disk_error = StorageFailed("no room")
     assert (await create(node)).error_code == 0
     assert "t" in node.metadata.image.topics
@@ -92,7 +92,7 @@ async def test_a_topic_stands_although_the_own_copy_cannot_be_made(node):
 @pytest.mark.parametrize(
     ("node", "factor"), [({}, 3), ({"default.replication.factor": 2}, 2)], indirect=["node"]
 )
-async def test_the_default_factor_is_used_and_told(node, factor):
+async def test_new_topic_gets_and_reports_the_default_replication_factor(node, factor):
     assert (await create(node)).replication_factor == factor
     assert (await node.placed((3,), name="by-hand")).rows[0].replicas == (3,)
     asked = m.DescribeConfigsRequest.DescribeConfigsResource(
@@ -102,14 +102,14 @@ async def test_the_default_factor_is_used_and_told(node, factor):
     assert [entry.value for entry in answer.results[0].configs] == [str(factor)]
 
 
-def test_a_single_node_does_not_start_with_a_factor_that_it_cannot_keep():
+def test_single_node_does_not_start_with_an_impossible_replication_factor():
     listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
     with pytest.raises(ValueError, match="need a cluster section"):
         Config.model_validate({"listeners": [listener], "broker": {"default.replication.factor": 3}})
 
 
 @pytest.mark.parametrize(("kind", "name", "last"), [(2, "t", "replicas"), (4, "1", "rate")])
-async def test_below_its_level_a_throttle_can_be_cleared_but_not_set(node, kind, name, last):
+async def test_throttle_can_be_cleared_but_not_set_below_its_cluster_level(node, kind, name, last):
     await node.placed((1,))
     asked, entries = m.IncrementalAlterConfigsRequest, []
     for operation in (0, 1):
@@ -126,7 +126,7 @@ async def test_below_its_level_a_throttle_can_be_cleared_but_not_set(node, kind,
     assert "throttles need cluster level 5" in entries[0].error_message
 
 
-async def test_a_move_keeps_the_factor_on_request(node):
+async def test_reassignment_keeps_the_replication_factor_on_request(node):
     await node.placed((1,))
     for target, code in (([2], 0), ([2, 3], E.INVALID_REPLICATION_FACTOR), ([3], 0), (None, 0)):
         assert await reassign(node, target, allow_replication_factor_change=False) == [code]
@@ -148,7 +148,7 @@ async def test_the_directory_of_a_draining_node_is_cordoned(node):
         assert answer.results[0].is_cordoned == draining
 
 
-async def test_moves_are_begun_listed_and_cancelled(node):
+async def test_reassignments_are_started_listed_and_cancelled(node):
     async def moves(*indexes):
         asked = m.ListPartitionReassignmentsRequest
         named = [asked.ListPartitionReassignmentsTopics(name="t", partition_indexes=list(indexes))]
@@ -171,7 +171,7 @@ async def test_moves_are_begun_listed_and_cancelled(node):
     assert await moves() == []
 
 
-async def test_long_lists_go_in_slices_and_wait_for_a_quorum_only_once(node, monkeypatch):
+async def test_long_admin_lists_are_processed_in_slices_and_wait_for_a_quorum_only_once(node, monkeypatch):
     monkeypatch.setattr("rivven.api.placement.ROWS_AT_ONCE", 3)
     count = 7
     await node.placed(*[(1, 2)] * (count + 1))
@@ -203,7 +203,7 @@ async def test_only_a_broker_without_replicas_is_unregistered(node):
         assert answer.error_code == code
 
 
-async def test_the_level_rises_only_if_all_updates_are_valid(node):
+async def test_cluster_level_rises_only_if_all_feature_updates_are_valid(node):
     async def update(level, *others, **fields):
         key = m.UpdateFeaturesRequest.FeatureUpdateKey
         updates = [key(feature=name, max_version_level=level) for name in ("rivven.cluster.version", *others)]

@@ -75,7 +75,7 @@ async def served(node):
     return Served(node, plane, copy)
 
 
-async def test_a_consumer_ahead_of_the_high_watermark_has_lost_nothing(served):
+async def test_fetch_ahead_of_the_high_watermark_after_failover_is_not_out_of_range(served):
     asked = m.OffsetForLeaderEpochRequest
     topic = asked.OffsetForLeaderTopic(topic="t", partitions=[asked.OffsetForLeaderPartition(leader_epoch=0)])
     answer = await served.offsets.offset_for_leader_epoch(context(4), asked(topics=[topic]))
@@ -86,13 +86,13 @@ async def test_a_consumer_ahead_of_the_high_watermark_has_lost_nothing(served):
     assert (await parked).records
 
 
-async def test_a_replica_id_shows_nothing_that_is_not_committed(served):
+async def test_fetch_with_a_replica_id_shows_no_uncommitted_records(served):
     for offset in (3, 0):
         entry = await served.fetch(offset, replica_id=2)
         assert (entry.error_code, entry.high_watermark, entry.records) == (0, 0, b"")
 
 
-async def test_the_latest_offset_never_goes_back(served, monkeypatch):
+async def test_latest_offset_never_decreases_after_a_leader_change(served, monkeypatch):
     monkeypatch.setattr(offsets, "NEW_LEADER_SECONDS", 0)
     assert (await served.offset(offsets.LATEST)).error_code == E.OFFSET_NOT_AVAILABLE
     assert (await served.offset(offsets.LATEST, 4)).error_code == E.LEADER_NOT_AVAILABLE
@@ -103,7 +103,7 @@ async def test_the_latest_offset_never_goes_back(served, monkeypatch):
     assert (await latest).offset == 3
 
 
-async def test_a_former_leader_names_the_new_one(served, node):
+async def test_former_leader_names_the_new_leader_in_its_error(served, node):
     parked = await served.waiting(served.fetch(3, max_wait_ms=300_000))
     await node.fence(1)
     served.copy.take(node.topology.rows("t")[0])
@@ -139,7 +139,7 @@ async def test_only_the_leader_serves_what_a_follower_may_have_left_to_the_bucke
     assert (await served.fetch(1)).error_code == E.NOT_LEADER_OR_FOLLOWER
 
 
-async def test_a_follower_sends_back_to_the_leader_whatever_it_is_not_sure_of(served, node):
+async def test_follower_redirects_uncertain_fetches_to_the_leader(served, node):
     served.copy.commit()
     served.copy.take(replace(served.copy.row, leader=2))
     assert (await served.fetch(0, 11)).records
@@ -148,7 +148,7 @@ async def test_a_follower_sends_back_to_the_leader_whatever_it_is_not_sure_of(se
     assert {entry.error_code for entry in (*refused, await served.fetch(0))} == {E.NOT_LEADER_OR_FOLLOWER}
 
 
-async def test_a_leader_without_a_lease_does_not_know_where_the_log_ends(served, node):
+async def test_leader_without_a_lease_does_not_report_the_log_end_offset(served, node):
     served.copy.commit()
     node.membership.leased = False
     assert [(await served.fetch(offset)).error_code for offset in (3, 4)] == [0, E.NOT_LEADER_OR_FOLLOWER]
@@ -167,7 +167,7 @@ def numbered(sequence):
     return batch_of(b"x", producer_id=5_000, producer_epoch=0, base_sequence=sequence)
 
 
-async def test_a_refused_first_batch_is_not_overtaken(served):
+async def test_refused_first_batch_of_a_producer_is_not_overtaken_by_later_ones(served):
     served.copy.enough = False
     assert (await served.produce(numbered(0))).error_code == E.NOT_ENOUGH_REPLICAS
     served.copy.enough = True
@@ -178,7 +178,7 @@ async def codes_of(served, *sequences):
     return [(await served.produce(numbered(number))).error_code for number in sequences]
 
 
-async def test_a_skipped_sequence_is_told_at_once(served):
+async def test_skipped_producer_sequence_is_reported_at_once(served):
     served.copy.led_since, served.copy.leads = asyncio.get_running_loop().time(), False
     assert await codes_of(served, 0) == [E.NOT_LEADER_OR_FOLLOWER]
     served.copy.leads = True
@@ -186,7 +186,9 @@ async def test_a_skipped_sequence_is_told_at_once(served):
 
 
 @pytest.mark.parametrize("lacking", ["leads", "enough"])
-async def test_a_gap_behind_a_refused_batch_is_told_only_if_it_lasts(served, monkeypatch, lacking):
+async def test_sequence_gap_behind_a_refused_batch_is_reported_only_if_it_persists(
+    served, monkeypatch, lacking
+):
     assert await codes_of(served, 0) == [0]
     setattr(served.copy, lacking, False)
     assert all(await codes_of(served, 1))
@@ -197,7 +199,7 @@ async def test_a_gap_behind_a_refused_batch_is_told_only_if_it_lasts(served, mon
     assert await codes_of(served, 3) == [E.OUT_OF_ORDER_SEQUENCE_NUMBER]
 
 
-async def test_a_missing_batch_may_hang_at_the_former_leader_only_just_after_the_change(served):
+async def test_missing_batch_is_assumed_stuck_at_the_former_leader_only_just_after_failover(served):
     assert await codes_of(served, 0) == [0]
     served.copy.epoch_start, served.copy.led_since = 4, asyncio.get_running_loop().time()
     assert await codes_of(served, 2) == [E.NOT_LEADER_OR_FOLLOWER]
@@ -235,7 +237,7 @@ async def test_too_many_unknown_producers_do_not_keep_each_other_out(served, mon
 
 
 @pytest.mark.parametrize("timeout_ms", [0, -1])
-async def test_a_request_without_a_timeout_does_not_wait_for_ever(served, monkeypatch, timeout_ms):
+async def test_clustered_request_without_a_timeout_does_not_wait_forever(served, monkeypatch, timeout_ms):
     monkeypatch.setattr("rivven.api.produce.DEFAULT_TIMEOUT_MS", 1)
     answer = asyncio.Future()
     served._produce.start(context(10), produce("t", batch_of(b"x"), timeout_ms=timeout_ms), answer.set_result)

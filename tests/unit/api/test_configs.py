@@ -71,7 +71,7 @@ async def test_every_setting_of_a_topic_is_described_with_value_and_source(
     assert types == ({5, 7, 1} if version >= 3 else {0})
 
 
-async def test_synonyms_and_documentation_come_when_asked_for(world: World) -> None:
+async def test_describe_configs_adds_synonyms_and_documentation_on_request(world: World) -> None:
     await world.topic("orders", retention_ms="5000")
     found = await entries(world, TOPIC, "orders", include_synonyms=True, include_documentation=True)
     retention = found["retention.ms"]
@@ -83,7 +83,7 @@ async def test_synonyms_and_documentation_come_when_asked_for(world: World) -> N
     assert all(entry.documentation for entry in found.values())
 
 
-async def test_sources_follow_the_layers(world: World) -> None:
+async def test_describe_configs_reports_the_layer_that_each_value_comes_from(world: World) -> None:
     world = await World(Tasks(), **{"log.segment.bytes": 4096}).start()
     await world.topic("orders")
     segment = (await entries(world, TOPIC, "orders", keys=["segment.bytes"]))["segment.bytes"]
@@ -97,13 +97,13 @@ async def test_sources_follow_the_layers(world: World) -> None:
     assert places == [("9000", 2), ("8192", 3), ("4096", 4), ("1073741824", 5)]
 
 
-async def test_only_the_wanted_settings(world: World) -> None:
+async def test_describe_configs_returns_only_the_requested_keys(world: World) -> None:
     await world.topic("orders")
     assert list(await entries(world, TOPIC, "orders", keys=["retention.ms", "nonsense"])) == ["retention.ms"]
     assert len(await entries(world, TOPIC, "orders", keys=[])) == len(KNOWN)
 
 
-async def test_the_broker_and_the_cluster_default(world: World) -> None:
+async def test_describe_configs_shows_broker_settings_and_cluster_defaults(world: World) -> None:
     found = await entries(world, BROKER, "1")
     assert list(found) == sorted(BROKER_SETTINGS)
     assert found["num.partitions"].read_only
@@ -117,7 +117,7 @@ async def test_the_broker_and_the_cluster_default(world: World) -> None:
     ]
 
 
-async def test_what_cannot_be_described(world: World) -> None:
+async def test_describe_configs_gives_an_error_for_unknown_or_invalid_resources(world: World) -> None:
     asked = [
         (TOPIC, "nothing"),
         (TOPIC, "a/b"),
@@ -132,7 +132,7 @@ async def test_what_cannot_be_described(world: World) -> None:
     assert all(result.error_message and result.configs == [] for result in answer.results)
 
 
-async def test_each_resource_is_authorised_by_its_type(world: World) -> None:
+async def test_describe_configs_authorises_each_resource_by_its_type(world: World) -> None:
     await world.topic("orders")
     request = describing((TOPIC, "orders"), (TOPIC, "nothing"), (BROKER, "1"), (GROUP, "g"), (METRICS, "m"))
     answer = await world.call(DESCRIBE, 4, request, user="ann")
@@ -147,7 +147,9 @@ async def test_each_resource_is_authorised_by_its_type(world: World) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-async def test_alter_replaces_everything_and_the_log_works_by_it(world: World, version: int) -> None:
+async def test_alter_configs_replaces_all_settings_and_the_log_applies_them(
+    world: World, version: int
+) -> None:
     await world.topic("orders", retention_ms="5000")
     answer = await world.call(ALTER, version, replacing("orders", segment_bytes="4096"))
     assert [response.error_code for response in answer.responses] == [0]
@@ -157,7 +159,9 @@ async def test_alter_replaces_everything_and_the_log_works_by_it(world: World, v
 
 
 @pytest.mark.parametrize("version", [0, 1])
-async def test_incremental_changes(world: World, version: int) -> None:
+async def test_incremental_alter_configs_sets_deletes_appends_and_subtracts(
+    world: World, version: int
+) -> None:
     await world.topic("orders", retention_ms="5000")
     request = changing(
         "orders",
@@ -175,7 +179,7 @@ async def test_incremental_changes(world: World, version: int) -> None:
     assert world.replicas.partition("orders", 0).log.config.cleanup_policy == {"compact"}
 
 
-async def test_kafkas_own_settings_are_kept_and_told_as_given(world: World) -> None:
+async def test_kafka_specific_settings_are_stored_and_described_as_given(world: World) -> None:
     await world.topic("orders")
     answer = await world.call(INCREMENT, 1, changing("orders", ("segment.jitter.ms", SET, "0")))
     assert [response.error_code for response in answer.responses] == [0]
@@ -185,7 +189,7 @@ async def test_kafkas_own_settings_are_kept_and_told_as_given(world: World) -> N
 
 
 @pytest.mark.parametrize("key", [ALTER, INCREMENT])
-async def test_validate_only_changes_nothing(world: World, key: ApiKey) -> None:
+async def test_alter_configs_with_validate_only_changes_nothing(world: World, key: ApiKey) -> None:
     await world.topic("orders")
     request = (
         replacing("orders", validate_only=True, retention_ms="1")
@@ -220,7 +224,7 @@ async def test_librdkafka_reads_modifies_and_writes_back_all_settings(world: Wor
         (changing("g", ("x", SET, "2"), kind=GROUP), ErrorCode.INVALID_CONFIG),
     ],
 )
-async def test_changes_that_are_refused(world: World, request_: Any, code: ErrorCode) -> None:
+async def test_invalid_config_changes_are_refused(world: World, request_: Any, code: ErrorCode) -> None:
     await world.topic("orders")
     (result,) = (await world.call(INCREMENT, 1, request_)).responses
     assert result.error_code == code
@@ -228,7 +232,7 @@ async def test_changes_that_are_refused(world: World, request_: Any, code: Error
 
 
 @pytest.mark.parametrize("key", [ALTER, INCREMENT])
-async def test_a_resource_named_twice_is_refused_once(world: World, key: ApiKey) -> None:
+async def test_alter_configs_refuses_a_resource_named_twice_with_one_error(world: World, key: ApiKey) -> None:
     await world.topic("orders")
     request = (
         replacing("orders", retention_ms="1")
@@ -240,7 +244,7 @@ async def test_a_resource_named_twice_is_refused_once(world: World, key: ApiKey)
     assert result.error_code == ErrorCode.INVALID_REQUEST
 
 
-async def test_altering_is_authorised_by_resource(world: World) -> None:
+async def test_alter_configs_is_authorised_per_resource(world: World) -> None:
     await world.topic("orders")
     await world.allow("ann", Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, "orders")
     request = changing("orders", ("retention.ms", SET, "1"))
@@ -256,7 +260,7 @@ async def test_altering_is_authorised_by_resource(world: World) -> None:
 # -- listing -------------------------------------------------------------------------------------------------
 
 
-async def test_what_has_settings_is_listed(world: World) -> None:
+async def test_list_config_resources_lists_by_type_and_needs_permission(world: World) -> None:
     await world.topic("orders")
     key = ApiKey.LIST_CONFIG_RESOURCES
     answer = await world.call(key, 0, m.ListConfigResourcesRequest())

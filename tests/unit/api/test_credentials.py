@@ -64,7 +64,7 @@ async def test_a_user_can_log_in_as_soon_as_the_creation_is_answered(world: Worl
     assert infos == {"ann": [(1, 4096), (2, 8192)], "bob": [(1, 4096)]}
 
 
-async def test_names_that_would_mean_something_else_are_no_users(world: World) -> None:
+async def test_scram_user_cannot_be_created_with_a_reserved_or_misleading_name(world: World) -> None:
     names = ("*", " ann", "a\nb", "x" * 256)
     assert await alter(world, [upsertion(name) for name in names]) == dict.fromkeys(
         names, ErrorCode.UNACCEPTABLE_CREDENTIAL
@@ -72,7 +72,7 @@ async def test_names_that_would_mean_something_else_are_no_users(world: World) -
     assert await alter(world, deletions=[deletion("*")]) == {"*": ErrorCode.RESOURCE_NOT_FOUND}
 
 
-async def test_named_users(world: World) -> None:
+async def test_describe_scram_credentials_reports_unknown_and_duplicate_users(world: World) -> None:
     await alter(world, [upsertion("ann")])
     answer = await describe(world, "ann", "nobody", "twice", "twice")
     assert {result.user: result.error_code for result in answer.results} == {
@@ -83,7 +83,7 @@ async def test_named_users(world: World) -> None:
     assert (await describe(world)).error_code == 0
 
 
-async def test_deletion_and_refusals_are_answered_per_user(world: World) -> None:
+async def test_scram_credential_deletions_and_refusals_are_answered_per_user(world: World) -> None:
     await alter(world, [upsertion("ann"), upsertion("bob")])
     answer = await alter(
         world,
@@ -101,7 +101,7 @@ async def test_deletion_and_refusals_are_answered_per_user(world: World) -> None
     assert world.metadata.image.scram_users() == ["bob"]
 
 
-async def test_only_those_who_may(world: World) -> None:
+async def test_scram_credential_apis_need_cluster_permissions(world: World) -> None:
     assert (await describe(world, user="ann")).error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED
     assert await alter(world, [upsertion("x")], [deletion("y")], user="ann") == {"y": 31, "x": 31}
     await world.allow("ann", Operation.ALTER)  # implies describing
@@ -109,7 +109,7 @@ async def test_only_those_who_may(world: World) -> None:
     assert (await describe(world, user="ann")).error_code == 0
 
 
-async def test_users_of_the_file_are_described_and_changed_by_nobody(world: World) -> None:
+async def test_users_of_the_users_file_can_be_described_but_not_altered(world: World) -> None:
     verifier = derive_verifier(ScramMechanism.SCRAM_SHA_256, "pw", SALT, 8192)
     world.users.replace_file_users(
         {"fred": FileUser("fred", verifiers=(verifier,)), "tokens-only": FileUser("tokens-only")}
@@ -133,7 +133,7 @@ async def test_users_of_the_file_are_described_and_changed_by_nobody(world: Worl
     assert (await describe(world, "tokens-only")).results[0].error_code == ErrorCode.RESOURCE_NOT_FOUND
 
 
-async def test_few_iterations_are_refused_by_the_configured_minimum(world: World) -> None:
+async def test_scram_iterations_below_the_configured_minimum_are_refused(world: World) -> None:
     few, enough = upsertion("ann", iterations=4096), upsertion("ann", 2, 20_000)
     handlers = CredentialHandlers(world.metadata, world.users, min_iterations=20_000)
     request = m.AlterUserScramCredentialsRequest(upsertions=[few, enough], deletions=[])

@@ -47,7 +47,7 @@ async def cut_off(node):
     return CutOff(node)
 
 
-async def test_it_names_itself_only_for_what_it_serves(cut_off):
+async def test_isolated_node_names_itself_leader_only_of_partitions_that_it_serves(cut_off):
     assert await cut_off.leaders("gone", "kept", "single", "other") == [-1, 1, 1, 2]
     response, entry = m.ProduceResponse(), m.ProduceResponse.PartitionProduceResponse()
     cut_off.topology.name_leader(response, entry, "gone", 0, cut_off.context.session.listener)
@@ -57,7 +57,7 @@ async def test_it_names_itself_only_for_what_it_serves(cut_off):
     assert await cut_off.leaders("gone") == [1]
 
 
-async def test_another_process_of_its_machine_is_named_only_for_a_single_copy(cut_off, node):
+async def test_isolated_node_names_a_sibling_process_as_leader_only_of_unreplicated_partitions(cut_off, node):
     image = node.metadata.image
     image.apply(NodeChanged(replace(image.nodes.by_id[2], beside=1)))
     node.membership.controller = -1
@@ -69,12 +69,12 @@ async def test_another_process_of_its_machine_is_named_only_for_a_single_copy(cu
 
 
 @pytest.mark.parametrize("name", ["gone", "other", "created-since"])
-async def test_a_client_that_keeps_asking_is_sent_away(cut_off, name):
+async def test_isolated_node_disconnects_a_client_that_keeps_asking_for_metadata(cut_off, name):
     assert [(await cut_off.metadata("single", name)).throttle_time_ms for _ in range(3)] == [0, 0, AWAY_MS]
     assert cut_off.context.session.closing
 
 
-async def test_other_clients_stay(cut_off):
+async def test_isolated_node_keeps_clients_that_ask_rarely_or_for_served_topics(cut_off):
     for _ in range(5):
         await cut_off.metadata("single", "kept", "lone")
     for _ in range(5):
@@ -84,7 +84,7 @@ async def test_other_clients_stay(cut_off):
     assert not cut_off.context.session.closing
 
 
-async def test_it_is_no_coordinator_and_sends_away_those_who_look_for_one(cut_off):
+async def test_isolated_node_is_no_coordinator_and_disconnects_clients_that_look_for_one(cut_off):
     handler, asking = FindCoordinatorHandler(cut_off.topology, None), context(3)
     for _ in range(3):
         assert not asking.session.closing

@@ -44,7 +44,7 @@ def changes(handlers: DelegationTokenHandlers) -> list[tuple[Callable[..., Await
     ]
 
 
-async def test_the_sessions_credential_is_what_the_token_rests_on(
+async def test_delegation_token_records_the_sessions_credential_as_its_origin(
     world: TokenWorld, handlers: DelegationTokenHandlers
 ) -> None:
     jwt = Credential("jwt", "id-1", 1, "https://issuer", "alice", 5)
@@ -53,7 +53,9 @@ async def test_the_sessions_credential_is_what_the_token_rests_on(
     assert token.origin == TokenOrigin("jwt", "id-1", "https://issuer", "alice", issued_at_ms=5)
 
 
-async def test_nobody_and_tokens_manage_nothing(world: TokenWorld, handlers: DelegationTokenHandlers) -> None:
+async def test_anonymous_and_token_sessions_cannot_manage_delegation_tokens(
+    world: TokenWorld, handlers: DelegationTokenHandlers
+) -> None:
     for context in (
         world.context(None),
         world.context(ALICE, TOKEN),
@@ -68,7 +70,7 @@ async def test_nobody_and_tokens_manage_nothing(world: TokenWorld, handlers: Del
     assert len(world.tokens) == 0
 
 
-async def test_an_owner_without_a_type_is_a_user(
+async def test_delegation_token_owner_without_a_type_is_a_user(
     world: TokenWorld, handlers: DelegationTokenHandlers
 ) -> None:
     await world.allow("alice", Operation.CREATE_TOKENS, ResourceType.USER, "User:bob")
@@ -78,14 +80,18 @@ async def test_an_owner_without_a_type_is_a_user(
     assert world.tokens.find(answer.token_id).creator == ALICE  # type: ignore[union-attr]
 
 
-async def test_renewers_named_twice_count_once(world: TokenWorld, handlers: DelegationTokenHandlers) -> None:
+async def test_delegation_token_renewer_named_twice_counts_once(
+    world: TokenWorld, handlers: DelegationTokenHandlers
+) -> None:
     bob = m.CreateDelegationTokenRequest.CreatableRenewers(principal_type="User", principal_name="bob")
     request = m.CreateDelegationTokenRequest(renewers=[bob, bob])
     answer = await handlers.create_delegation_token(world.context(), request)
     assert world.tokens.find(answer.token_id).renewers == (BOB,)  # type: ignore[union-attr]
 
 
-async def test_failures_hold_no_times(handlers: DelegationTokenHandlers) -> None:
+async def test_delegation_token_error_responses_contain_no_timestamps(
+    handlers: DelegationTokenHandlers,
+) -> None:
     code = ErrorCode.UNKNOWN_SERVER_ERROR
     created = delegation_tokens.create_failed(None, 3, code)
     assert (created.error_code, created.hmac, created.expiry_timestamp_ms) == (code, b"", -1)
@@ -94,7 +100,7 @@ async def test_failures_hold_no_times(handlers: DelegationTokenHandlers) -> None
     assert delegation_tokens.describe_failed(None, 3, code).tokens == []
 
 
-async def test_many_tokens_are_looked_at_in_turns(
+async def test_describing_many_delegation_tokens_yields_to_the_event_loop(
     world: TokenWorld, handlers: DelegationTokenHandlers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     number = 2 * TOKENS_A_TURN + 1
@@ -132,7 +138,9 @@ async def test_many_tokens_are_looked_at_in_turns(
     assert len(admin.tokens) == number
 
 
-async def test_many_owners_are_taken_in_turns(world: TokenWorld, handlers: DelegationTokenHandlers) -> None:
+async def test_describing_tokens_of_many_owners_yields_to_the_event_loop(
+    world: TokenWorld, handlers: DelegationTokenHandlers
+) -> None:
     owners = [
         m.DescribeDelegationTokenRequest.DescribeDelegationTokenOwner(
             principal_type="User", principal_name=str(number)

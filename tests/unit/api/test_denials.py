@@ -45,7 +45,7 @@ def names(denials, user="", realm="", seconds=10**6):
     return [each.name for each in denials.newest([realm], user and f"User:{user}", seconds, 10**6)]
 
 
-def test_a_client_in_a_loop_causes_one_line_a_minute(denials, lines):
+def test_repeatedly_denied_client_causes_one_log_line_a_minute(denials, lines):
     what = {"principal": "user:shop", "action": "join", "resource": "group:billing"}
     deny(denials)
     [(event, fields)] = lines()
@@ -62,7 +62,7 @@ def test_a_client_in_a_loop_causes_one_line_a_minute(denials, lines):
     assert [each.count for each in denials.newest([""], "", 60, 10)] == [202]
 
 
-def test_invented_names_crowd_out_nobody_else(denials, lines, clock):
+def test_denials_for_invented_names_do_not_evict_those_of_other_users(denials, lines, clock):
     deny(denials, "early")
     for number in range(1_000):
         clock.ms += 1
@@ -78,7 +78,7 @@ def test_invented_names_crowd_out_nobody_else(denials, lines, clock):
     assert names(denials, "early") == names(denials, "late") == ["billing"]
 
 
-def test_a_tenant_with_many_users_leaves_room(denials, lines, monkeypatch):
+def test_denials_of_a_tenant_with_many_users_leave_room_for_other_tenants(denials, lines, monkeypatch):
     monkeypatch.setattr(module, "KEPT_BYTES_MAX", 100_000)
     for number in range(1_000):
         deny(denials, f"u{number}", realm="acme/prod", client_id="c" * 30_000)

@@ -101,21 +101,21 @@ async def test_an_expired_session_closes_at_the_next_request() -> None:
 
 
 @pytest.mark.parametrize(("api", "version"), [(ApiKey.METADATA, 9), (99, 0), (ApiKey.HEARTBEAT, 5)])
-async def test_unknown_keys_and_versions_close(api: int, version: int) -> None:
+async def test_unknown_api_keys_and_versions_close_the_connection(api: int, version: int) -> None:
     made, _ = dispatch(heartbeat_row(never))
     data = memoryview(bytearray(api.to_bytes(2, "big") + version.to_bytes(2, "big") + bytes(20)))
     with pytest.raises(UnsupportedApi):
         made.accept(session(), data)
 
 
-async def test_a_malformed_body_closes() -> None:
+async def test_malformed_request_body_closes_the_connection() -> None:
     made, _ = dispatch(heartbeat_row(never))
     whole = frame(ApiKey.HEARTBEAT, 4, m.HeartbeatRequest(group_id="group"))
     with pytest.raises(ProtocolError):
         made.accept(session(), whole[:-3])
 
 
-async def test_api_versions_above_ours_is_answered_in_version_0() -> None:
+async def test_api_versions_request_of_a_too_new_version_is_answered_in_version_0() -> None:
     async def versions(context, request):
         return m.ApiVersionsResponse()
 
@@ -140,7 +140,7 @@ async def test_a_denied_whole_request_never_reaches_its_handler() -> None:
     assert observer.denials == [ApiKey.HEARTBEAT]
 
 
-async def test_denied_items_are_taken_out_before_and_answered_after() -> None:
+async def test_denied_items_bypass_the_handler_and_are_added_to_the_response() -> None:
     seen: list[str] = []
 
     async def handler(context, request):
@@ -158,7 +158,7 @@ async def test_denied_items_are_taken_out_before_and_answered_after() -> None:
     assert observer.denials == [ApiKey.DELETE_RECORDS]
 
 
-async def test_a_known_failure_becomes_the_answer_of_the_api() -> None:
+async def test_known_handler_failure_becomes_the_apis_error_response() -> None:
     async def handler(context, request):
         raise UnknownTopicOrPartition("no")
 
@@ -182,7 +182,7 @@ async def test_an_unexpected_error_is_logged_once_and_answered_without_detail(ca
     assert "unexpected error in HEARTBEAT" in caplog.text
 
 
-async def test_a_filter_handler_that_asks_nobody_fails_its_request(caplog) -> None:
+async def test_filtering_handler_that_checks_no_permission_fails_its_request(caplog) -> None:
     async def careless(context, request):
         return m.MetadataResponse(cluster_id="leak")
 

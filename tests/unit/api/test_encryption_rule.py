@@ -50,7 +50,7 @@ async def alter(world: World, request: Any, api: ApiKey = INCREMENT) -> tuple[in
 
 @pytest.mark.parametrize("setting", ["encryption_enabled", "encryption_key"])
 @pytest.mark.parametrize("validate_only", [False, True])
-async def test_without_keys_no_topic_is_told_that_it_is_encrypted(
+async def test_topic_encryption_setting_is_refused_on_a_broker_without_keys(
     world: World, setting: str, validate_only: bool
 ) -> None:
     wanted = creation(new("t", **{setting: " True "}), new("fine"), validate_only=validate_only)
@@ -66,7 +66,7 @@ async def test_without_keys_no_topic_is_told_that_it_is_encrypted(
     assert world.metadata.image.topics["u"].configs == {}
 
 
-async def test_without_keys_what_asks_for_nothing_is_taken(world: World) -> None:
+async def test_broker_without_keys_accepts_topic_settings_that_ask_for_no_encryption(world: World) -> None:
     await world.topic("t")
     harmless = (("encryption.enabled", SET, "false"), ("encryption.key", SET, ""))
     assert await alter(world, changing("t", *harmless)) == (0, None)
@@ -74,7 +74,7 @@ async def test_without_keys_what_asks_for_nothing_is_taken(world: World) -> None
     assert await alter(world, changing("t", *cleared)) == (0, None)
 
 
-async def test_with_keys_a_topic_gets_them_at_creation_or_later(keyed: World) -> None:
+async def test_topic_gets_its_encryption_keys_at_creation_or_later(keyed: World) -> None:
     wanted = new("t", encryption_enabled="true", encryption_key="theirs")
     assert codes((await keyed.call(CREATE, 7, creation(wanted))).topics) == {"t": 0}
     await keyed.topic("u")
@@ -85,7 +85,7 @@ async def test_with_keys_a_topic_gets_them_at_creation_or_later(keyed: World) ->
         assert (config.encryption_enabled, config.encryption_key) == (True, "theirs")
 
 
-async def test_a_key_the_provider_does_not_have_is_refused(keyed: World) -> None:
+async def test_topic_encryption_key_unknown_to_the_provider_is_refused(keyed: World) -> None:
     answer = await keyed.call(CREATE, 7, creation(new("t", encryption_key="nobodys")))
     assert codes(answer.topics) == {"t": REFUSED}
     await keyed.topic("u")
@@ -93,14 +93,14 @@ async def test_a_key_the_provider_does_not_have_is_refused(keyed: World) -> None
     assert keyed.metadata.image.topics["u"].configs == {}
 
 
-async def test_while_the_provider_cannot_say_the_change_is_refused_for_now(keyed: World) -> None:
+async def test_encryption_change_is_refused_temporarily_while_the_key_provider_is_down(keyed: World) -> None:
     assert isinstance(keyed.key_names, Keys)
     keyed.key_names.down = True
     answer = await keyed.call(CREATE, 7, creation(new("t", encryption_key="theirs")))
     assert codes(answer.topics) == {"t": int(ErrorCode.KAFKA_STORAGE_ERROR)}
 
 
-async def test_who_may_not_alter_asks_the_provider_nothing(keyed: World) -> None:
+async def test_unauthorized_encryption_change_does_not_contact_the_key_provider(keyed: World) -> None:
     await keyed.topic("t")
     await keyed.allow("bob", Operation.DESCRIBE, ResourceType.TOPIC, "t", PatternType.LITERAL)
     request = changing("t", ("encryption.key", SET, "theirs"))

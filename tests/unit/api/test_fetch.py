@@ -31,7 +31,9 @@ async def parked(partition) -> None:
     assert partition._fetch_waiters
 
 
-async def test_a_principal_with_its_share_of_parked_partitions_is_answered_at_once(monkeypatch) -> None:
+async def test_fetch_is_answered_at_once_when_its_principal_has_too_many_parked_partitions(
+    monkeypatch,
+) -> None:
     monkeypatch.setattr("rivven.api.fetch.WAITING_PARTITIONS_MAX", 10)
     fetched = Fetched()
     partition, request = await fetched.plane.partition(), fetch("t", 0, max_wait_ms=60_000, min_bytes=1)
@@ -61,7 +63,7 @@ def size_of(entry: Any) -> int:
     return sum(map(len, entry.records))
 
 
-async def test_what_is_not_durable_is_not_seen(fetched: Fetched) -> None:
+async def test_fetch_does_not_return_records_that_are_not_yet_durable(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"a")
     entry = (await fetched.handler.fetch(fetched.context_of(), fetch("t", 0))).responses[0].partitions[0]
@@ -72,7 +74,7 @@ async def test_what_is_not_durable_is_not_seen(fetched: Fetched) -> None:
     assert size_of(entry) > 60
 
 
-async def test_a_parked_fetch_is_answered_by_the_commit(fetched: Fetched) -> None:
+async def test_parked_fetch_is_answered_when_records_are_committed(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     task = fetched.begin(fetch("t", 0, max_wait_ms=60_000))
     await parked(partition)
@@ -102,7 +104,7 @@ async def test_a_parked_fetch_is_authorised_again_before_it_answers(fetched: Fet
     assert asked.lease is None, "nothing was read for it"
 
 
-async def test_a_fetch_that_never_waited_is_not_asked_twice(fetched: Fetched) -> None:
+async def test_fetch_that_never_waited_is_authorised_only_once(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"a")
     await fetched.plane.settle()
@@ -114,7 +116,7 @@ async def test_a_fetch_that_never_waited_is_not_asked_twice(fetched: Fetched) ->
     assert rights.asked == 1
 
 
-async def test_memory_is_accounted_for_exactly_even_beyond_the_share(fetched: Fetched) -> None:
+async def test_fetch_memory_is_accounted_exactly_even_beyond_its_share(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"v" * 5000)
     append(partition, b"v" * 5000)
@@ -128,7 +130,7 @@ async def test_memory_is_accounted_for_exactly_even_beyond_the_share(fetched: Fe
     assert fetched.budget.used_bytes == 0
 
 
-async def test_a_failing_log_answers_the_parked(fetched: Fetched) -> None:
+async def test_log_failure_answers_parked_fetches(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     task = fetched.begin(fetch("t", 0, max_wait_ms=60_000))
     await parked(partition)
@@ -138,7 +140,7 @@ async def test_a_failing_log_answers_the_parked(fetched: Fetched) -> None:
     assert entry.error_code == E.KAFKA_STORAGE_ERROR
 
 
-async def test_deletion_answers_the_parked(fetched: Fetched) -> None:
+async def test_topic_deletion_answers_parked_fetches(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     task = fetched.begin(fetch("t", 0, max_wait_ms=60_000))
     await parked(partition)
@@ -158,13 +160,13 @@ async def test_a_cancelled_fetch_is_forgotten_by_its_partitions(fetched: Fetched
     assert not partition._fetch_waiters
 
 
-async def test_time_passing_ends_the_wait(fetched: Fetched) -> None:
+async def test_parked_fetch_is_answered_when_its_wait_time_passes(fetched: Fetched) -> None:
     await fetched.plane.partition()
     answer = await asyncio.wait_for(fetched.begin(fetch("t", 0, max_wait_ms=10)), 5)
     assert size_of(answer.responses[0].partitions[0]) == 0
 
 
-async def test_a_client_that_diverged_is_told_where(fetched: Fetched) -> None:
+async def test_fetch_of_a_diverged_client_returns_the_point_of_divergence(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"a")
     await fetched.plane.settle()
@@ -178,7 +180,7 @@ async def test_a_client_that_diverged_is_told_where(fetched: Fetched) -> None:
 @pytest.mark.parametrize(
     ("epoch", "code"), [(-1, None), (3, None), (2, E.FENCED_LEADER_EPOCH), (4, E.UNKNOWN_LEADER_EPOCH)]
 )
-def test_leader_epochs(epoch: int, code: E | None) -> None:
+def test_leader_epoch_check_refuses_older_and_newer_epochs(epoch: int, code: E | None) -> None:
     partition: Any = SimpleNamespace(leader_epoch=3)
     if code is None:
         check_leader_epoch(partition, epoch)
@@ -221,14 +223,14 @@ async def entry_by_id(fetched: Fetched, topic_id: UUID, *allowed: Operation) -> 
     return answer.responses[0].partitions[0]
 
 
-async def test_a_topic_is_found_by_its_id(fetched: Fetched) -> None:
+async def test_fetch_finds_a_topic_by_its_id(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"a")
     await fetched.plane.settle()
     assert size_of(await entry_by_id(fetched, partition.topic_id, Operation.READ)) > 60
 
 
-async def test_an_id_hides_what_one_may_not_describe(fetched: Fetched) -> None:
+async def test_fetch_by_id_hides_a_topic_that_the_user_may_not_describe(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"a")
     await fetched.plane.settle()
@@ -240,7 +242,7 @@ async def test_an_id_hides_what_one_may_not_describe(fetched: Fetched) -> None:
     assert (seen.error_code, seen.records) == (E.TOPIC_AUTHORIZATION_FAILED, b"")
 
 
-async def test_an_id_never_reads_another_topic_of_the_same_name(fetched: Fetched) -> None:
+async def test_fetch_by_id_never_reads_another_topic_of_the_same_name(fetched: Fetched) -> None:
     await fetched.plane.partition()
     again = fetched.plane.image.topics["t"] = View("t")  # committed, not hosted yet
     entry = await entry_by_id(fetched, again.topic_id, Operation.READ)
@@ -254,7 +256,7 @@ async def said(fetched: Fetched, request: Any, version: int = 12) -> Any:
     return await fetched.plane.run(fetched.handler.fetch(context(version), request))
 
 
-async def test_a_session_is_told_what_is_new(fetched: Fetched) -> None:
+async def test_fetch_session_returns_only_what_is_new(fetched: Fetched) -> None:
     for name in ("t", "u"):
         await fetched.plane.topic(name, 2)
     request = fetch("t", 0, session_epoch=0)
@@ -277,7 +279,7 @@ async def test_a_session_is_told_what_is_new(fetched: Fetched) -> None:
     assert (answer.session_id, answer.responses) == (session, [])
 
 
-async def test_a_parked_request_keeps_its_session_to_itself(fetched: Fetched) -> None:
+async def test_parked_fetch_has_exclusive_use_of_its_session(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     session = (await said(fetched, fetch("t", 0, session_epoch=0))).session_id
     going_on = {"session_id": session, "min_bytes": 1, "max_wait_ms": 60_000}
@@ -299,7 +301,7 @@ def wide(count: int, **fields: Any) -> Any:
 
 
 @pytest.mark.parametrize("in_session", [True, False])
-async def test_partitions_without_news_cost_a_fetch_no_call(in_session: bool) -> None:
+async def test_unchanged_partitions_cost_an_incremental_fetch_no_call(in_session: bool) -> None:
     calls = []
     for size in (10, 60):
         fetched, asking = Fetched(), context(12)
@@ -322,7 +324,9 @@ async def test_partitions_without_news_cost_a_fetch_no_call(in_session: bool) ->
     assert calls[0] == calls[1]
 
 
-async def test_a_session_that_nobody_uses_leaves_its_partition_and_misses_nothing(fetched: Fetched) -> None:
+async def test_idle_fetch_session_stops_watching_its_partition_but_misses_no_records(
+    fetched: Fetched,
+) -> None:
     partition = await fetched.plane.partition()
     session = (await said(fetched, fetch("t", 0, session_epoch=0))).session_id
     assert not (await said(fetched, m.FetchRequest(session_id=session, session_epoch=1))).responses
@@ -335,7 +339,7 @@ async def test_a_session_that_nobody_uses_leaves_its_partition_and_misses_nothin
     assert answer.responses[0].partitions[0].high_watermark == 2
 
 
-async def test_sessions_that_are_refused_or_evicted_leave_their_partitions(fetched: Fetched) -> None:
+async def test_refused_or_evicted_fetch_sessions_stop_watching_their_partitions(fetched: Fetched) -> None:
     fetched.sessions._sessions_max = 1
     partition = await fetched.plane.partition()
     assert [(await said(fetched, fetch("t", 0, session_epoch=0))).session_id for _ in range(2)] == [1, 0]
@@ -345,7 +349,7 @@ async def test_sessions_that_are_refused_or_evicted_leave_their_partitions(fetch
     assert [want.session.id for want in partition._fetch_waiters] == [2]
 
 
-async def test_a_cancelled_request_cannot_grow_a_session_beyond_its_count(fetched: Fetched) -> None:
+async def test_cancelled_fetch_cannot_grow_a_session_beyond_its_counted_size(fetched: Fetched) -> None:
     await fetched.plane.topic("t", 2)
     session = (await said(fetched, fetch("t", 0, session_epoch=0))).session_id
     task = fetched.begin(wide(2, session_id=session, session_epoch=1, max_wait_ms=60_000))
@@ -356,7 +360,7 @@ async def test_a_cancelled_request_cannot_grow_a_session_beyond_its_count(fetche
 
 
 @pytest.mark.parametrize("version", [4, 7, 13])
-def test_an_unexpected_error_has_a_place(version: int) -> None:
+def test_fetch_response_of_every_version_can_carry_an_unexpected_error(version: int) -> None:
     answer = fetch_failed(fetch("t", 0), version, E.UNKNOWN_SERVER_ERROR)
     said = answer.error_code if version >= 7 else answer.responses[0].partitions[0].error_code
     assert said == E.UNKNOWN_SERVER_ERROR

@@ -52,18 +52,18 @@ def sessions() -> FetchSessions:
 
 
 class TestWhatGoesOn:
-    def test_the_next_epoch_does(self, sessions: FetchSessions) -> None:
+    def test_fetch_session_continues_with_the_next_epoch(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         for epoch in (1, 2):
             going_on = sessions.opened(ALICE, False, request(session, epoch))
             assert going_on is not None
             assert sessions.keep(going_on, 0) == session
 
-    def test_another_epoch_does_not(self, sessions: FetchSessions) -> None:
+    def test_fetch_session_refuses_an_unexpected_epoch(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         assert refusal(sessions, request(session, 2)) == E.INVALID_FETCH_SESSION_EPOCH
 
-    def test_epochs_begin_again_at_one(self, sessions: FetchSessions) -> None:
+    def test_fetch_session_epoch_wraps_around_to_one(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         going_on = sessions.opened(ALICE, False, request(session, 1))
         assert going_on is not None
@@ -72,23 +72,23 @@ class TestWhatGoesOn:
         assert going_on.epoch == 1
 
     @pytest.mark.parametrize("session", [0, 7])
-    def test_what_nobody_began_does_not(self, sessions: FetchSessions, session: int) -> None:
+    def test_unknown_fetch_session_id_is_not_found(self, sessions: FetchSessions, session: int) -> None:
         assert refusal(sessions, request(session, 1)) == E.FETCH_SESSION_ID_NOT_FOUND
 
-    def test_what_is_somebody_elses_is_unknown(self, sessions: FetchSessions) -> None:
+    def test_fetch_session_of_another_principal_is_not_found(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         assert refusal(sessions, request(session, 1), BOB) == E.FETCH_SESSION_ID_NOT_FOUND
         sessions.opened(BOB, False, request(session, -1))
         assert len(sessions) == 1, "nor can others end it"
 
-    def test_names_and_ids_do_not_mix(self, sessions: FetchSessions) -> None:
+    def test_fetch_session_cannot_switch_from_topic_names_to_ids(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         assert refusal(sessions, request(session, 1), by_id=True) == E.FETCH_SESSION_TOPIC_ID_ERROR
 
 
 class TestWhatEnds:
     @pytest.mark.parametrize(("epoch", "begins"), [(-1, False), (0, True)])
-    def test_a_full_request_ends_the_session_it_names(
+    def test_full_fetch_ends_the_session_that_it_names(
         self, sessions: FetchSessions, epoch: int, begins: bool
     ) -> None:
         session = begun(sessions)
@@ -96,16 +96,16 @@ class TestWhatEnds:
         assert (another is not None, len(sessions)) == (begins, 0)
 
     @pytest.mark.parametrize("session", [-1, 77])
-    def test_a_full_request_may_name_what_there_is_not(self, sessions: FetchSessions, session: int) -> None:
+    def test_full_fetch_may_name_an_unknown_session(self, sessions: FetchSessions, session: int) -> None:
         assert sessions.opened(ALICE, False, request(session, -1, 0)) is None
 
-    def test_no_session_keeps_a_name_that_no_topic_can_have(self, sessions: FetchSessions) -> None:
+    def test_fetch_session_is_not_kept_for_an_overlong_topic_name(self, sessions: FetchSessions) -> None:
         first, further = request(0, 0, 0), request(begun(sessions), 1, 0)
         first.topics[0].topic = further.topics[0].topic = "t" * 250
         assert sessions.opened(ALICE, False, first) is None
         assert (refusal(sessions, further), len(sessions)) == (E.FETCH_SESSION_ID_NOT_FOUND, 0)
 
-    def test_one_that_follows_nothing(self, sessions: FetchSessions) -> None:
+    def test_fetch_session_ends_when_it_has_no_partitions_left(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         forgetting = request(session, 1)
         forgetting.forgotten_topics_data = [m.FetchRequest.ForgottenTopic(topic="t", partitions=[0, 5])]
@@ -114,7 +114,7 @@ class TestWhatEnds:
         list(going_on.update(forgetting))
         assert (sessions.keep(going_on, 0), len(sessions)) == (0, 0)
 
-    def test_one_that_was_ended_while_it_was_answered(self, sessions: FetchSessions) -> None:
+    def test_fetch_session_ended_during_a_request_is_not_kept(self, sessions: FetchSessions) -> None:
         session = begun(sessions)
         going_on = sessions.opened(ALICE, False, request(session, 1))
         assert going_on is not None
@@ -123,11 +123,11 @@ class TestWhatEnds:
 
 
 class TestRoom:
-    def test_one_too_many_is_none(self, sessions: FetchSessions) -> None:
+    def test_no_fetch_session_is_created_beyond_the_session_limit(self, sessions: FetchSessions) -> None:
         assert begun(sessions) and begun(sessions)
         assert begun(sessions, now_s=IDLE_SECONDS - 1) == 0
 
-    def test_what_nobody_uses_goes(self, sessions: FetchSessions) -> None:
+    def test_idle_fetch_session_is_evicted_for_a_new_one(self, sessions: FetchSessions) -> None:
         first, second = begun(sessions), begun(sessions)
         going_on = sessions.opened(ALICE, False, request(first, 1))
         assert going_on is not None
@@ -136,7 +136,7 @@ class TestRoom:
         assert refusal(sessions, request(second, 1)) == E.FETCH_SESSION_ID_NOT_FOUND
         assert sessions.opened(ALICE, False, request(first, 2)) is not None
 
-    def test_partitions_count_over_all_sessions(self, sessions: FetchSessions) -> None:
+    def test_partition_limit_applies_across_all_fetch_sessions(self, sessions: FetchSessions) -> None:
         assert begun(sessions, *range(11)) == 0
         session = begun(sessions, *range(6))
         assert begun(sessions, *range(5)) == 0
@@ -147,12 +147,12 @@ class TestRoom:
         assert sessions.keep(going_on, 0) == 0, "the client says everything anew from now on"
         assert begun(sessions, *range(9)) > 0
 
-    def test_an_owner_leaves_partitions_to_others(self) -> None:
+    def test_one_principal_cannot_use_all_partitions_of_the_fetch_session_cache(self) -> None:
         sessions = FetchSessions(count(1).__next__, partitions_max=100)
         assert [bool(begun(sessions, *range(10))) for _ in range(10)] == [True] * 9 + [False]
         assert begun(sessions, *range(9), owner=Principal("User", "other")) > 0
 
-    def test_who_reads_very_many_has_none(self) -> None:
+    def test_fetch_of_too_many_partitions_gets_no_session(self) -> None:
         sessions = FetchSessions(count(1).__next__)
         assert sessions.opened(ALICE, False, request(0, 0, *range(PARTITIONS_OF_ONE_MAX + 1))) is None
         session = begun(sessions, *range(PARTITIONS_OF_ONE_MAX))
@@ -189,7 +189,7 @@ class TestNews:
         list(session.update(request(0, 0, *partitions)))
         return session
 
-    def test_everything_is_at_first_and_nothing_then(self) -> None:
+    def test_fetch_session_reports_all_partitions_first_and_none_while_unchanged(self) -> None:
         session = self.session(0, 1)
         assert self.told(session, self.entry(0), self.entry(1)) == [0, 1]
         assert self.told(session, self.entry(0), self.entry(1)) == []
@@ -204,18 +204,18 @@ class TestNews:
             {"diverging_epoch": m.FetchResponse.EpochEndOffset()},
         ],
     )
-    def test_what_changed_is(self, changed: dict[str, Any]) -> None:
+    def test_fetch_session_reports_a_partition_that_changed(self, changed: dict[str, Any]) -> None:
         session = self.session(0, 1)
         self.told(session, self.entry(0), self.entry(1))
         assert self.told(session, self.entry(0), self.entry(1, **changed)) == [1]
 
-    def test_the_end_of_an_error_is(self) -> None:
+    def test_fetch_session_reports_a_partition_whose_error_has_cleared(self) -> None:
         session = self.session(0)
         self.told(session, self.entry(0))
         self.told(session, self.entry(0, error_code=1))
         assert self.told(session, self.entry(0)) == [0]
 
-    def test_what_had_records_is_asked_last(self) -> None:
+    def test_fetch_session_reads_partitions_that_just_had_records_last(self) -> None:
         session = self.session(0, 1, 2)
         self.told(session, self.entry(0, records=b"x"), self.entry(1), self.entry(2))
         assert [want.asked.partition for want in session.due_in_order()] == [1, 2, 0]

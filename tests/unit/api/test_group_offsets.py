@@ -55,7 +55,7 @@ async def fetch(
 
 
 @pytest.mark.parametrize("version", [2, 5, 6, 9])
-async def test_commit_one_error_per_partition(world: Coordination, version: int) -> None:
+async def test_offset_commit_returns_one_error_code_per_partition(world: Coordination, version: int) -> None:
     answer = await world.commit("g", ("t", 1, 10), ("t", 2, 10), ("none", 0, 1), ("u", 0, 5), version=version)
     assert answer == [("t", 1, 0), ("t", 2, UNKNOWN), ("none", 0, UNKNOWN), ("u", 0, 0)]
     code, entries = await fetch(world, 7, "g", None)
@@ -65,7 +65,7 @@ async def test_commit_one_error_per_partition(world: Coordination, version: int)
     assert entries["t", 1].metadata == "note"
 
 
-async def test_commit_null_metadata_is_empty_metadata(world: Coordination) -> None:
+async def test_offset_commit_stores_null_metadata_as_empty(world: Coordination) -> None:
     partition = m.OffsetCommitRequest.OffsetCommitRequestPartition(
         partition_index=0, committed_offset=3, committed_metadata=None
     )
@@ -75,7 +75,9 @@ async def test_commit_null_metadata_is_empty_metadata(world: Coordination) -> No
     assert (await fetch(world, 9, "g", {"t": [0]}))[1]["t", 0].metadata == ""
 
 
-async def test_commit_by_members_and_strangers(world: Coordination) -> None:
+async def test_offset_commit_is_accepted_only_from_members_of_the_current_generation(
+    world: Coordination,
+) -> None:
     joined = await world.member()
     member = {"generation_id_or_member_epoch": 1, "member_id": joined.member_id}
     assert await world.commit("g", ("t", 0, 1), **member) == [("t", 0, 0)]
@@ -88,7 +90,7 @@ async def test_commit_by_members_and_strangers(world: Coordination) -> None:
     assert gone == [("t", 0, ErrorCode.GROUP_ID_NOT_FOUND)]
 
 
-async def test_commit_needs_read_on_group_and_topic(world: Coordination) -> None:
+async def test_offset_commit_needs_read_on_group_and_topic(world: Coordination) -> None:
     assert await world.commit("g", ("t", 0, 1), user="bob") == [("t", 0, GROUP_DENIED)]
     world.allow("bob", Operation.READ, ResourceType.GROUP, "g")
     world.allow("bob", Operation.READ, ResourceType.TOPIC, "t")
@@ -97,7 +99,7 @@ async def test_commit_needs_read_on_group_and_topic(world: Coordination) -> None
     assert set((await fetch(world, 9, "g", None))[1]) == {("t", 0)}
 
 
-async def test_a_retention_of_its_own_in_old_versions(world: Coordination) -> None:
+async def test_offset_commit_of_old_versions_honours_its_retention_time(world: Coordination) -> None:
     await world.commit("g", ("t", 0, 1), version=4, retention_time_ms=0)
     await world.commit("g", ("t", 1, 1), version=4)
     assert await world.coordinator.expire() == 1
@@ -105,7 +107,7 @@ async def test_a_retention_of_its_own_in_old_versions(world: Coordination) -> No
 
 
 @pytest.mark.parametrize("version", [1, 2, 5, 7, 8, 9])
-async def test_fetch_named_partitions(world: Coordination, version: int) -> None:
+async def test_offset_fetch_returns_the_named_partitions(world: Coordination, version: int) -> None:
     await world.commit("g", ("t", 0, 7))
     code, entries = await fetch(world, version, "g", {"t": [1, 0], "none": [3]})
     assert code == 0
@@ -120,7 +122,9 @@ async def test_fetch_named_partitions(world: Coordination, version: int) -> None
 
 
 @pytest.mark.parametrize("version", [2, 7, 8, 9])
-async def test_fetch_everything(world: Coordination, version: int) -> None:
+async def test_offset_fetch_without_topics_returns_all_committed_offsets(
+    world: Coordination, version: int
+) -> None:
     await world.commit("g", ("u", 0, 2), ("t", 1, 1), ("t", 0, 0))
     code, entries = await fetch(world, version, "g", None)
     assert code == 0
@@ -132,7 +136,7 @@ async def test_fetch_everything(world: Coordination, version: int) -> None:
     assert await fetch(world, version, "unknown", None) == (0, {})
 
 
-async def test_fetch_many_groups_each_with_its_error(world: Coordination) -> None:
+async def test_offset_fetch_of_many_groups_gives_each_its_own_error_code(world: Coordination) -> None:
     await world.commit("g", ("t", 0, 7))
     world.allow("bob", Operation.DESCRIBE, ResourceType.GROUP, "g")
     world.allow("bob", Operation.DESCRIBE, ResourceType.TOPIC, "t")
@@ -146,7 +150,7 @@ async def test_fetch_many_groups_each_with_its_error(world: Coordination) -> Non
     assert (mine.error_code, mine.topics[0].partitions[0].committed_offset) == (0, 7)
 
 
-async def test_fetch_a_group_one_may_not_describe(world: Coordination) -> None:
+async def test_offset_fetch_is_denied_without_describe_on_the_group(world: Coordination) -> None:
     code, entries = await fetch(world, 1, "g", {"t": [0]}, "bob")
     assert code == 0 and entries["t", 0].error_code == GROUP_DENIED
     assert await fetch(world, 2, "g", {"t": [0]}, "bob") == (GROUP_DENIED, {})
@@ -154,7 +158,9 @@ async def test_fetch_a_group_one_may_not_describe(world: Coordination) -> None:
 
 
 @pytest.mark.parametrize("version", [2, 9])
-async def test_fetch_hides_topics_one_may_not_describe(world: Coordination, version: int) -> None:
+async def test_offset_fetch_hides_topics_that_the_user_may_not_describe(
+    world: Coordination, version: int
+) -> None:
     await world.commit("g", ("t", 0, 7), ("hidden", 0, 8))
     world.allow("bob", Operation.READ, ResourceType.GROUP, "g")
     world.allow("bob", Operation.READ, ResourceType.TOPIC, "t")
@@ -166,7 +172,7 @@ async def test_fetch_hides_topics_one_may_not_describe(world: Coordination, vers
     assert entries["t", 0].committed_offset == 7
 
 
-async def test_fetch_while_loading() -> None:
+async def test_offset_fetch_answers_load_in_progress_while_the_coordinator_loads() -> None:
     tasks = Tasks()
     world = Coordination(tasks)
     loading = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
@@ -207,7 +213,7 @@ def deleted(answer: Any) -> dict[tuple[str, int], int]:
     }
 
 
-async def test_delete_offsets(world: Coordination) -> None:
+async def test_offset_delete_removes_committed_offsets(world: Coordination) -> None:
     await world.commit("g", ("t", 0, 7), ("t", 1, 8), ("hidden", 0, 9))
     world.allow("bob", Operation.DELETE, ResourceType.GROUP, "g")
     world.allow("bob", Operation.READ, ResourceType.TOPIC, "t")
@@ -218,7 +224,7 @@ async def test_delete_offsets(world: Coordination) -> None:
     assert set((await fetch(world, 9, "g", None))[1]) == {("t", 1), ("hidden", 0)}
 
 
-async def test_delete_offsets_that_are_in_use(world: Coordination) -> None:
+async def test_offset_delete_refuses_offsets_that_are_in_use(world: Coordination) -> None:
     subscription = b"\0\0" + b"\0\0\0\1" + b"\0\1t" + b"\xff\xff\xff\xff"
     protocol = m.JoinGroupRequest.JoinGroupRequestProtocol(name="range", metadata=subscription)
     joined = await world.join(3, protocols=[protocol])
@@ -229,7 +235,9 @@ async def test_delete_offsets_that_are_in_use(world: Coordination) -> None:
     assert deleted(answer) == {("t", 0): ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, ("u", 0): 0}
 
 
-async def test_delete_offsets_refused_as_a_whole(world: Coordination) -> None:
+async def test_offset_delete_fails_entirely_for_an_unknown_denied_or_empty_group_id(
+    world: Coordination,
+) -> None:
     request = deletion("none", {"t": [0]})
     answer = await world.call(0, request)
     assert (answer.error_code, answer.topics) == (ErrorCode.GROUP_ID_NOT_FOUND, [])

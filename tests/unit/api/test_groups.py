@@ -24,13 +24,17 @@ async def world(tasks: Tasks) -> Coordination:
 
 
 @pytest.mark.parametrize("version", [0, 1, 3])
-async def test_one_group_is_found_here(world: Coordination, version: int) -> None:
+async def test_find_coordinator_returns_this_node_for_a_single_group(
+    world: Coordination, version: int
+) -> None:
     answer = await world.call(version, m.FindCoordinatorRequest(key="g"))
     assert (answer.error_code, answer.node_id, answer.host, answer.port) == (0, NODE, "broker.example", 9092)
 
 
 @pytest.mark.parametrize("version", [4, 5])
-async def test_many_groups_are_found_one_by_one(world: Coordination, version: int) -> None:
+async def test_find_coordinator_answers_each_of_many_groups_separately(
+    world: Coordination, version: int
+) -> None:
     world.allow("bob", Operation.DESCRIBE, ResourceType.GROUP, "g")
     request = m.FindCoordinatorRequest(coordinator_keys=["g", "secret"])
     found, denied = (await world.call(version, request, "bob")).coordinators
@@ -40,12 +44,14 @@ async def test_many_groups_are_found_one_by_one(world: Coordination, version: in
 
 
 @pytest.mark.parametrize("version", [0, 3])
-async def test_a_group_one_may_not_see(world: Coordination, version: int) -> None:
+async def test_find_coordinator_is_denied_without_describe_on_the_group(
+    world: Coordination, version: int
+) -> None:
     answer = await world.call(version, m.FindCoordinatorRequest(key="secret"), "bob")
     assert (answer.error_code, answer.node_id) == (ErrorCode.GROUP_AUTHORIZATION_FAILED, -1)
 
 
-async def test_other_key_types_are_invalid(world: Coordination) -> None:
+async def test_find_coordinator_refuses_unknown_key_types(world: Coordination) -> None:
     answer = await world.call(5, m.FindCoordinatorRequest(key_type=2, coordinator_keys=["x"]))
     assert answer.coordinators[0].error_code == ErrorCode.INVALID_REQUEST
 
@@ -54,7 +60,7 @@ async def test_other_key_types_are_invalid(world: Coordination) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1, 3])
-async def test_old_joins_become_members_at_once(world: Coordination, version: int) -> None:
+async def test_old_join_group_versions_admit_a_member_at_once(world: Coordination, version: int) -> None:
     answer = await world.join(version)
     assert (answer.error_code, answer.generation_id, answer.protocol_name) == (0, 1, "range")
     assert answer.leader == answer.member_id and answer.member_id.startswith("app-")
@@ -64,7 +70,9 @@ async def test_old_joins_become_members_at_once(world: Coordination, version: in
 
 
 @pytest.mark.parametrize("version", [4, 9])
-async def test_new_joins_come_back_with_their_id(world: Coordination, version: int) -> None:
+async def test_new_join_group_versions_require_a_rejoin_with_the_assigned_member_id(
+    world: Coordination, version: int
+) -> None:
     first = await world.join(version)
     assert first.error_code == ErrorCode.MEMBER_ID_REQUIRED and first.member_id
     second = await world.join(version, member_id=first.member_id)
@@ -78,7 +86,7 @@ async def test_a_refused_join_names_no_protocol(world: Coordination, version: in
     assert (answer.error_code, answer.protocol_name) == (ErrorCode.INVALID_SESSION_TIMEOUT, name)
 
 
-async def test_a_static_member_comes_back(world: Coordination) -> None:
+async def test_static_member_can_rejoin_its_classic_group(world: Coordination) -> None:
     joined = await world.join(9, group_instance_id="i")
     await world.sync(5, joined)
     again = await world.join(9, group_instance_id="i")
@@ -91,7 +99,9 @@ async def test_a_static_member_comes_back(world: Coordination) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 3, 5])
-async def test_sync_and_heartbeat(world: Coordination, version: int) -> None:
+async def test_sync_group_returns_the_assignment_and_heartbeat_checks_the_generation(
+    world: Coordination, version: int
+) -> None:
     joined = await world.join(3)
     synced = await world.sync(version, joined)
     assert (synced.error_code, synced.assignment) == (0, b"mine")
@@ -103,7 +113,7 @@ async def test_sync_and_heartbeat(world: Coordination, version: int) -> None:
         assert (await world.call(beat_version, beat)).error_code == ErrorCode.ILLEGAL_GENERATION
 
 
-async def test_a_new_sync_must_name_its_protocol(world: Coordination) -> None:
+async def test_new_sync_group_versions_must_name_the_protocol(world: Coordination) -> None:
     joined = await world.join(3)
     request = m.SyncGroupRequest(group_id="g", generation_id=1, member_id=joined.member_id)
     answer = await world.call(5, request)
@@ -111,7 +121,7 @@ async def test_a_new_sync_must_name_its_protocol(world: Coordination) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 2])
-async def test_old_leaves_name_one_member(world: Coordination, version: int) -> None:
+async def test_old_leave_group_versions_remove_one_member(world: Coordination, version: int) -> None:
     joined = await world.member()
     request = m.LeaveGroupRequest(group_id="g", member_id=joined.member_id)
     assert (await world.call(version, request)).error_code == 0
@@ -119,7 +129,7 @@ async def test_old_leaves_name_one_member(world: Coordination, version: int) -> 
 
 
 @pytest.mark.parametrize("version", [3, 5])
-async def test_new_leaves_name_many(world: Coordination, version: int) -> None:
+async def test_new_leave_group_versions_remove_several_members(world: Coordination, version: int) -> None:
     joined = await world.member()
     identity = m.LeaveGroupRequest.MemberIdentity
     request = m.LeaveGroupRequest(
@@ -133,7 +143,7 @@ async def test_new_leaves_name_many(world: Coordination, version: int) -> None:
     ]
 
 
-async def test_why_members_come_and_go_is_in_the_log(
+async def test_reasons_for_joining_and_leaving_a_group_are_logged(
     world: Coordination, caplog: pytest.LogCaptureFixture
 ) -> None:
     identity = m.LeaveGroupRequest.MemberIdentity
@@ -147,7 +157,7 @@ async def test_why_members_come_and_go_is_in_the_log(
     assert leaves == "member 'm' leaves group 'g': bored"
 
 
-async def test_the_empty_group_id(world: Coordination) -> None:
+async def test_group_apis_refuse_an_empty_group_id(world: Coordination) -> None:
     assert (await world.join(9, group="")).error_code == ErrorCode.INVALID_GROUP_ID
     for request, version in (
         (m.SyncGroupRequest(protocol_type="", protocol_name=""), 5),
@@ -173,7 +183,7 @@ async def test_members_need_read_on_the_group(world: Coordination) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 6])
-async def test_describe_a_group(world: Coordination, version: int) -> None:
+async def test_describe_groups_returns_state_protocol_and_members(world: Coordination, version: int) -> None:
     joined = await world.member()
     (group,) = (await world.call(version, m.DescribeGroupsRequest(groups=["g"]))).groups
     assert (group.error_code, group.group_state) == (0, "Stable")
@@ -189,7 +199,7 @@ async def test_describe_a_group(world: Coordination, version: int) -> None:
 
 
 @pytest.mark.parametrize("version", [3, 6])
-async def test_describe_says_what_one_may_do(world: Coordination, version: int) -> None:
+async def test_describe_groups_reports_the_authorized_operations(world: Coordination, version: int) -> None:
     world.allow("bob", Operation.DESCRIBE, ResourceType.GROUP, "g")
     world.allow("bob", Operation.READ, ResourceType.GROUP, "g")
     await world.member()
@@ -200,7 +210,9 @@ async def test_describe_says_what_one_may_do(world: Coordination, version: int) 
     assert groups["g"].authorized_operations == 1 << Operation.READ | 1 << Operation.DESCRIBE
 
 
-async def test_describe_an_unknown_group(world: Coordination) -> None:
+async def test_describe_groups_reports_an_unknown_group_as_dead_or_not_found_by_version(
+    world: Coordination,
+) -> None:
     (old,) = (await world.call(5, m.DescribeGroupsRequest(groups=["none"]))).groups
     assert (old.error_code, old.group_state, old.members) == (0, "Dead", [])
     (new,) = (await world.call(6, m.DescribeGroupsRequest(groups=["none"]))).groups
@@ -209,7 +221,7 @@ async def test_describe_an_unknown_group(world: Coordination) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 3, 4, 5])
-async def test_list_groups_of_every_shard(world: Coordination, version: int) -> None:
+async def test_list_groups_includes_the_groups_of_every_shard(world: Coordination, version: int) -> None:
     names = [f"group-{index}" for index in range(12)]
     for name in names:
         await world.commit(name, ("t", 0, 1))
@@ -223,7 +235,7 @@ async def test_list_groups_of_every_shard(world: Coordination, version: int) -> 
         assert groups["busy"].group_type == "classic"
 
 
-async def test_list_groups_by_state_and_type(world: Coordination) -> None:
+async def test_list_groups_filters_by_state_and_type(world: Coordination) -> None:
     await world.commit("idle", ("t", 0, 1))
     await world.member("busy")
 
@@ -250,7 +262,9 @@ async def test_list_groups_hides_what_one_may_not_describe(world: Coordination) 
 
 
 @pytest.mark.parametrize("version", [0, 2])
-async def test_delete_groups(world: Coordination, version: int) -> None:
+async def test_delete_groups_removes_only_empty_groups_that_the_user_may_delete(
+    world: Coordination, version: int
+) -> None:
     await world.commit("idle", ("t", 0, 1))
     await world.member("busy")
     world.allow("bob", Operation.DELETE, ResourceType.GROUP, "idle")
@@ -265,7 +279,7 @@ async def test_delete_groups(world: Coordination, version: int) -> None:
     ]
 
 
-async def test_before_the_shards_are_loaded_clients_are_told_to_wait() -> None:
+async def test_group_apis_tell_clients_to_retry_until_the_shards_are_loaded() -> None:
     tasks = Tasks()
     world = Coordination(tasks)  # not started
     loading = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS

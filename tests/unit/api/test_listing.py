@@ -13,14 +13,14 @@ from tests.unit.api.requests import context
 NAMES = [f"topic-{number}" for number in range(5 * NAMES_AT_ONCE)]
 
 
-async def test_all_names_are_asked_about_in_several_turns() -> None:
+async def test_visible_names_checks_all_names_over_several_event_loop_turns() -> None:
     turn = Scheduler(seconds=0).begin()
     access = context(authorizer=AllowAll()).access
     assert await visible_names(access, Operation.DESCRIBE, ResourceType.TOPIC, NAMES) == set(NAMES)
     assert turn.pieces == 5
 
 
-async def test_nobody_sees_nothing_and_an_empty_list_counts_as_asked() -> None:
+async def test_visible_names_is_empty_under_deny_all_and_an_empty_list_counts_as_checked() -> None:
     access = context(authorizer=DenyAll()).access
     assert await visible_names(access, Operation.DESCRIBE, ResourceType.TOPIC, NAMES) == set()
     access.used = False
@@ -28,7 +28,7 @@ async def test_nobody_sees_nothing_and_an_empty_list_counts_as_asked() -> None:
     assert access.used
 
 
-async def test_a_pattern_matches_whole_names_without_backtracking() -> None:
+async def test_listing_pattern_matches_entire_names_without_backtracking() -> None:
     names = ["orders", "orders-eu", "old-orders", "a" * 30_000, "a" * 30_000 + "b"]
     assert await matching_names(r"(?i)ORDERS(-\pL{2})?", names[:3]) == names[:2]
     assert await matching_names("(a+)+b", names) == names[-1:]
@@ -39,7 +39,7 @@ async def test_a_pattern_matches_whole_names_without_backtracking() -> None:
 
 
 @pytest.mark.parametrize("pattern", ["(", r"(a)\1", "(?!a)", "x" * 4097, r"\pL" * 11, "(.*a){1000}"], ids=len)
-async def test_a_bad_or_costly_pattern_is_refused(pattern: str) -> None:
+async def test_invalid_or_costly_listing_pattern_is_refused(pattern: str) -> None:
     with pytest.raises(RivvenError) as raised:
         await matching_names(pattern, [])
     assert raised.value.code is ErrorCode.INVALID_REGULAR_EXPRESSION

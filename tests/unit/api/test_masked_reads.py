@@ -40,19 +40,19 @@ async def test_only_small_uncompressed_batches_are_masked_on_the_loop(site, monk
         assert CANARY not in read_all(masked)[0].value and site.jobs.pop() == "apply_rules"
 
 
-async def test_a_plan_that_was_slow_on_the_loop_moves_to_the_workers(site, monkeypatch):
+async def test_masking_plan_that_was_slow_on_the_event_loop_moves_to_the_workers(site, monkeypatch):
     monkeypatch.setattr(enforcer, "LOOP_SECONDS_MAX", 0)
     await site.topic("t", order(1))
     assert await site.read("t") == await site.read("t") and site.jobs == ["apply_rules"]
 
 
-async def test_a_reader_with_unmask_needs_no_plan(site):
+async def test_reader_with_the_unmask_right_needs_no_masking_plan(site):
     await site.topic("t", LARGE)
     site.unmasks = True
     assert await site.read("t") == [(0, [LARGE])] and not site.enforcer._plans
 
 
-async def test_a_rule_that_comes_while_a_later_partition_is_read_holds_for_the_answer(site):
+async def test_mask_added_in_the_middle_of_a_fetch_applies_to_its_response(site):
     await site.topic("early", order(1), masked=False)
     await site.topic("open", order(2), masked=False)
     await site.topic("late", LARGE)
@@ -62,7 +62,7 @@ async def test_a_rule_that_comes_while_a_later_partition_is_read_holds_for_the_a
     assert await site.read("early") == [(0, [masked_order(1)])]
 
 
-async def test_a_right_that_goes_during_the_read_holds_for_the_answer(site, monkeypatch):
+async def test_unmask_right_revoked_in_the_middle_of_a_fetch_applies_to_its_response(site, monkeypatch):
     await site.topic("t", order(1))
     reader, site.unmasks = type(site.plane.replicas.partition("t", 0).log.reader), True
 
@@ -74,7 +74,7 @@ async def test_a_right_that_goes_during_the_read_holds_for_the_answer(site, monk
     assert await site.read("t") == [(E.KAFKA_STORAGE_ERROR, [])]
 
 
-async def test_busy_workers_give_an_error_that_clients_retry(site):
+async def test_busy_masking_workers_give_an_error_that_clients_retry(site):
     def busy():
         raise WorkersBusy("too many jobs")
 
@@ -83,14 +83,14 @@ async def test_busy_workers_give_an_error_that_clients_retry(site):
     assert await site.read("t") == [(E.KAFKA_STORAGE_ERROR, [])]
 
 
-async def test_an_unexpected_error_of_the_engine_quotes_no_record(site, monkeypatch, caplog, capsys):
+async def test_unexpected_masking_error_quotes_no_record(site, monkeypatch, caplog, capsys):
     monkeypatch.setattr("rivven.features.data_rules.jobs.PlanRunner._result", lambda *_: int(CANARY))
     await site.topic("t", LARGE)
     assert await site.read("t") == [(E.KAFKA_STORAGE_ERROR, [])]
     assert "ValueError" in caplog.text and CANARY.decode() not in caplog.text + capsys.readouterr().err
 
 
-async def test_a_node_catches_up_before_it_withholds(site):
+async def test_node_refreshes_its_metadata_before_it_withholds_masked_records(site):
     def no_quorum():
         raise RivvenError("no quorum", E.NOT_CONTROLLER)
 
@@ -107,7 +107,7 @@ async def test_a_node_catches_up_before_it_withholds(site):
     assert await site.read("t") == [(0, [prefix + masked_order(1)])]
 
 
-async def test_ever_new_unknown_ids_do_not_stop_a_reader(site):
+async def test_stream_of_unknown_schema_ids_does_not_stall_a_masked_reader(site):
     partition = await site.plane.partition("t")
     for first in range(0, 5000, 100):
         append(partition, *(b"\0" + number.to_bytes(4) for number in range(first, first + 100)))
@@ -125,14 +125,14 @@ async def test_an_answer_that_has_taken_long_gets_no_further_masked_partition(si
     assert await site.read("a", "b") == [(0, [masked_order(1)]), (0, [])]
 
 
-async def test_plans_are_bounded(site, monkeypatch):
+async def test_cache_of_masking_plans_is_bounded(site, monkeypatch):
     monkeypatch.setattr(enforcer, "PLANS_MAX", 2)
     for name in "abca":
         await TopicRules(site.enforcer, name, [CARDS]).mask((CARDS,), batch_of(order(1)))
     assert [key[0] for key in site.enforcer._plans] == ["c", "a"]
 
 
-async def test_reports_are_counted_together_and_bounded(site, monkeypatch):
+async def test_masking_reports_are_aggregated_and_bounded(site, monkeypatch):
     monkeypatch.setattr(reports, "KINDS_MAX", 3)
     for topic in "aaabcde":
         site.enforcer.reports.withheld(context().subject, topic, {"cards": 2})
@@ -142,7 +142,7 @@ async def test_reports_are_counted_together_and_bounded(site, monkeypatch):
     assert sum(count for _, count in lines) == 14
 
 
-async def test_one_catch_up_serves_all_who_waited_before_it_began():
+async def test_one_metadata_catch_up_serves_all_masked_reads_that_waited_before_it_began():
     sent = []
 
     def submit(_command):

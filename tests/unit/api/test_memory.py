@@ -5,7 +5,7 @@ import pytest
 from rivven.api.memory import Lease, MemoryBudget
 
 
-def test_a_share_is_at_most_a_quarter_of_what_is_free() -> None:
+def test_memory_share_is_at_most_a_quarter_of_the_free_budget() -> None:
     budget = MemoryBudget(1000)
     lease = budget.take_share(900, floor=10)
     assert lease.granted == 250
@@ -23,7 +23,7 @@ def test_a_hundred_stalled_fetches_of_50_mib_stay_within_the_budget_plus_their_f
     assert all(lease.granted >= floor for lease in leases)
 
 
-def test_the_floor_is_granted_even_when_nothing_is_left_but_never_more_than_wanted() -> None:
+def test_memory_floor_is_granted_from_an_empty_budget_but_never_more_than_requested() -> None:
     budget = MemoryBudget(100)
     budget.take_whole(100, lambda lease: None)
     assert budget.take_share(500, floor=40).granted == 40
@@ -31,7 +31,7 @@ def test_the_floor_is_granted_even_when_nothing_is_left_but_never_more_than_want
 
 
 @pytest.mark.parametrize("used", [0, 50, 200, 1500])
-def test_settling_holds_exactly_what_was_used_even_beyond_the_grant(used: int) -> None:
+def test_settled_memory_lease_holds_exactly_what_was_used_even_beyond_the_grant(used: int) -> None:
     budget = MemoryBudget(1000)
     lease = budget.take_share(200, floor=1)
     lease.settle(used)
@@ -40,7 +40,7 @@ def test_settling_holds_exactly_what_was_used_even_beyond_the_grant(used: int) -
     assert budget.used_bytes == 0
 
 
-def test_whole_leases_wait_in_order_and_a_forgotten_waiter_is_skipped() -> None:
+def test_full_memory_leases_wait_in_order_and_a_cancelled_waiter_is_skipped() -> None:
     budget = MemoryBudget(100)
     granted: list[tuple[str, Lease]] = []
     first: list[Lease] = []
@@ -76,14 +76,14 @@ def test_a_principal_whose_frames_wait_holds_up_no_other() -> None:
     assert (len(greedy), len(other)) == (9, 2)
 
 
-def test_answers_that_are_never_read_leave_others_more_than_the_floor() -> None:
+def test_unread_responses_leave_other_clients_more_than_the_memory_floor() -> None:
     budget = MemoryBudget(256 << 20)
     for _ in range(1000):
         budget.take_share(50 << 20, 1 << 20, "greedy")
     assert budget.take_share(50 << 20, 1 << 20, "other").granted > 6 << 20
 
 
-def test_a_frame_larger_than_the_budget_is_admitted_alone() -> None:
+def test_frame_larger_than_the_memory_budget_is_admitted_alone() -> None:
     budget = MemoryBudget(100)
     got: list[Lease] = []
     budget.take_whole(500, got.append)

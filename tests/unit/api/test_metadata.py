@@ -63,7 +63,7 @@ def asked() -> Asked:
     return Asked()
 
 
-async def test_an_entry_changes_with_its_topic_and_with_its_log(asked: Asked) -> None:
+async def test_cached_metadata_entry_changes_with_its_topic_and_its_log(asked: Asked) -> None:
     await asked.plane.topic("t", 2)
     (topic,) = await asked.topics("t")
     assert [part.leader_id for part in topic.partitions] == [1, 1]
@@ -78,7 +78,7 @@ async def test_an_entry_changes_with_its_topic_and_with_its_log(asked: Asked) ->
     assert (offline.replica_nodes, offline.offline_replicas) == ([1], [1])
 
 
-async def test_a_topic_is_created_once_where_client_and_rights_allow(asked: Asked) -> None:
+async def test_metadata_auto_creates_a_topic_once_if_client_and_rights_allow(asked: Asked) -> None:
     (refused,) = await asked.topics("new")
     assert refused.error_code == E.UNKNOWN_TOPIC_OR_PARTITION
     (denied,) = await asked.topics("new", auto=True, authorizer=DenyAll())
@@ -95,7 +95,7 @@ async def test_a_topic_is_created_once_where_client_and_rights_allow(asked: Aske
     assert bad.error_code == E.INVALID_TOPIC_EXCEPTION
 
 
-async def test_a_name_no_topic_can_have_is_told_at_once(asked: Asked) -> None:
+async def test_metadata_reports_an_illegal_topic_name_at_once(asked: Asked) -> None:
     for name in ("", ".", "with space", "a" * 250):
         for auto in (False, True):
             (answered,) = await asked.topics(name, auto=auto)
@@ -106,7 +106,9 @@ async def test_a_name_no_topic_can_have_is_told_at_once(asked: Asked) -> None:
 
 
 @pytest.mark.parametrize("named", [False, True])
-async def test_an_answer_is_about_one_moment(world: World, named: bool) -> None:
+async def test_metadata_response_is_a_consistent_snapshot_despite_concurrent_changes(
+    world: World, named: bool
+) -> None:
     """However many turns it takes, and whatever changes in between."""
     before = [f"t{number:03}" for number in range(300)]
     for name in before:
@@ -144,7 +146,7 @@ class MayOnlyDescribe:
         return DenyAll().authorize_any(subject, operation, resource_type)
 
 
-async def test_permitted_operations_are_the_askers_own(asked: Asked) -> None:
+async def test_metadata_reports_the_authorized_operations_of_the_requesting_user(asked: Asked) -> None:
     await asked.plane.topic("t")
     (plain,) = await asked.topics("t")
     (all_of_them,) = await asked.topics("t", operations=True)

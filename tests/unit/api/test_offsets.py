@@ -21,7 +21,7 @@ async def list_offsets(plane: DataPlane, *timestamps: int, version: int = 9, ind
     return list(answer.topics[0].partitions)
 
 
-async def test_positions_end_at_the_high_watermark(plane: DataPlane) -> None:
+async def test_list_offsets_returns_nothing_beyond_the_high_watermark(plane: DataPlane) -> None:
     partition = await plane.partition()
     append(partition, b"a")
     await plane.settle()
@@ -39,13 +39,15 @@ async def test_positions_end_at_the_high_watermark(plane: DataPlane) -> None:
     assert ends.topics[0].partitions[0].end_offset == 1
 
 
-async def test_a_partition_named_twice_is_an_error_for_the_second(plane: DataPlane) -> None:
+async def test_list_offsets_refuses_the_second_mention_of_a_partition(plane: DataPlane) -> None:
     await plane.partition()
     first, second = await list_offsets(plane, EARLIEST, EARLIEST)
     assert (first.error_code, second.error_code) == (0, E.INVALID_REQUEST)
 
 
-async def test_what_cannot_be_answered(plane: DataPlane) -> None:
+async def test_list_offsets_reports_unknown_partitions_old_versions_and_unmatched_times(
+    plane: DataPlane,
+) -> None:
     partition = await plane.partition()
     (unknown,) = await list_offsets(plane, LATEST, index=1)
     assert (unknown.error_code, unknown.offset) == (E.UNKNOWN_TOPIC_OR_PARTITION, -1)

@@ -255,7 +255,9 @@ async def test_new_producer_at_a_full_share_evicts_from_one_large_log_only(monke
     assert remembered(plane) == (PARTITIONS - 2) * PRODUCERS
 
 
-async def test_roll_leaves_the_snapshot_to_a_thread_and_later_batches_out_of_it(monkeypatch: Any) -> None:
+async def test_segment_roll_writes_the_producer_snapshot_in_a_thread_without_later_batches(
+    monkeypatch: Any,
+) -> None:
     plane = DataPlane()
     partition = await plane.partition()
     append(partition, b"old")

@@ -46,18 +46,18 @@ def gains(then, now, name="payroll"):
     return result(now.gains(unpacked(note), name))
 
 
-def test_a_new_user_gains_unless_everybody_could_read():
+def test_new_user_gains_access_by_a_topic_restore_unless_everybody_could_read():
     ann, everybody, staff = FileUser("ann", groups=("staff",)), acl("User:*"), acl("Group:staff")
     assert gains(survey(everybody), survey(everybody, users=[ann])) == {}
     assert gains(survey(staff), survey(staff, users=[ann])) == {"user:ann": "reads"}
 
 
-def test_a_user_that_was_disabled_gains():
+def test_formerly_disabled_user_gains_access_by_a_topic_restore():
     then, now = (survey(acl("User:*"), users=[FileUser("ann", enabled)]) for enabled in (False, True))
     assert (gains(then, now), gains(now, then)) == ({"user:ann": "reads"}, {})
 
 
-def test_a_denial_counts_although_no_rule_names_its_principal_any_more():
+def test_topic_restore_counts_a_past_denial_although_no_acl_names_its_principal_now():
     everybody, staff = acl("User:*"), acl("Group:staff")
     assert gains(survey(everybody, acl("User:eve", Permission.DENY)), survey(everybody)) == {
         "user:eve": "reads"
@@ -65,14 +65,14 @@ def test_a_denial_counts_although_no_rule_names_its_principal_any_more():
     assert set(gains(survey(staff, acl("Group:guests", Permission.DENY)), survey(staff))) == {"group:guests"}
 
 
-def test_a_further_address_is_a_gain():
+def test_additional_allowed_address_counts_as_access_gained_by_a_topic_restore():
     local = survey(acl("User:ann", host="127.0.0.1"))
     assert gains(local, survey(acl("User:ann"))) == {"user:ann": "reads"}
     assert gains(survey(), local) == {"user:ann": "reads from 127.0.0.1"}
     assert gains(survey(acl("User:ann")), local) == {}
 
 
-def test_of_too_many_readers_only_a_digest_is_kept(monkeypatch):
+def test_deleted_topic_with_too_many_readers_keeps_only_a_digest_of_them(monkeypatch):
     many = [acl(f"User:{sha256(bytes(n)).hexdigest()}") for n in range(400)]
     assert gains(survey(*many), survey(*many)) == {}
     assert set(gains(survey(*many), survey(*many, acl("User:eve")))) == {UNKNOWN}
@@ -97,6 +97,8 @@ UNRELATED = (
         (IN_CLEAR, UNRELATED, "payroll", {UNKNOWN}),
     ],
 )
-def test_policies_count_also_for_requests_that_arrive_another_way(tmp_path, then, now, name, expected):
+def test_topic_restore_checks_policies_for_every_way_that_a_request_can_arrive(
+    tmp_path, then, now, name, expected
+):
     before, after = (survey(acl("User:*"), cedar=authorizer(tmp_path, text)) for text in (then, now))
     assert set(gains(before, after, name)) == expected

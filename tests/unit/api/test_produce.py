@@ -33,7 +33,7 @@ async def produced() -> AsyncIterator[Produced]:
 
 
 @pytest.mark.parametrize("acks", [-1, 1])
-async def test_the_answer_waits_for_every_partition(produced: Produced, acks: int) -> None:
+async def test_produce_response_waits_for_every_partition(produced: Produced, acks: int) -> None:
     await produced.plane.topic("t", 2)
     produced.start(produce("t", batch_of(b"a", b"b"), batch_of(b"c"), acks=acks))
     assert produced.answers == []
@@ -44,12 +44,12 @@ async def test_the_answer_waits_for_every_partition(produced: Produced, acks: in
     assert [records for records, _ in produced.counted] == [3]
 
 
-async def test_a_request_without_batches_is_answered_at_once(produced: Produced) -> None:
+async def test_produce_without_batches_is_answered_at_once(produced: Produced) -> None:
     produced.start(produce("t"))
     assert [answer.responses[0].partition_responses for answer in produced.answers] == [[]]
 
 
-async def test_acks_0_ends_without_an_answer_and_without_waiting(produced: Produced) -> None:
+async def test_produce_with_acks_0_finishes_without_response_or_waiting(produced: Produced) -> None:
     await produced.plane.topic("t")
     asked = produced.start(produce("t", batch_of(b"a"), acks=0))
     assert produced.answers == [None]
@@ -59,7 +59,9 @@ async def test_acks_0_ends_without_an_answer_and_without_waiting(produced: Produ
     assert "UNKNOWN_TOPIC_OR_PARTITION" in asked.session.closing
 
 
-async def test_acks_0_refused_in_a_worker_closes_before_the_request_ends(produced: Produced) -> None:
+async def test_acks_0_batch_refused_in_a_worker_closes_the_connection_before_the_request_ends(
+    produced: Produced,
+) -> None:
     await produced.plane.topic("t", cleanup_policy="compact")
     unkeyed = build_batch([Record(index, NOW_MS, None, b"v") for index in range(100)])
     asked = context()
@@ -74,7 +76,7 @@ async def test_acks_0_refused_in_a_worker_closes_before_the_request_ends(produce
     assert "INVALID_RECORD" in ended[0]
 
 
-async def test_what_is_acknowledged_has_its_true_time_and_order(produced: Produced) -> None:
+async def test_acknowledged_batches_have_their_true_timestamps_and_order(produced: Produced) -> None:
     """Old sarama says -1, and large compressed batches are opened on a thread."""
     await produced.plane.topic("t")
     large = [random.Random(i).randbytes(50_000) for i in range(3)]
@@ -95,7 +97,7 @@ async def test_what_is_acknowledged_has_its_true_time_and_order(produced: Produc
     assert all(crc_matches(stored, position, header) for position, header in iterate_batches(stored))
 
 
-async def test_copied_topic_definitions_take_records(produced: Produced) -> None:
+async def test_topics_with_settings_copied_from_kafka_accept_records(produced: Produced) -> None:
     """min.insync.replicas means at most the replicas that are assigned, here one."""
     await produced.plane.topic("t", min_insync_replicas="3")
     produced.start(produce("t", batch_of(b"a"), acks=-1))
@@ -108,7 +110,7 @@ def _unreadable(batch: memoryview) -> memoryview:
     return memoryview(seal_batch(parse_header(batch), b"not gzip"))
 
 
-async def test_the_clients_timeout_is_answered_and_the_late_commit_harmless(produced: Produced) -> None:
+async def test_produce_times_out_as_requested_and_a_late_commit_is_harmless(produced: Produced) -> None:
     await produced.plane.topic("t", 2)
     produced.start(produce("t", batch_of(b"a"), None, timeout_ms=1))
     await asyncio.sleep(0.02)
@@ -118,7 +120,7 @@ async def test_the_clients_timeout_is_answered_and_the_late_commit_harmless(prod
     assert produced.plane.replicas.partitions_of("t")[0].high_watermark == 1
 
 
-async def test_a_disk_that_fails_is_reported_and_then_refused(produced: Produced) -> None:
+async def test_produce_reports_a_failing_disk_and_refuses_later_batches(produced: Produced) -> None:
     await produced.plane.topic("t")
     produced.plane.files.faults.append(Fault("sync", path=".log"))
     produced.start(produce("t", batch_of(b"a")))
@@ -129,7 +131,7 @@ async def test_a_disk_that_fails_is_reported_and_then_refused(produced: Produced
     assert produced.codes() == [E.KAFKA_STORAGE_ERROR]
 
 
-async def test_a_batch_that_is_opened_lets_the_next_one_go_on_when_it_is_refused(produced: Produced) -> None:
+async def test_batch_refused_after_decompression_does_not_block_the_next_batch(produced: Produced) -> None:
     await produced.plane.topic("t", compression_type="zstd")
     produced.start(produce("t", _unreadable(batch_of(b"a", codec=CODECS["gzip"]))))
     produced.start(produce("t", batch_of(b"b", codec=CODECS["zstd"])))
@@ -139,7 +141,7 @@ async def test_a_batch_that_is_opened_lets_the_next_one_go_on_when_it_is_refused
     assert [(entry.error_code, entry.base_offset) for entry in entries] == [(E.INVALID_RECORD, -1), (0, 0)]
 
 
-async def test_deletion_answers_what_is_in_flight(produced: Produced) -> None:
+async def test_topic_deletion_answers_produce_requests_in_flight(produced: Produced) -> None:
     await produced.plane.topic("t")
     produced.start(produce("t", batch_of(b"a")))
     partition = produced.plane.replicas.partition("t", 0)
@@ -171,7 +173,9 @@ async def test_each_batch_of_a_request_has_its_own_outcome(produced: Produced) -
     assert u == [(0, E.INVALID_RECORD, -1), (1, 0, 0), (2, E.UNKNOWN_TOPIC_OR_PARTITION, -1)]
 
 
-async def test_a_small_batch_stays_behind_one_of_the_same_request_that_is_opened(produced: Produced) -> None:
+async def test_small_batch_does_not_overtake_one_of_the_same_request_under_inspection(
+    produced: Produced,
+) -> None:
     await produced.plane.topic("t", compression_type="uncompressed")
     request = produce("t", batch_of(b"a", b"b", codec=CODECS["gzip"]), batch_of(b"c"))
     request.topic_data[0].partition_data[1].index = 0

@@ -36,25 +36,25 @@ async def send(monkeypatch):
     return send
 
 
-async def test_new_producers_are_refused_beyond_the_share_and_known_ones_go_on(send):
+async def test_new_producers_beyond_a_users_share_are_refused_while_known_ones_continue(send):
     assert [await send("greedy", number) for number in range(20)] == [0] * 18 + [E.POLICY_VIOLATION] * 2
     assert await send("greedy", 0, sequence=1) == 0
     assert await send("other", 100) == 0
 
 
-async def test_at_the_share_idle_producers_make_room(send):
+async def test_idle_producers_are_evicted_when_a_user_reaches_its_share(send):
     assert [await send("greedy", number) for number in range(18)] == [0] * 18
     assert await send("greedy", 0, sequence=1, later_ms=IDLE_MS) == 0
     assert [await send("greedy", number, later_ms=IDLE_MS + 1) for number in range(20, 37)] == [0] * 17
     assert await send("greedy", 0, sequence=5, later_ms=IDLE_MS + 1) == E.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
-async def test_a_date_that_is_in_doubt_makes_no_producer_idle(send):
+async def test_doubtful_clock_makes_no_producer_count_as_idle(send):
     assert [await send("greedy", number) for number in range(18)] == [0] * 18
     assert await send("greedy", 20, ahead_ms=2 * IDLE_MS) == E.POLICY_VIOLATION
 
 
-async def test_idle_producers_make_room_also_just_after_a_recount_for_somebody_else(send):
+async def test_idle_producers_are_evicted_even_just_after_a_recount_for_another_user(send):
     assert [await send("greedy", number) for number in range(18)] == [0] * 18
     assert await send("other", 100, later_ms=RECOUNT_MS) == 0
     assert await send("greedy", 20, later_ms=RECOUNT_MS + 1) == 0

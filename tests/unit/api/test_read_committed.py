@@ -50,7 +50,7 @@ def shown(entry):
     )
 
 
-async def test_an_answer_ends_at_the_open_transaction_and_names_the_aborted_ones(fetched, partition):
+async def test_read_committed_fetch_stops_at_the_open_transaction_and_lists_aborted_ones(fetched, partition):
     append(
         partition,
         data(7, b"a"),
@@ -72,7 +72,7 @@ async def test_an_answer_ends_at_the_open_transaction_and_names_the_aborted_ones
         assert (entry.error_code, entry.high_watermark, *shown(entry)) == (0, 6, offsets, 4, aborted)
 
 
-async def test_a_fetch_of_a_session_waits_for_the_synced_marker(fetched, partition):
+async def test_read_committed_session_fetch_waits_until_the_marker_is_synced(fetched, partition):
     first = await fetched.begin(fetch("t", 0, isolation_level=1, session_epoch=0))
     session = {"session_id": first.session_id, "session_epoch": 1}
     parked = fetched.begin(m.FetchRequest(isolation_level=1, max_wait_ms=60_000, min_bytes=1, **session))
@@ -85,7 +85,7 @@ async def test_a_fetch_of_a_session_waits_for_the_synced_marker(fetched, partiti
     assert shown((await parked).responses[0].partitions[0]) == ([0, 1], 2, [])
 
 
-async def test_no_records_are_sent_while_the_aborts_cannot_be_read(fetched, partition):
+async def test_fetch_returns_no_records_while_aborted_transactions_cannot_be_read(fetched, partition):
     append(partition, data(7, b"a"), ending(7, ABORT))
     partition.log.writer.roll(NOW)
     await fetched.plane.settle()
@@ -99,7 +99,7 @@ async def test_no_records_are_sent_while_the_aborts_cannot_be_read(fetched, part
 @pytest.mark.parametrize(
     ("timestamp", "offsets"), [(LATEST, [2, 1]), (NOW, [1, -1]), (MAX_TIMESTAMP, [1, 0])]
 )
-async def test_offsets_by_isolation_level(fetched, partition, timestamp, offsets):
+async def test_list_offsets_respects_the_isolation_level(fetched, partition, timestamp, offsets):
     append(partition, batch_of(b"old", timestamp=NOW - 5), data(7, b"a"))
     await fetched.plane.settle()
     asked = m.ListOffsetsRequest.ListOffsetsPartition(timestamp=timestamp)
@@ -112,7 +112,7 @@ async def test_offsets_by_isolation_level(fetched, partition, timestamp, offsets
         assert answer.topics[0].partitions[0].offset == offset
 
 
-async def test_markers_fence_and_are_fenced(partition):
+async def test_transaction_markers_fence_older_epochs_and_are_fenced_by_newer_ones(partition):
     mark = partition.append_marker
     append(partition, data(7, b"a", epoch=1, sequence=0))
     assert (
@@ -134,7 +134,9 @@ async def test_markers_fence_and_are_fenced(partition):
     assert [partition.has_open_transaction(7, epoch) for epoch in (1, 2)] == [False, True]
 
 
-async def test_a_marker_waits_for_no_other_batch_and_breaks_the_guard(fetched, partition):
+async def test_transaction_marker_waits_for_no_other_batch_and_invalidates_the_producers_guard(
+    fetched, partition
+):
     guard = partition.transaction_guard()
     partition.reserve_slot("another user")
     append(partition, data(7, b"a"))

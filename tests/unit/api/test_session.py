@@ -7,7 +7,7 @@ from rivven.types import ANONYMOUS, Principal
 from tests.unit.api.requests import LISTENER, context
 
 
-def test_identity_and_its_end() -> None:
+def test_session_has_its_identity_from_login_until_expiry() -> None:
     session = Session(LISTENER, "10.0.0.1", None)
     assert not session.authenticated
     assert not session.expects_raw_token
@@ -20,7 +20,7 @@ def test_identity_and_its_end() -> None:
     assert not session.expired(10**15)
 
 
-def test_what_the_client_is_told_of_its_end() -> None:
+def test_session_reports_its_remaining_lifetime_to_the_client() -> None:
     session = Session(LISTENER, "10.0.0.1", None)
     session.become(Authenticated(Principal("User", "alice"), expires_at_ms=1000), "PLAIN")
     assert [session.lifetime_ms(now) for now in (0, 999, 1000, 2000)] == [1000, 1, 1, 1]
@@ -32,7 +32,7 @@ def test_what_the_client_is_told_of_its_end() -> None:
     assert session.lifetime_ms(0) == 1000, "a new login renews no certificate"
 
 
-def test_it_lives_among_the_sessions_and_ends_once() -> None:
+def test_session_registers_at_login_and_is_closed_only_once() -> None:
     sessions, closed = Sessions(), []
     session = Session(LISTENER, "10.0.0.1", None, sessions)
     session.closer = closed.append
@@ -58,7 +58,7 @@ def test_a_request_holds_no_memory_until_its_answer_does() -> None:
     assert context().lease is None
 
 
-def test_a_client_names_itself_with_so_many_characters() -> None:
+def test_session_truncates_an_overlong_client_id() -> None:
     session = Session(LISTENER, "10.0.0.1", None)
     assert session.subject_of("x") is None
     session.become(Authenticated(Principal("User", "alice")), "PLAIN")

@@ -34,18 +34,18 @@ REQUIRE = Require(Operation.READ, ResourceType.GROUP, denied=_denied)
         (Row(m.ApiVersionsRequest, Reach.OPEN, (Open(),), _handler), "does not say how it fails"),
     ],
 )
-def test_an_incomplete_row_is_refused(row: Row, reason: str) -> None:
+def test_api_table_refuses_an_incomplete_row(row: Row, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         Table([row])
 
 
-def test_a_key_can_be_registered_once() -> None:
+def test_api_key_can_be_registered_only_once() -> None:
     row = Row(m.HeartbeatRequest, Reach.DATA, (REQUIRE,), _handler)
     with pytest.raises(ValueError, match="twice"):
         Table([row, row])
 
 
-def test_the_failure_answer_of_a_split_row_names_every_item() -> None:
+def test_error_response_of_an_api_with_per_item_checks_names_every_item() -> None:
     entry = m.DeleteGroupsResponse.DeletableGroupResult
 
     def deny(response, item, version, code):
@@ -58,7 +58,7 @@ def test_the_failure_answer_of_a_split_row_names_every_item() -> None:
     assert [(result.group_id, result.error_code) for result in answer.results] == [("a", -1), ("b", -1)]
 
 
-def test_items_of_a_null_list_are_none() -> None:
+def test_null_list_in_a_request_has_no_items_to_authorise() -> None:
     assert entity_field(m.MetadataRequest, "topicName").items(m.MetadataRequest(topics=None)) == []
 
 
@@ -72,7 +72,7 @@ def test_items_of_a_null_list_are_none() -> None:
         (ApiKey.HEARTBEAT, Split(Operation.READ, ResourceType.GROUP, _denied), "needs Require"),
     ],
 )
-def test_a_rule_that_could_miss_a_name_is_refused(key: ApiKey, rule, reason: str) -> None:
+def test_api_table_refuses_a_permission_rule_that_could_miss_a_name(key: ApiKey, rule, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         Row(m.REQUESTS[key], Reach.DATA, (rule,), _handler)
 
@@ -90,18 +90,18 @@ def test_a_rule_that_could_miss_a_name_is_refused(key: ApiKey, rule, reason: str
         (m.MetadataRequest, Reach.DATA, (DESCRIBE_TOPIC, Each(Operation.DESCRIBE)), "does not mark"),
     ],
 )
-def test_a_row_must_fit_its_reach_and_its_marks(request_type, reach, rules, reason):
+def test_api_table_refuses_a_row_whose_rules_do_not_fit_its_reach(request_type, reach, rules, reason):
     with pytest.raises(ValueError, match=reason):
         Table([Row(request_type, reach, rules, _handler, failed=_denied)])
 
 
-def test_a_row_without_a_reach_cannot_be_made():
+def test_api_table_row_cannot_be_created_without_a_reach():
     with pytest.raises(TypeError, match="reach"):
         Row(request=m.HeartbeatRequest, rules=(REQUIRE,), handler=_handler)
 
 
 @pytest.mark.parametrize("struct", [m.LeaveGroupRequest, m.LeaveGroupResponse.MemberResponse])
-def test_a_string_that_may_be_a_name_is_refused(monkeypatch, struct):
+def test_api_table_refuses_a_string_field_not_classified_as_name_or_not(monkeypatch, struct):
     fields = [replace(each, entity=None) if each.name == "member_id" else each for each in struct.__fields__]
     monkeypatch.setattr(struct, "__fields__", tuple(fields))
     with pytest.raises(ValueError, match=f"whether {struct.__qualname__}.member_id is a name"):

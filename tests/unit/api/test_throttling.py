@@ -53,11 +53,11 @@ def produce(size: int, *topics: str) -> Any:
     )
 
 
-def test_nothing_is_measured_while_nothing_is_limited() -> None:
+def test_throttling_measures_nothing_while_no_quota_is_set() -> None:
     assert World().throttling.begin(produce(10, "t")) is None
 
 
-def test_produced_bytes_are_charged_before_the_handler_and_told_by_the_answer() -> None:
+def test_produced_bytes_are_charged_before_the_handler_and_the_response_has_the_throttle() -> None:
     world = World(**{PRODUCE_BYTES: 100.0})
     request, context = produce(150, "a", "b"), world.context(ApiKey.PRODUCE)
     usage = world.throttling.begin(request)
@@ -67,7 +67,7 @@ def test_produced_bytes_are_charged_before_the_handler_and_told_by_the_answer() 
     assert world.heard.quotas == [PRODUCE_BYTES]
 
 
-def test_names_longer_than_a_topics_are_charged_together_and_to_no_topic() -> None:
+def test_overlong_topic_names_are_charged_together_and_to_no_topic_quota() -> None:
     world = World((("topic", None),), **{PRODUCE_BYTES: 100.0})
     topic = "t" * 249
     request, context = produce(60, topic + "xy", topic + "xz"), world.context(ApiKey.PRODUCE)
@@ -89,7 +89,7 @@ def test_a_topics_quota_counts_that_topic_only() -> None:
     assert world.heard.quotas == [f"topic_{PRODUCE_BYTES}"]
 
 
-def test_fetched_bytes_are_those_of_the_answer() -> None:
+def test_fetch_quota_is_charged_with_the_bytes_of_the_response() -> None:
     world = World(**{FETCH_BYTES: 100.0})
     topic = m.FetchResponse.FetchableTopicResponse
     entry = m.FetchResponse.PartitionData
@@ -134,7 +134,9 @@ def test_fetched_bytes_are_those_of_the_answer() -> None:
         (m.MetadataRequest(), 0),
     ],
 )
-def test_partitions_created_and_deleted_are_mutations(request_: Any, mutations: int) -> None:
+def test_created_and_deleted_partitions_count_against_the_mutation_quota(
+    request_: Any, mutations: int
+) -> None:
     throttling = Throttling(
         Quotas(lambda: (1, {(("user", "alice"),): {MUTATIONS: 1.0}}), RequestRates()),
         SystemClock(),
@@ -146,7 +148,7 @@ def test_partitions_created_and_deleted_are_mutations(request_: Any, mutations: 
     assert usage.mutations == mutations
 
 
-def test_work_counts_as_percent_of_the_loop() -> None:
+def test_request_quota_is_charged_as_a_percentage_of_event_loop_time() -> None:
     world = World(**{REQUEST_PERCENT: 10.0})
     usage = Usage()
     usage.busy_s = 0.3  # three seconds' worth of a tenth
@@ -158,7 +160,7 @@ def test_work_counts_as_percent_of_the_loop() -> None:
 
 
 @pytest.mark.parametrize("key", sorted(GROUP_APIS), ids=lambda key: key.name)
-def test_members_of_groups_are_never_silent_for_long(key: ApiKey) -> None:
+def test_throttling_never_mutes_group_members_for_long(key: ApiKey) -> None:
     world = World(**{REQUEST_PERCENT: 10.0})
     usage = Usage()
     usage.busy_s = 5
@@ -169,7 +171,7 @@ def test_members_of_groups_are_never_silent_for_long(key: ApiKey) -> None:
     assert again == 10_000, "the debt is not forgiven"
 
 
-async def test_busy_counts_work_and_not_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_busy_time_measurement_counts_work_and_not_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     usage, passed = Usage(), list[int]()
     monkeypatch.setattr("rivven.api.throttling.time", SimpleNamespace(perf_counter=lambda: sum(passed)))
 
@@ -185,7 +187,7 @@ async def test_busy_counts_work_and_not_waiting(monkeypatch: pytest.MonkeyPatch)
     assert usage.busy_s == 3
 
 
-async def test_errors_and_cancellation_pass_through_busy() -> None:
+async def test_busy_time_measurement_passes_on_errors_and_cancellation() -> None:
     async def fail() -> None:
         await asyncio.sleep(0)
         raise ValueError("no")
@@ -206,7 +208,7 @@ async def test_errors_and_cancellation_pass_through_busy() -> None:
         await task
 
 
-def test_the_buckets_of_a_connection_follow_the_quotas_and_the_topics() -> None:
+def test_quota_buckets_of_a_connection_follow_changes_of_quotas_and_topics() -> None:
     stored = [(1, {(("user", "bob"),): {FETCH_BYTES: 1.0}})]
     throttling = Throttling(Quotas(lambda: stored[-1], RequestRates()), SystemClock(), Heard(), len)
     context = World().context(ApiKey.FETCH)

@@ -46,7 +46,7 @@ async def test_a_created_topic_is_hosted_when_the_answer_arrives(world: World, v
         assert settings["cleanup.policy"] == ("delete", 5)
 
 
-async def test_each_topic_has_its_own_answer(world: World) -> None:
+async def test_create_topics_answers_each_topic_separately(world: World) -> None:
     await world.topic("there")
     request = creation(
         new("fine"),
@@ -68,14 +68,16 @@ async def test_each_topic_has_its_own_answer(world: World) -> None:
     assert all(result.error_message for result in answer.topics if result.error_code)
 
 
-async def test_a_name_that_occurs_twice_is_refused_once_and_the_others_are_created(world: World) -> None:
+async def test_create_topics_refuses_a_duplicate_name_once_and_creates_the_others(world: World) -> None:
     answer = await world.call(CREATE, 7, creation(new("twice"), new("once"), new("twice")))
     assert codes(answer.topics) == {"twice": ErrorCode.INVALID_REQUEST, "once": 0}
     assert list(world.metadata.image.topics) == ["once"]
 
 
 @pytest.mark.parametrize("version", [2, 7])
-async def test_validate_only_creates_nothing_and_reports_errors(world: World, version: int) -> None:
+async def test_create_topics_with_validate_only_creates_nothing_and_reports_errors(
+    world: World, version: int
+) -> None:
     request = creation(new("good", 4), new("bad", 0), validate_only=True)
     answer = await world.call(CREATE, version, request)
     assert codes(answer.topics) == {"good": 0, "bad": ErrorCode.INVALID_PARTITIONS}
@@ -84,7 +86,7 @@ async def test_validate_only_creates_nothing_and_reports_errors(world: World, ve
     assert answer.topics[0].topic_id == NULL_UUID
 
 
-async def test_manual_assignment_and_default_counts(world: World) -> None:
+async def test_create_topics_accepts_manual_assignments_and_default_counts(world: World) -> None:
     assigned = new("assigned", -1, -1)
     assigned.assignments = [
         m.CreateTopicsRequest.CreatableReplicaAssignment(partition_index=index, broker_ids=[1])
@@ -98,7 +100,7 @@ async def test_manual_assignment_and_default_counts(world: World) -> None:
     }
 
 
-async def test_creation_needs_create_on_the_topic_or_the_cluster(world: World) -> None:
+async def test_topic_creation_needs_create_on_the_topic_or_the_cluster(world: World) -> None:
     await world.allow("ann", Operation.CREATE, ResourceType.TOPIC, "ann-", PatternType.PREFIXED)
     answer = await world.call(CREATE, 7, creation(new("ann-1"), new("bob-1")), user="ann")
     assert codes(answer.topics) == {"ann-1": 0, "bob-1": ErrorCode.TOPIC_AUTHORIZATION_FAILED}
@@ -107,7 +109,7 @@ async def test_creation_needs_create_on_the_topic_or_the_cluster(world: World) -
     assert codes(answer.topics) == {"bob-1": 0}
 
 
-async def test_settings_are_answered_only_to_those_who_may_describe_them(world: World) -> None:
+async def test_create_topics_returns_settings_only_to_users_who_may_describe_them(world: World) -> None:
     await world.allow("ann", Operation.CREATE)
     (hidden,) = (await world.call(CREATE, 5, creation(new("a")), user="ann")).topics
     assert (hidden.error_code, hidden.num_partitions, hidden.configs) == (0, -1, [])
@@ -135,7 +137,9 @@ async def test_a_topic_deleted_while_it_is_hosted_leaves_nothing_behind(world: W
 
 
 @pytest.mark.parametrize("version", [1, 4, 5, 6])
-async def test_deletion_by_name(world: World, version: int) -> None:
+async def test_delete_topics_by_name_removes_the_topic_and_reports_unknown_names(
+    world: World, version: int
+) -> None:
     topic = await world.topic("orders")
     answer = await world.call(DELETE, version, deletion(version, "orders", "nothing"))
     assert codes(answer.responses) == {"orders": 0, "nothing": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
@@ -144,7 +148,7 @@ async def test_deletion_by_name(world: World, version: int) -> None:
     assert not world.metadata.image.topics
 
 
-async def test_deletion_by_id(world: World) -> None:
+async def test_delete_topics_by_id_removes_the_topic_and_reports_unknown_ids(world: World) -> None:
     topic = await world.topic("orders")
     state = m.DeleteTopicsRequest.DeleteTopicState
     stranger = UUID(int=99)
@@ -156,7 +160,7 @@ async def test_deletion_by_id(world: World) -> None:
     }
 
 
-async def test_contradictory_and_repeated_deletions(world: World) -> None:
+async def test_delete_topics_refuses_contradictory_and_duplicate_entries(world: World) -> None:
     topic = await world.topic("orders")
     other = await world.topic("other")
     state = m.DeleteTopicsRequest.DeleteTopicState
@@ -175,7 +179,7 @@ async def test_contradictory_and_repeated_deletions(world: World) -> None:
     assert list(world.metadata.image.topics) == ["orders"]
 
 
-async def test_an_id_one_may_not_describe_looks_like_one_that_does_not_exist(world: World) -> None:
+async def test_delete_topics_treats_an_id_without_describe_right_as_unknown(world: World) -> None:
     topic = await world.topic("secret")
     state = m.DeleteTopicsRequest.DeleteTopicState
     request = m.DeleteTopicsRequest(topics=[state(topic_id=topic.topic_id), state(name="secret")])
@@ -194,14 +198,14 @@ async def test_an_id_one_may_not_describe_looks_like_one_that_does_not_exist(wor
     assert codes(answer.responses) == {"secret": 0}
 
 
-async def test_the_brokers_own_topic_stays(world: World) -> None:
+async def test_internal_topic_cannot_be_deleted(world: World) -> None:
     await world.metadata.create_internal_topic("__consumer_offsets", 2, {"cleanup.policy": "compact"})
     answer = await world.call(DELETE, 6, deletion(6, "__consumer_offsets"))
     assert codes(answer.responses) == {"__consumer_offsets": ErrorCode.INVALID_TOPIC_EXCEPTION}
 
 
 @pytest.mark.parametrize(("version", "code"), [(1, 42), (2, 42), (3, 73), (6, 73)])
-async def test_deletion_can_be_disabled(version: int, code: int) -> None:
+async def test_topic_deletion_can_be_disabled(version: int, code: int) -> None:
     world = await World(Tasks(), **{"delete.topic.enable": False}).start()
     await world.topic("orders")
     answer = await world.call(DELETE, version, deletion(version, "orders"))
@@ -223,7 +227,7 @@ def growth(name: str, count: int, assignments: list[list[int]] | None = None) ->
 
 
 @pytest.mark.parametrize("version", [0, 3])
-async def test_growth_is_hosted_when_the_answer_arrives(world: World, version: int) -> None:
+async def test_added_partitions_are_hosted_when_the_response_arrives(world: World, version: int) -> None:
     await world.topic("orders")
     request = m.CreatePartitionsRequest(topics=[growth("orders", 4), growth("nothing", 2)])
     answer = await world.call(GROW, version, request)
@@ -231,7 +235,7 @@ async def test_growth_is_hosted_when_the_answer_arrives(world: World, version: i
     assert world.replicas.partition("orders", 3) is not None
 
 
-async def test_growth_that_is_refused_or_only_validated(world: World) -> None:
+async def test_refused_or_validate_only_create_partitions_adds_none(world: World) -> None:
     for name in ("less", "twice", "tried", "assigned"):
         await world.topic(name, 2)
     topics = [growth("less", 1), growth("twice", 3), growth("twice", 4), growth("assigned", 3, [[2]])]
@@ -246,7 +250,7 @@ async def test_growth_that_is_refused_or_only_validated(world: World) -> None:
     assert world.metadata.image.topics["tried"].partitions == 2
 
 
-async def test_growth_needs_alter(world: World) -> None:
+async def test_create_partitions_needs_alter_on_the_topic(world: World) -> None:
     await world.topic("orders")
     request = m.CreatePartitionsRequest(topics=[growth("orders", 2)])
     answer = await world.call(GROW, 3, request, user="ann")
@@ -282,7 +286,9 @@ async def test_records_are_deleted_up_to_an_offset_or_the_high_watermark(world: 
     assert topic.partitions[0].low_watermark == 4  # never back
 
 
-async def test_records_that_may_not_be_deleted(world: World) -> None:
+async def test_delete_records_refuses_compacted_offline_internal_and_unauthorized_topics(
+    world: World,
+) -> None:
     await world.topic("compacted", cleanup_policy="compact")
     await world.topic("offline")
     world.replicas.partition("offline", 0).online = False

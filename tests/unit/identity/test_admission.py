@@ -19,7 +19,7 @@ def admission(total: int = 10, each: int = 3) -> Admission:
     )
 
 
-def test_connections_per_address() -> None:
+def test_admission_limits_connections_per_address() -> None:
     door = admission()
     assert [door.admit("10.0.0.1") for _ in range(3)] == [None] * 3
     assert door.admit("10.0.0.1") == "10.0.0.1 holds 3 connections already (limits.max_connections_per_ip)"
@@ -28,7 +28,7 @@ def test_connections_per_address() -> None:
     assert door.admit("10.0.0.1") is None
 
 
-def test_connections_in_total() -> None:
+def test_admission_limits_connections_in_total() -> None:
     door = admission(total=4, each=4)
     assert [door.admit(f"10.0.0.{i}") for i in range(4)] == [None] * 4
     assert door.admit("10.0.0.9") == "all 4 connections are in use (limits.max_connections)"
@@ -37,7 +37,7 @@ def test_connections_in_total() -> None:
     assert door.admit("10.0.0.9") is None
 
 
-def test_a_refused_connection_is_not_counted() -> None:
+def test_refused_connection_does_not_count_against_the_connection_limits() -> None:
     door = admission(total=2, each=1)
     door.admit("10.0.0.1")
     for _ in range(5):
@@ -49,7 +49,7 @@ def test_a_refused_connection_is_not_counted() -> None:
         door.release("10.0.0.1")
 
 
-def test_nothing_is_remembered_of_peers_that_left() -> None:
+def test_admission_keeps_no_state_for_disconnected_peers() -> None:
     door = admission(total=1000)
     for i in range(300):
         host = f"10.0.{i // 250}.{i % 250}"
@@ -58,7 +58,7 @@ def test_nothing_is_remembered_of_peers_that_left() -> None:
     assert door._per_peer == {}
 
 
-def test_one_ipv6_subscriber_is_one_peer() -> None:
+def test_addresses_of_one_ipv6_prefix_count_as_one_peer() -> None:
     door = admission(each=2)
     assert door.admit("2001:db8:1:2::1") is None
     assert door.admit("2001:db8:1:2:ffff::99") is None
@@ -66,7 +66,7 @@ def test_one_ipv6_subscriber_is_one_peer() -> None:
     assert door.admit("2001:db8:1:3::1") is None
 
 
-def test_peer_of() -> None:
+def test_peer_of_unmaps_ipv4_and_reduces_ipv6_to_its_64_bit_prefix() -> None:
     assert peer_of("::ffff:10.0.0.1") == peer_of("10.0.0.1") == "10.0.0.1"
     assert peer_of("fe80::1%eth0") == "fe80::/64"
     assert peer_of("::1") == "::/64"
@@ -80,7 +80,7 @@ def test_failed_logins_are_answered_later_and_later() -> None:
     assert door.authentication_failed("10.0.0.2", 8) == 0.1, "others are not punished"
 
 
-def test_failures_are_forgotten_after_a_quiet_minute() -> None:
+def test_failed_logins_are_forgotten_after_a_quiet_minute() -> None:
     door = admission()
     for _ in range(5):
         door.authentication_failed("10.0.0.1", 0.0)
@@ -88,7 +88,7 @@ def test_failures_are_forgotten_after_a_quiet_minute() -> None:
     assert door.authentication_failed("10.0.0.1", 120.1) == 0.1
 
 
-def test_remembered_failures_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_remembered_login_failures_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "FAILING_PEERS_MAX", 100)
     door = admission()
     door.authentication_failed("192.0.2.1", 0.0)
@@ -98,14 +98,14 @@ def test_remembered_failures_are_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
     assert door.authentication_failed("192.0.2.1", 2.0) == 0.1, "the longest silent one was forgotten"
 
 
-def test_a_flood_of_failures_stays_cheap_and_bounded() -> None:
+def test_flood_of_failed_logins_stays_cheap_and_bounded() -> None:
     door = admission()
     assert {door.authentication_failed("10.0.0.1", 0.0) for _ in range(10_000)} <= {
         0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 4.0,
     }  # fmt: skip
 
 
-def test_failures_held_back_are_bounded_per_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delayed_login_failures_are_bounded_per_address(monkeypatch: pytest.MonkeyPatch) -> None:
     """So that they cannot use up the connections of an address that others log in from."""
     monkeypatch.setattr(module, "FAILURES_HELD_PER_PEER_MAX", 2)
     door = admission()
@@ -140,7 +140,7 @@ class Guest:
         self.door.release(self.host)
 
 
-def test_who_never_logs_in_gives_way_when_the_address_is_full() -> None:
+def test_unauthenticated_connection_is_evicted_when_its_address_is_at_the_limit() -> None:
     door = admission(each=3)
     user = Guest(door, "10.0.0.1", authenticated=True)
     early = Guest(door, "10.0.0.1")
@@ -158,7 +158,7 @@ def test_who_never_logs_in_gives_way_when_the_address_is_full() -> None:
     assert not door.make_room("10.0.0.1", 9.0), "who has logged in stays"
 
 
-def test_who_never_logs_in_gives_way_when_everything_is_full() -> None:
+def test_unauthenticated_connection_is_evicted_when_the_broker_is_at_the_limit() -> None:
     door = admission(total=3)
     user, first, second = (Guest(door, f"10.0.0.{number}", opened_at=number) for number in range(3))
     user.authenticated = True
@@ -168,7 +168,7 @@ def test_who_never_logs_in_gives_way_when_everything_is_full() -> None:
     assert door.admit("10.0.0.9") is None
 
 
-def test_nothing_is_remembered_of_strangers_that_left() -> None:
+def test_admission_keeps_no_state_for_closed_unauthenticated_connections() -> None:
     door = admission()
     for number in range(100):
         guest = Guest(door, f"10.0.0.{number}", authenticated=number % 2 == 0)

@@ -9,7 +9,7 @@ from rivven.identity.bearer import BearerAuthentication
 from tests.unit.identity.bearing import HOST, NOW, Tokens, World, as_it_is, token
 
 
-def test_each_token_goes_to_its_judge() -> None:
+def test_bearer_token_goes_to_the_token_store_or_the_jwt_verifier_by_its_form() -> None:
     bearer = BearerAuthentication(Tokens(), World().verifier)
     own, foreign = bearer.verify("rvn_good", HOST, NOW), bearer.verify(token(), HOST, NOW)
     assert isinstance(own, Authenticated) and own.principal.name == "owner"
@@ -19,11 +19,11 @@ def test_each_token_goes_to_its_judge() -> None:
 
 
 @pytest.mark.parametrize("text", ["rvn_good", token(), ""])
-def test_without_judges_nothing_is_accepted(text: str) -> None:
+def test_bearer_token_is_refused_without_a_token_store_or_jwt_verifier(text: str) -> None:
     assert isinstance(BearerAuthentication().verify(text, HOST, NOW), Rejected)
 
 
-def test_the_verdict_goes_through_what_the_caller_makes_of_it() -> None:
+def test_every_bearer_verdict_passes_through_the_callers_callback() -> None:
     bearer = BearerAuthentication(Tokens(), World().verifier)
     seen: list[object] = []
     for text in ("rvn_good", "rvn_bad", token(), "garbage"):

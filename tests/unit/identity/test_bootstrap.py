@@ -28,13 +28,13 @@ def test_the_first_admin_can_log_in_with_every_mechanism() -> None:
         )
 
 
-def test_two_admins_have_nothing_in_common() -> None:
+def test_two_bootstrapped_admins_share_no_secret() -> None:
     one, other = make_first_admin("admin", os.urandom), make_first_admin("admin", os.urandom)
     assert one.password != other.password
     assert not {v.salt for v in one.verifiers} & {v.salt for v in other.verifiers}
 
 
-def test_the_password_is_in_no_repr() -> None:
+def test_bootstrap_admin_password_is_in_no_repr() -> None:
     admin = make_first_admin("admin", os.urandom)
     outputs = {"repr": repr(admin), "verifiers": repr(admin.verifiers)}
     secrets = [
@@ -47,17 +47,17 @@ def test_the_password_is_in_no_repr() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "*", " admin", "ad\nmin", "a" * 256, "a\x00b"])
-def test_names_that_cannot_be_users(name: str) -> None:
+def test_bootstrap_refuses_invalid_user_names(name: str) -> None:
     with pytest.raises(ValueError, match="a user"):
         make_first_admin(name, os.urandom)
 
 
 @pytest.mark.parametrize("name", ["admin", "a,b=c", "Ünï", "urn:user:1", "a b", "a" * 255])
-def test_names_that_can(name: str) -> None:
+def test_bootstrap_accepts_valid_user_names(name: str) -> None:
     check_user_name(name)
 
 
-def test_a_start_without_any_user_is_refused_with_the_command() -> None:
+def test_start_without_any_user_is_refused_and_names_the_command_to_create_one() -> None:
     require_credentials(True, None)
     with pytest.raises(NoCredentials, match=r"rivven server init --admin admin$"):
         require_credentials(False, None)

@@ -69,7 +69,7 @@ JAVA = [
 
 
 @pytest.mark.parametrize(("name", "expected"), JAVA)
-def test_names_as_java_spells_them(name: x509.Name, expected: str) -> None:
+def test_certificate_names_are_spelled_as_in_java(name: x509.Name, expected: str) -> None:
     assert distinguished_name(name) == expected
 
 
@@ -78,7 +78,7 @@ def shop(authority: ClientAuthority) -> ClientFiles:
     return authority.issue("shop", dns=["Shop.example.com"], uris=["spiffe://example.com/shop"])
 
 
-def test_what_is_read(shop: ClientFiles) -> None:
+def test_read_certificate_returns_names_serial_fingerprint_and_expiry(shop: ClientFiles) -> None:
     found = read_certificate(shop.der)
     assert found.names.distinguished_name == "CN=shop,O=Shop"
     assert found.names.common_names == ("shop",)
@@ -92,7 +92,7 @@ def test_what_is_read(shop: ClientFiles) -> None:
 
 
 @given(st.binary(max_size=400))
-def test_foreign_bytes_are_malformed_and_nothing_else(data: bytes) -> None:
+def test_arbitrary_bytes_as_certificate_raise_only_the_malformed_error(data: bytes) -> None:
     with pytest.raises(MalformedCertificate):
         read_certificate(data)
 
@@ -126,7 +126,7 @@ def reason(step: Authenticated | Rejected) -> str:
     return step.reason
 
 
-def test_a_certificate_is_a_principal_until_its_end(shop: ClientFiles) -> None:
+def test_client_certificate_gives_a_principal_until_it_expires(shop: ClientFiles) -> None:
     end = read_certificate(shop.der).not_after_ms
     found = authentication(Local(), prefix="x509:").verify(shop.der, NOW_MS)
     assert isinstance(found, Authenticated)
@@ -136,7 +136,7 @@ def test_a_certificate_is_a_principal_until_its_end(shop: ClientFiles) -> None:
     assert "has expired" in reason(authentication(Local()).verify(shop.der, end))
 
 
-def test_names_that_are_ours_are_refused_and_a_prefix_makes_them_others(
+def test_certificate_with_a_local_name_is_refused_unless_a_prefix_sets_it_apart(
     shop: ClientFiles, authority: ClientAuthority
 ) -> None:
     group = authority.issue("a-group")
@@ -153,13 +153,15 @@ def test_names_that_are_ours_are_refused_and_a_prefix_makes_them_others(
     )
 
 
-def test_what_names_nobody_and_what_is_no_certificate(shop: ClientFiles, authority: ClientAuthority) -> None:
+def test_certificate_with_two_names_or_unreadable_bytes_is_rejected(
+    shop: ClientFiles, authority: ClientAuthority
+) -> None:
     assert "exactly one" in reason(authentication(Local()).verify(authority.issue("a", "b").der, NOW_MS))
     assert "unreadable" in reason(authentication(Local()).verify(b"x", NOW_MS))
     assert "unreadable" in reason(authentication(Local()).verify(shop.der[:-1], NOW_MS))
 
 
-def test_a_revoked_certificate_ends_what_lives_and_what_comes(shop: ClientFiles) -> None:
+def test_revoked_certificate_ends_live_sessions_and_refuses_new_ones(shop: ClientFiles) -> None:
     local = Local()
     known = authentication(local)
     identity = known.verify(shop.der, NOW_MS)
@@ -172,7 +174,7 @@ def test_a_revoked_certificate_ends_what_lives_and_what_comes(shop: ClientFiles)
     assert isinstance(known.check(shop.der, NOW_MS), Rejected)
 
 
-def test_a_name_that_becomes_a_local_users_ends_only_whoever_was_named_by_the_certificate(
+def test_new_local_user_ends_only_sessions_named_by_a_certificate_of_that_name(
     shop: ClientFiles,
 ) -> None:
     local = Local()
@@ -187,7 +189,7 @@ def test_a_name_that_becomes_a_local_users_ends_only_whoever_was_named_by_the_ce
     assert known.still_valid(by_password, Credential("password", "shop")) is None
 
 
-def test_a_name_with_an_unknown_type_of_string_is_malformed(shop: ClientFiles) -> None:
+def test_certificate_name_with_an_unknown_string_type_is_malformed(shop: ClientFiles) -> None:
     der = bytearray(shop.der)
     der[der.index(bytes.fromhex("0603550403")) + 5] = 0x53  # the tag behind the OID of a common name
     with pytest.raises(MalformedCertificate):

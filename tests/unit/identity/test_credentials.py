@@ -19,7 +19,7 @@ def shape(one: ScramVerifier) -> VerifierShape:
     return VerifierShape(one.iterations, len(one.salt))
 
 
-def test_decoys_spread_over_the_table() -> None:
+def test_decoy_credentials_are_spread_over_all_shapes_of_the_table() -> None:
     table = (VerifierShape(4096, 26), VerifierShape(8192, 32), VerifierShape(600_000, 32))
     decoys = Decoys(KEY, table)
     shapes = [shape(decoys.verifier(f"user{i}", SHA_256)) for i in range(600)]
@@ -28,7 +28,7 @@ def test_decoys_spread_over_the_table() -> None:
     assert all(120 < count < 280 for count in counts.values())
 
 
-def test_a_new_shape_changes_only_the_decoys_that_take_it() -> None:
+def test_new_decoy_shape_changes_only_the_decoys_that_take_it() -> None:
     table = (VerifierShape(8192, 32), VerifierShape(16384, 32))
     before = [Decoys(KEY, table).verifier(f"user{i}", SHA_256) for i in range(300)]
     larger = Decoys(KEY, (*table, VerifierShape(4096, 32)))
@@ -38,13 +38,13 @@ def test_a_new_shape_changes_only_the_decoys_that_take_it() -> None:
     assert {shape(new) for new in changed} == {VerifierShape(4096, 32)}
 
 
-def test_the_decoy_of_a_name_is_the_same_in_every_process_and_another_under_another_key() -> None:
+def test_decoy_credential_depends_only_on_the_name_and_the_secret_key() -> None:
     first, again = Decoys(KEY).verifier("mallory", SHA_256), Decoys(KEY).verifier("mallory", SHA_256)
     assert first == again
     assert Decoys(b"o" * 32).verifier("mallory", SHA_256).salt[:8] != first.salt[:8]
 
 
-def test_an_unknown_user_has_one_shape_in_both_mechanisms_but_other_salts() -> None:
+def test_decoy_has_one_shape_for_both_scram_mechanisms_but_different_salts() -> None:
     decoys = Decoys(KEY)
     for name in ("m", "n", "o"):
         short, long = decoys.verifier(name, SHA_256), decoys.verifier(name, SHA_512)
@@ -52,7 +52,7 @@ def test_an_unknown_user_has_one_shape_in_both_mechanisms_but_other_salts() -> N
         assert short.salt != long.salt
 
 
-def test_the_default_table_holds_what_our_tools_and_kafkas_make() -> None:
+def test_default_decoy_table_has_the_shapes_of_rivvens_and_kafkas_tools() -> None:
     assert {(8_192, 32), (600_000, 32), (4_096, 26)} <= set(DEFAULT_SHAPES)
     assert {(user.GENERATED_ITERATIONS, 32), (user.TYPED_ITERATIONS, 32)} <= set(DEFAULT_SHAPES)
     configured = ScramConfig().decoy_shapes
@@ -61,12 +61,12 @@ def test_the_default_table_holds_what_our_tools_and_kafkas_make() -> None:
 
 
 @pytest.mark.parametrize("shapes", [(), tuple(VerifierShape(4096 + i, 32) for i in range(SHAPES_MAX + 1))])
-def test_the_table_is_bounded(shapes: tuple[VerifierShape, ...]) -> None:
+def test_table_of_decoy_shapes_is_bounded(shapes: tuple[VerifierShape, ...]) -> None:
     with pytest.raises(ValueError, match="shapes"):
         Decoys(KEY, shapes)
 
 
-def test_no_password_satisfies_a_decoy() -> None:
+def test_no_password_matches_a_decoy_credential() -> None:
     decoy = Decoys(KEY, (VerifierShape(4096, 32),)).verifier("mallory", SHA_256)
     for password in ("", "mallory", "k" * 32):
         guess = scram.derive_verifier(SHA_256, password, decoy.salt, decoy.iterations)
@@ -75,6 +75,6 @@ def test_no_password_satisfies_a_decoy() -> None:
     assert decoy.stored_key != decoy.server_key
 
 
-def test_any_name_has_a_decoy() -> None:
+def test_any_user_name_has_a_decoy_credential() -> None:
     for name in ("", "\ud800", "\0", "x" * 10_000):
         assert Decoys(KEY).verifier(name, SHA_256).salt

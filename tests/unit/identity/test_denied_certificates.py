@@ -22,7 +22,7 @@ CERTIFICATE = Credential("certificate", FINGERPRINT, issuer="CN=Our CA,O=We", se
         "serial:A3F issuer:CN=Our CA,O=We",
     ],
 )
-def test_what_is_on_the_list_is_refused(line: str) -> None:
+def test_certificate_on_the_deny_list_is_refused(line: str) -> None:
     denied = parse_denied(["# lost", "", line])
     assert "deny-list" in str(denied.reason(CERTIFICATE))
     assert denied.reason(Credential("password", FINGERPRINT, serial="a3f")) is None
@@ -31,23 +31,23 @@ def test_what_is_on_the_list_is_refused(line: str) -> None:
 @pytest.mark.parametrize(
     "line", ["sha256:" + "00" * 32, "serial:a3", "serial:a3f issuer:CN=Other", "# serial:a3f"]
 )
-def test_what_is_not_is_not(line: str) -> None:
+def test_certificate_not_on_the_deny_list_is_accepted(line: str) -> None:
     assert parse_denied([line]).reason(CERTIFICATE) is None
 
 
 @pytest.mark.parametrize("line", ["sha256:4f", "serial:", "serial:xyz", "4f4f", "serial:1 subject:CN=x"])
-def test_an_entry_that_means_nothing_is_named(line: str) -> None:
+def test_invalid_deny_list_entry_is_named_in_the_error(line: str) -> None:
     with pytest.raises(DeniedEntryError, match="entry 2"):
         parse_denied(["serial:1", line])
 
 
-def test_the_list_has_an_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_certificate_deny_list_has_a_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(denied_certificates, "ENTRIES_MAX", 2)
     with pytest.raises(DeniedEntryError, match="more than 2"):
         parse_denied(["serial:1", "serial:2", "serial:3"])
 
 
-def test_two_lists_are_one() -> None:
+def test_two_certificate_deny_lists_merge_into_one() -> None:
     both = parse_denied(["serial:1"]) | parse_denied(["serial:a3f"])
     assert both.reason(CERTIFICATE)
     assert DeniedCertificates().reason(CERTIFICATE) is None

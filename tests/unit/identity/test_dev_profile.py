@@ -46,7 +46,7 @@ def java_properties(text: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("below", ["dev", "dir with space", "Üml-äut 😀", "back\\slash"])
-def test_both_files_hold_what_their_clients_need(tmp_path: Path, below: str) -> None:
+def test_dev_profile_writes_valid_librdkafka_and_java_client_files(tmp_path: Path, below: str) -> None:
     directory = tmp_path / below
     directory.mkdir()
     one = admin()
@@ -78,25 +78,25 @@ def test_a_name_with_quotes_stays_one_jaas_value(tmp_path: Path) -> None:
     assert 'username="o\\"neil\\\\" password="' in java["sasl.jaas.config"]
 
 
-def test_only_the_owner_may_read_them(tmp_path: Path) -> None:
+def test_dev_client_files_are_readable_only_by_their_owner(tmp_path: Path) -> None:
     write_client_files(tmp_path, admin(), "127.0.0.1:9092", tmp_path / "ca.crt")
     for path in tmp_path.iterdir():
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_relative_paths_become_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dev_client_files_contain_absolute_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     write_client_files(Path(), admin(), "127.0.0.1:9092", Path("ca.crt"))
     assert f"ssl.ca.location={tmp_path}/ca.crt" in (tmp_path / CLIENT_FILE).read_text()
 
 
-def test_a_path_that_would_break_the_lines_is_refused(tmp_path: Path) -> None:
+def test_dev_profile_refuses_a_path_that_would_break_the_lines_of_its_files(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="cannot be written"):
         write_client_files(tmp_path, admin(), "127.0.0.1:9092", tmp_path / "a\nsasl.username=x")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_new_address_changes_nothing_else(tmp_path: Path) -> None:
+def test_new_address_changes_nothing_else_in_the_dev_client_files(tmp_path: Path) -> None:
     write_client_files(tmp_path, admin(), "127.0.0.1:0", tmp_path / "ca.crt")
     client = tmp_path / CLIENT_FILE
     client.write_text(client.read_text() + "# mine\nlinger.ms=5\n")
@@ -107,7 +107,7 @@ def test_a_new_address_changes_nothing_else(tmp_path: Path) -> None:
     assert stat.S_IMODE(client.stat().st_mode) == 0o600
 
 
-def test_a_moved_directory_names_its_own_authority(tmp_path: Path) -> None:
+def test_dev_client_files_name_the_new_ca_path_after_the_directory_moves(tmp_path: Path) -> None:
     old, new = tmp_path / "ö" / "dev", tmp_path / "ü" / "dev"
     old.mkdir(parents=True)
     write_client_files(old, admin(), "127.0.0.1:9092", old / "ca.crt")
@@ -121,19 +121,21 @@ def test_a_moved_directory_names_its_own_authority(tmp_path: Path) -> None:
     assert (new / CLIENT_FILE).read_text() == other
 
 
-def test_an_unchanged_address_writes_nothing(tmp_path: Path) -> None:
+def test_unchanged_address_does_not_rewrite_the_dev_client_files(tmp_path: Path) -> None:
     write_client_files(tmp_path, admin(), "127.0.0.1:9092", tmp_path / "ca.crt")
     before = (tmp_path / CLIENT_FILE).stat().st_ino
     update_address(tmp_path, "127.0.0.1:9092")
     assert (tmp_path / CLIENT_FILE).stat().st_ino == before
 
 
-def test_files_a_user_removed_stay_removed(tmp_path: Path) -> None:
+def test_dev_client_files_that_a_user_removed_are_not_recreated(tmp_path: Path) -> None:
     update_address(tmp_path, "127.0.0.1:9092")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_what_is_shown_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_first_dev_start_shows_the_password_once_and_in_no_command_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     one = admin()
     lines = first_start_lines(tmp_path / "data" / "dev", one, "127.0.0.1:9092")
@@ -147,7 +149,7 @@ def test_what_is_shown_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         assert leaks([one.password], {"pasted": line}) == [], "a command line shows up in process lists"
 
 
-def test_lines_fit_how_the_command_is_typed_and_where_the_files_are(
+def test_first_dev_start_hints_match_the_command_name_and_the_file_location(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -157,14 +159,16 @@ def test_lines_fit_how_the_command_is_typed_and_where_the_files_are(
     assert "    rivven --command-config 'other dir/dev/client.properties' topic create hello" in other
 
 
-def test_a_later_start_says_where_the_login_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_later_dev_start_says_where_the_credentials_are(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     [line] = later_start_lines(tmp_path / "data" / "dev", "localhost:9092")
     assert "localhost:9092" in line
     assert "data/dev/client.properties" in line
 
 
-def test_where_the_admin_api_is_stands_in_a_file_of_its_own(tmp_path: Path) -> None:
+def test_dev_profile_writes_the_admin_api_address_to_a_separate_file(tmp_path: Path) -> None:
     """librdkafka refuses a file with keys it does not know, and kcat reads the others."""
     write_admin_file(tmp_path, "https://localhost:9094")
     path = tmp_path / ADMIN_FILE

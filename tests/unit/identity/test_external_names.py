@@ -26,18 +26,18 @@ from tests.unit.identity.own_names import NAMES
         ("bob\u202e", "means something else"),
     ],
 )
-def test_a_name_that_is_ours_or_none(name: str, reason: str) -> None:
+def test_reserved_or_invalid_external_user_and_group_names_are_refused(name: str, reason: str) -> None:
     as_user, as_group = NAMES.problem(name), NAMES.problem("bob", ("crowd", name))
     assert as_user is not None and reason in as_user and as_user.startswith("the user name")
     assert as_group is not None and reason in as_group and as_group.startswith("the group name")
 
 
 @pytest.mark.parametrize("name", ["bob", "Alice", "kc:alice", "b\u00f6b", "CN=bob, O=Example", "a" * 255])
-def test_a_name_that_is_free(name: str) -> None:
+def test_unreserved_external_name_is_accepted(name: str) -> None:
     assert NAMES.problem(name, (name,)) is None
 
 
-def test_the_number_of_groups_is_bounded() -> None:
+def test_number_of_groups_of_an_external_identity_is_bounded() -> None:
     groups = tuple(f"g{index}" for index in range(GROUPS_MAX + 1))
     assert NAMES.problem("bob", groups[1:]) is None
     assert NAMES.problem("bob", groups) == f"member of more than {GROUPS_MAX} groups"

@@ -32,7 +32,7 @@ def test_an_issuer_is_found_by_its_exact_name() -> None:
         assert issuers.find(name) is None
 
 
-def test_identities_end_with_their_issuer_and_with_its_settings() -> None:
+def test_identities_end_when_their_issuer_is_removed_or_reconfigured() -> None:
     issuers = Issuers()
     issuers.replace([ONE, TWO])
     first, second = issued_by(issuers, ONE), issued_by(issuers, TWO)
@@ -45,12 +45,12 @@ def test_identities_end_with_their_issuer_and_with_its_settings() -> None:
     assert issuers.problem_of(issued_by(issuers, ONE)) is None
 
 
-def test_other_credentials_do_not_depend_on_issuers() -> None:
+def test_non_jwt_credentials_do_not_depend_on_issuers() -> None:
     assert Issuers().problem_of(NO_CREDENTIAL) is None
     assert Issuers().problem_of(Credential("certificate", issuer="https://one.example")) is None
 
 
-def test_changes_are_told_once_and_only_if_they_are_some() -> None:
+def test_issuer_listeners_are_notified_once_and_only_of_real_changes() -> None:
     heard: list[int] = []
     issuers = Issuers()
     issuers.on_change.append(lambda: heard.append(issuers.version))
@@ -61,7 +61,7 @@ def test_changes_are_told_once_and_only_if_they_are_some() -> None:
     assert heard == [1, 2]
 
 
-def test_groups_have_the_roles_of_the_mapping() -> None:
+def test_issuer_maps_groups_to_their_configured_roles() -> None:
     issuers = Issuers()
     assert issuers.group_roles() == []
     issuers.replace([ONE, TWO, replace(TWO, issuer="https://3.example", group_roles=(("/dev", "reader"),))])

@@ -49,7 +49,7 @@ def test_every_algorithm_verifies_its_signatures_and_no_others(algorithm: str) -
         (RS.jwk(x5u="https://evil.example", x5c=["AAAA"], jku="https://evil.example"), {"RS256"}),
     ],
 )
-def test_a_key_decides_what_it_verifies(jwk: dict[str, Any], algorithms: set[str]) -> None:
+def test_jwk_determines_which_algorithms_it_verifies(jwk: dict[str, Any], algorithms: set[str]) -> None:
     [key] = parse_jwk_set(document(jwk)).keys
     assert set(key.verifiers) == algorithms
 
@@ -78,7 +78,7 @@ def test_a_key_decides_what_it_verifies(jwk: dict[str, Any], algorithms: set[str
         ("a text", "not a JSON object"),
     ],
 )
-def test_other_keys_are_left_out_and_named(jwk: Any, reason: str) -> None:
+def test_unusable_jwks_are_skipped_and_reported(jwk: Any, reason: str) -> None:
     found = parse_jwk_set(document(jwk, ES.jwk()))
     assert [key.kid for key in found.keys] == ["es"]
     [why] = found.left_out
@@ -100,7 +100,7 @@ def test_other_keys_are_left_out_and_named(jwk: Any, reason: str) -> None:
         b'{"keys": [], "keys": []}',
     ],
 )
-def test_a_document_without_usable_keys_is_no_key_set(data: bytes) -> None:
+def test_jwk_set_without_usable_keys_is_refused(data: bytes) -> None:
     with pytest.raises(UnusableKeySet, match="key set"):
         parse_jwk_set(data)
 
@@ -114,14 +114,14 @@ def test_a_document_without_usable_keys_is_no_key_set(data: bytes) -> None:
         | st.sampled_from(["RSA", "EC", "OKP", "P-256", "AQAB"]),
     )
 )
-def test_no_key_is_an_error_of_another_kind(jwk: dict[str, Any]) -> None:
+def test_arbitrary_jwk_raises_only_unusable_key_set(jwk: dict[str, Any]) -> None:
     try:
         parse_jwk_set(document(jwk))
     except UnusableKeySet:
         pass
 
 
-def test_the_key_a_token_names() -> None:
+def test_jwk_set_chooses_the_key_by_kid_and_none_for_an_unknown_kid() -> None:
     keys = parse_jwk_set(document(ES.jwk(), RS.jwk()))
     chosen = keys.choose("rs", "RS256")
     assert chosen is not None and chosen.kid == "rs"
@@ -138,12 +138,14 @@ def test_the_key_a_token_names() -> None:
         ([ES.jwk(), OTHER_ES.jwk(kid="es")], "es", "ES256", "names 2 keys"),
     ],
 )
-def test_no_single_right_key(jwks: list[Any], kid: str | None, algorithm: str, reason: str) -> None:
+def test_jwk_set_raises_no_matching_key_unless_exactly_one_key_fits(
+    jwks: list[Any], kid: str | None, algorithm: str, reason: str
+) -> None:
     with pytest.raises(NoMatchingKey, match=reason):
         parse_jwk_set(document(*jwks)).choose(kid, algorithm)
 
 
-def test_without_a_kid_every_key_that_fits_is_tried() -> None:
+def test_jwt_without_kid_is_tried_with_every_fitting_key() -> None:
     """RFC 7515 4.1.4: it is optional."""
     keys = parse_jwk_set(document(ES.jwk(), OTHER_ES.jwk(kid="other"), RS.jwk()))
     chosen = keys.choose(None, "ES256")
@@ -155,7 +157,7 @@ def test_without_a_kid_every_key_that_fits_is_tried() -> None:
     assert not chosen.verifies("RS256", b"text", RS.sign(b"text"))
 
 
-def test_one_key_needs_no_kid_and_the_same_kid_may_name_keys_of_two_types() -> None:
+def test_single_jwk_needs_no_kid_and_one_kid_may_name_keys_of_two_types() -> None:
     assert parse_jwk_set(document(ES.jwk(kid=None))).choose(None, "ES256") is not None
     assert parse_jwk_set(document(ES.jwk())).choose(None, "ES256") is not None
     both = parse_jwk_set(document(ES.jwk(kid="k"), RS.jwk(kid="k")))

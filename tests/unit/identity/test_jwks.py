@@ -153,7 +153,7 @@ async def world(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
     await world.tasks.cancel_all()
 
 
-async def test_keys_are_fetched_at_the_start_and_now_and_then(world: World) -> None:
+async def test_issuer_keys_are_fetched_at_start_and_periodically(world: World) -> None:
     assert world.knows("old")
     await world.time.pass_(SOURCE.refresh_s - 1)
     assert len(world.provider.fetches) == 1
@@ -164,7 +164,7 @@ async def test_keys_are_fetched_at_the_start_and_now_and_then(world: World) -> N
     assert world.provider.seen == [(NAME, True)] * 2
 
 
-async def test_a_failure_keeps_the_last_good_keys_and_is_tried_again_with_growing_pauses(
+async def test_failed_jwks_fetch_keeps_the_last_good_keys_and_retries_with_backoff(
     world: World,
 ) -> None:
     world.provider.keys = None
@@ -179,7 +179,7 @@ async def test_a_failure_keeps_the_last_good_keys_and_is_tried_again_with_growin
     assert world.knows("new")
 
 
-async def test_a_failure_nobody_thought_of_ends_no_refreshing(
+async def test_unexpected_error_does_not_stop_jwks_refreshing(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     world.provider.error = RuntimeError("surprise")
@@ -194,7 +194,7 @@ async def test_a_failure_nobody_thought_of_ends_no_refreshing(
     assert isinstance(await waiting, Rejected) and world.knows("new")
 
 
-async def test_logins_with_an_unknown_key_share_one_fetch(world: World) -> None:
+async def test_logins_with_an_unknown_kid_share_one_jwks_fetch(world: World) -> None:
     await world.time.pass_(100)
     world.provider.keys = key_set(OLD, NEW)
     logins = [world.login("new", f"10.0.0.{index}") for index in range(10)]
@@ -204,7 +204,7 @@ async def test_logins_with_an_unknown_key_share_one_fetch(world: World) -> None:
     assert all(isinstance(login, asyncio.Task) and login.done() for login in logins)
 
 
-async def test_a_login_without_a_kid_waits_for_one_fetch_whatever_keys_are_known(world: World) -> None:
+async def test_login_without_kid_waits_for_one_jwks_fetch_whatever_keys_are_known(world: World) -> None:
     await world.time.pass_(100)
     logins = [world.login(None, f"10.0.0.{index}") for index in range(2)]
     await settle()
@@ -212,7 +212,7 @@ async def test_a_login_without_a_kid_waits_for_one_fetch_whatever_keys_are_known
     assert all(isinstance(login, asyncio.Task) and login.done() for login in logins)
 
 
-async def test_fetches_keep_their_distance_whoever_asks(world: World) -> None:
+async def test_jwks_fetches_keep_a_minimum_interval_whoever_triggers_them(world: World) -> None:
     await world.time.pass_(100)
     for number in range(100):
         world.login(f"guess-{number}", f"10.0.{number}.1")
@@ -222,7 +222,7 @@ async def test_fetches_keep_their_distance_whoever_asks(world: World) -> None:
     assert len(world.provider.fetches) <= 2 + 25 / REFETCH_SECONDS_MIN
 
 
-async def test_a_login_waits_for_the_interval_to_pass(world: World) -> None:
+async def test_login_with_an_unknown_kid_waits_for_the_jwks_fetch_interval(world: World) -> None:
     await world.time.pass_(1)
     world.provider.keys = key_set(NEW)
     login = world.login("new")
@@ -233,7 +233,7 @@ async def test_a_login_waits_for_the_interval_to_pass(world: World) -> None:
     assert login.done() and world.knows("new")
 
 
-async def test_a_fetch_that_began_before_the_login_does_not_count(world: World) -> None:
+async def test_login_does_not_rely_on_a_jwks_fetch_that_began_before_it(world: World) -> None:
     """What it reads may be older than the key."""
     await world.time.pass_(100)
     world.provider.gate = asyncio.Event()
@@ -250,7 +250,7 @@ async def test_a_fetch_that_began_before_the_login_does_not_count(world: World) 
     assert second.done() and world.knows("new")
 
 
-async def test_a_key_just_not_found_is_refused_without_a_fetch_for_a_while(world: World) -> None:
+async def test_recently_missing_kid_is_refused_without_a_new_jwks_fetch(world: World) -> None:
     await world.time.pass_(100)
     world.login("guess")
     await settle()
@@ -262,7 +262,7 @@ async def test_a_key_just_not_found_is_refused_without_a_fetch_for_a_while(world
     assert isinstance(world.login("guess"), asyncio.Task)
 
 
-async def test_a_key_that_comes_later_is_known_although_it_was_guessed_before(world: World) -> None:
+async def test_newly_published_key_is_accepted_although_its_kid_was_guessed_before(world: World) -> None:
     await world.time.pass_(100)
     world.login("new")
     await settle()
@@ -271,7 +271,7 @@ async def test_a_key_that_comes_later_is_known_although_it_was_guessed_before(wo
     assert world.knows("new")
 
 
-async def test_after_a_failed_fetch_nothing_is_remembered_as_unknown(world: World) -> None:
+async def test_failed_jwks_fetch_caches_no_kid_as_unknown(world: World) -> None:
     await world.time.pass_(100)
     world.provider.keys = None
     world.login("new")
@@ -279,7 +279,7 @@ async def test_after_a_failed_fetch_nothing_is_remembered_as_unknown(world: Worl
     assert isinstance(world.login("new"), asyncio.Task)
 
 
-async def test_a_login_waits_no_longer_than_its_time(world: World) -> None:
+async def test_login_waits_for_a_jwks_fetch_no_longer_than_its_timeout(world: World) -> None:
     await world.time.pass_(100)
     world.provider.gate = asyncio.Event()
     login = world.login("new")
@@ -310,7 +310,7 @@ async def test_the_number_of_waiting_logins_is_bounded_per_address_and_in_total(
     assert isinstance(world.login("fresh", "10.0.2.1"), asyncio.Task)
 
 
-async def test_a_peer_that_hangs_up_gives_its_place_back_and_ends_no_fetch(world: World) -> None:
+async def test_disconnected_login_frees_its_waiting_slot_and_cancels_no_jwks_fetch(world: World) -> None:
     await world.time.pass_(100)
     world.provider.gate = asyncio.Event()
     for _ in range(WAITING_PER_HOST_MAX * 3):
@@ -325,7 +325,7 @@ async def test_a_peer_that_hangs_up_gives_its_place_back_and_ends_no_fetch(world
     assert len(world.provider.fetches) <= 3
 
 
-async def test_other_sources_are_followed_and_gone_ones_are_not(world: World) -> None:
+async def test_jwks_refresh_follows_added_sources_and_drops_removed_ones(world: World) -> None:
     kept = world.jwks.find(NAME, "old", "ES256")
     world.jwks.follow([SOURCE, KeySource("https://two.example", "https://two.example/keys")])
     await settle()
@@ -339,7 +339,7 @@ async def test_other_sources_are_followed_and_gone_ones_are_not(world: World) ->
     assert len(world.provider.fetches) == fetched
 
 
-async def test_a_source_with_another_address_starts_anew(world: World) -> None:
+async def test_jwks_source_with_a_changed_url_starts_afresh(world: World) -> None:
     world.provider.keys = None
     world.jwks.follow([KeySource(NAME, NAME + "/other")])
     await settle()

@@ -35,7 +35,7 @@ def good(**members: Any) -> dict[str, Any]:
         ),
     ],
 )
-def test_headers_that_are_accepted(header: dict[str, Any], read: SignatureHeader) -> None:
+def test_valid_jwt_headers_are_accepted(header: dict[str, Any], read: SignatureHeader) -> None:
     assert read_header(header, ISSUER) == read
 
 
@@ -58,12 +58,12 @@ def test_headers_that_are_accepted(header: dict[str, Any], read: SignatureHeader
         ({"alg": "ES256", "kid": "k" * 257}, "kid: "),
     ],
 )
-def test_headers_that_are_refused(header: dict[str, Any], reason: str) -> None:
+def test_invalid_jwt_headers_are_refused(header: dict[str, Any], reason: str) -> None:
     with pytest.raises(ClaimRefused, match=f"^{reason}"):
         read_header(header, ISSUER)
 
 
-def test_only_access_tokens_if_the_issuer_is_set_up_so() -> None:
+def test_issuer_limited_to_access_tokens_refuses_other_jwt_types() -> None:
     strict = replace(ISSUER, token_types=frozenset({"at+jwt"}))
     assert read_header({"alg": "ES256", "typ": "at+jwt"}, strict)
     for header in ({"alg": "ES256"}, {"alg": "ES256", "typ": "JWT"}):
@@ -71,7 +71,7 @@ def test_only_access_tokens_if_the_issuer_is_set_up_so() -> None:
             read_header(header, strict)
 
 
-def test_the_claims_of_a_good_token() -> None:
+def test_claims_of_a_valid_jwt_are_read() -> None:
     found = read_claims(good(jti="7", groups=["a"]), ISSUER, NOW)
     assert (found.name, found.subject, found.token_id, found.groups) == ("alice", "alice", "7", ())
     assert found.expires_at_ms == NOW + 300_000
@@ -106,12 +106,12 @@ def test_the_claims_of_a_good_token() -> None:
         ({"jti": 7}, "jti: not a text"),
     ],
 )
-def test_claims_that_are_refused(members: dict[str, Any], reason: str) -> None:
+def test_invalid_jwt_claims_are_refused(members: dict[str, Any], reason: str) -> None:
     with pytest.raises(ClaimRefused, match=f"^{reason}"):
         read_claims(good(**members), ISSUER, NOW)
 
 
-def test_null_is_not_missing_for_times() -> None:
+def test_null_time_claim_is_refused_and_not_treated_as_missing() -> None:
     for name in ("exp", "nbf", "iat"):
         with pytest.raises(ClaimRefused, match=f"^{name}: not a number"):
             read_claims(good() | {name: None}, ISSUER, NOW)
@@ -128,11 +128,11 @@ def test_null_is_not_missing_for_times() -> None:
         {"nbf": 0},
     ],
 )
-def test_claims_that_are_accepted(members: dict[str, Any]) -> None:
+def test_valid_variants_of_jwt_claims_are_accepted(members: dict[str, Any]) -> None:
     assert read_claims(good(**members), ISSUER, NOW).name == "alice"
 
 
-def test_the_skew_forgives_a_late_login_but_lengthens_no_session() -> None:
+def test_clock_skew_allows_a_late_jwt_login_but_lengthens_no_session() -> None:
     assert read_claims(good(exp=NOW_S + 1), ISSUER, NOW).expires_at_ms == NOW + 1_000
     assert read_claims(good(exp=NOW_S - 29), ISSUER, NOW).expires_at_ms == NOW + 1_000
     exact = replace(ISSUER, clock_skew_ms=0)
@@ -155,21 +155,21 @@ def test_the_skew_forgives_a_late_login_but_lengthens_no_session() -> None:
         ("groups", {"_claim_names": "groups"}),
     ],
 )
-def test_groups_that_were_left_out_are_not_no_groups(path: str, said: dict[str, Any]) -> None:
+def test_jwt_with_omitted_groups_is_not_treated_as_having_no_groups(path: str, said: dict[str, Any]) -> None:
     """Entra ID does so above 200; a rule that denies one of them something would not apply."""
     with pytest.raises(ClaimRefused, match=f"^{path}: the issuer has left them out of the token"):
         read_claims(good(**said), replace(ISSUER, groups_claim=path), NOW)
     assert read_claims(good(**said), ISSUER, NOW).groups == (), "where nobody asks for groups"
 
 
-def test_other_claims_that_were_left_out_are_no_matter() -> None:
+def test_overage_marker_for_another_claim_does_not_affect_jwt_groups() -> None:
     said = {"_claim_names": {"address": "src1"}, "hasgroups": False, "groups": ["a"]}
     assert read_claims(good(**said), replace(ISSUER, groups_claim="groups"), NOW).groups == ("a",)
     said = {"roles": ["r"], "hasgroups": True}
     assert read_claims(good(**said), replace(ISSUER, groups_claim="roles"), NOW).groups == ("r",)
 
 
-def test_other_claims_for_the_name_and_the_groups() -> None:
+def test_configured_jwt_claims_supply_the_name_and_the_groups() -> None:
     issuer = replace(ISSUER, principal_claim="email", groups_claim="groups")
     found = read_claims(good(email="a@b.example", groups=["x", "y", "x"]), issuer, NOW)
     assert (found.name, found.groups, found.subject) == ("a@b.example", ("x", "y"), "alice")
@@ -182,7 +182,7 @@ def test_other_claims_for_the_name_and_the_groups() -> None:
             read_claims(good(email="a", groups=wrong), issuer, NOW)
 
 
-def test_a_claim_inside_others() -> None:
+def test_nested_jwt_claim_is_read_by_its_path() -> None:
     issuer = replace(ISSUER, groups_claim="/realm_access/roles", principal_claim="/person/name")
     found = read_claims(
         good(realm_access={"roles": ["dev"]}, person={"name": "Al"}) | {"realm_access/roles": ["no"]},

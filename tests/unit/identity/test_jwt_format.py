@@ -23,7 +23,7 @@ def unsigned(_data: bytes) -> bytes:
     return b"\x01\x02"
 
 
-def test_the_parts_of_a_token() -> None:
+def test_parse_jwt_returns_header_claims_signing_input_and_signature() -> None:
     text = assemble({"alg": "ES256"}, {"sub": "alice"}, unsigned)
     jwt = parse_jwt(text)
     assert jwt.header == {"alg": "ES256"}
@@ -63,7 +63,7 @@ def test_what_is_not_exactly_a_signed_jwt_is_refused(text: str, reason: str) -> 
         parse_jwt(text)
 
 
-def test_the_largest_token_is_accepted() -> None:
+def test_jwt_of_the_maximum_size_is_accepted() -> None:
     rest = TOKEN_CHARACTERS_MAX - len(assemble({}, {"x": ""}, unsigned))
     text = assemble({}, {"x": "a" * (rest * 3 // 4)}, unsigned)
     assert TOKEN_CHARACTERS_MAX - 4 <= len(text) <= TOKEN_CHARACTERS_MAX
@@ -71,7 +71,7 @@ def test_the_largest_token_is_accepted() -> None:
 
 
 @given(st.text(max_size=200) | st.lists(st.text(alphabet="ab_-.=", max_size=9), max_size=6).map(".".join))
-def test_no_text_is_an_error_of_another_kind(text: str) -> None:
+def test_arbitrary_text_as_jwt_raises_no_unexpected_error(text: str) -> None:
     try:
         parse_jwt(text)
     except MalformedJwt:
@@ -79,10 +79,10 @@ def test_no_text_is_an_error_of_another_kind(text: str) -> None:
 
 
 @given(st.dictionaries(st.text(), st.none() | st.booleans() | st.integers(-(2**60), 2**60) | st.text()))
-def test_objects_come_through(value: dict[str, object]) -> None:
+def test_strict_json_parser_returns_valid_objects_unchanged(value: dict[str, object]) -> None:
     assert strict_object(json.dumps(value).encode(), "it") == value
 
 
-def test_a_strangers_value_cannot_shape_a_log_line() -> None:
+def test_untrusted_jwt_value_cannot_inject_into_a_log_line() -> None:
     assert shown("a\nb\x1b[31m\u202e") == "'a\\nb\\x1b[31m\\u202e'"
     assert len(shown("x" * 5000)) == SHOWN_MAX + 3

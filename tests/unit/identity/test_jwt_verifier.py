@@ -79,14 +79,14 @@ def _hs256(secret: bytes, **header: Any) -> str:
         ("not a token", "not a signed JWT"),
     ],
 )
-def test_what_is_refused_and_why(text: str, reason: str) -> None:
+def test_jwt_verifier_rejects_each_bad_token_with_its_reason(text: str, reason: str) -> None:
     world = World(replace(ISSUER), keys=KeysAtHand(key_set(KEY, RSA)))
     found = world.refused(text)
     assert reason in found
     assert world.keys.waits == []  # nothing of this reaches the network
 
 
-def test_a_changed_token_is_not_the_signed_one() -> None:
+def test_modified_jwt_fails_signature_verification() -> None:
     world = World()
     header, _, signature = token().split(".")
     other = token(subject="mallory").split(".")[1]
@@ -104,14 +104,14 @@ def test_the_key_of_one_issuer_signs_for_no_other() -> None:
 
 
 @pytest.mark.parametrize("name", ["alice", "root", "staff", "*", "ANONYMOUS", "a\nb"])
-def test_a_name_of_ours_is_refused_from_outside(name: str) -> None:
+def test_jwt_verifier_refuses_a_token_that_claims_a_local_name(name: str) -> None:
     world = World(replace(ISSUER, prefix="", group_prefix=""))
     assert "(issuer https://issuer.example)" in world.refused(token(subject=name))
     assert "the group name" in world.refused(token(subject="bob", groups=["fine", name]))
     assert world.accepted(token(subject="bob")).principal == Principal("User", "bob")
 
 
-def test_a_revoked_token_is_refused() -> None:
+def test_jwt_verifier_refuses_a_revoked_token() -> None:
     world = World()
     text = token(jti="token-1")
     assert world.accepted(text)
@@ -120,7 +120,7 @@ def test_a_revoked_token_is_refused() -> None:
     assert world.accepted(token(jti="token-2"))
 
 
-async def test_a_login_with_an_unknown_key_goes_on_when_the_key_is_there() -> None:
+async def test_jwt_login_with_an_unknown_key_continues_once_the_key_is_fetched() -> None:
     world = World(keys=KeysAtHand(key_set(KEY), later=key_set(KEY, NEW)))
     found = world.verify(token(key=NEW))
     assert isinstance(found, Deferred)
@@ -142,7 +142,7 @@ async def test_a_token_without_a_kid_is_tried_with_every_key_then_with_newer_one
     assert world.keys.waits == [(NAME, None, HOST)] * 2
 
 
-async def test_a_key_that_is_still_unknown_ends_the_login() -> None:
+async def test_jwt_login_fails_if_its_key_is_still_unknown_after_a_fetch() -> None:
     world = World()
     found = world.verify(token(key=NEW))
     assert isinstance(found, Deferred)
@@ -150,7 +150,7 @@ async def test_a_key_that_is_still_unknown_ends_the_login() -> None:
     assert len(world.keys.waits) == 1
 
 
-async def test_the_issuer_may_go_and_the_token_end_while_a_login_waits() -> None:
+async def test_waiting_jwt_login_fails_if_the_issuer_is_removed_or_the_token_expires() -> None:
     world = World(keys=KeysAtHand(key_set(KEY), later=key_set(NEW)))
     found = world.verify(token(key=NEW))
     ending = world.verify(token(key=NEW, exp=NOW_S - 29))
@@ -162,13 +162,13 @@ async def test_the_issuer_may_go_and_the_token_end_while_a_login_waits() -> None
     assert isinstance(gone, Rejected) and gone.reason.startswith("iss: ")
 
 
-def test_a_login_that_may_not_wait_is_refused_with_the_reason() -> None:
+def test_jwt_login_that_may_not_wait_for_keys_is_refused_with_the_reason() -> None:
     world = World()
     world.keys.refusal = "too many"
     assert world.refused(token(key=NEW)) == "too many"
 
 
-def test_no_token_in_any_reason_or_repr() -> None:
+def test_jwt_verifier_puts_no_token_in_a_reason_or_repr() -> None:
     world = World()
     texts = [token(), token(key=FOREIGN), token(aud="else"), token()[:-2]]
     outputs = {str(index): repr(world.verify(text)) for index, text in enumerate(texts)}
@@ -180,6 +180,6 @@ def test_no_token_in_any_reason_or_repr() -> None:
         st.sampled_from(["alg", "kid", "typ", "crit", "jku"]), st.text(max_size=9) | st.integers()
     )
 )
-def test_no_header_is_an_error_of_another_kind(header: dict[str, Any]) -> None:
+def test_arbitrary_jwt_header_raises_no_unexpected_error(header: dict[str, Any]) -> None:
     found = World().verify(assemble({"alg": "ES256", **header}, claims(NAME, now=NOW_S), lambda _: b"x"))
     assert isinstance(found, Rejected | Deferred)

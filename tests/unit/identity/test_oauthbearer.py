@@ -57,7 +57,7 @@ def begin(world: World | None = None, context: AuthContext = TLS) -> OAuthBearer
         (b"n,,\x01host=x\x01auth=BEARER abc\x01\x01", ClientMessage("abc")),
     ],
 )
-def test_messages(data: bytes, parsed: ClientMessage) -> None:
+def test_valid_oauthbearer_messages_are_parsed(data: bytes, parsed: ClientMessage) -> None:
     assert parse_message(data) == parsed
 
 
@@ -85,7 +85,7 @@ def test_messages(data: bytes, parsed: ClientMessage) -> None:
         message("abc", "", *(f"k{chr(97 + index % 26) * (index + 1)}=v" for index in range(EXTENSIONS_MAX))),
     ],
 )
-def test_malformed_messages(data: bytes) -> None:
+def test_malformed_oauthbearer_messages_are_refused(data: bytes) -> None:
     with pytest.raises(MalformedMessage) as caught:
         parse_message(data)
     assert "abc" not in str(caught.value)
@@ -93,13 +93,13 @@ def test_malformed_messages(data: bytes) -> None:
     assert isinstance(found, Rejected) and found.text == "" and found.token == b""
 
 
-def test_a_good_token_is_welcomed_with_nothing() -> None:
+def test_valid_oauthbearer_token_authenticates_with_an_empty_response() -> None:
     found = begin().step(message(token()), NOW)
     assert isinstance(found, Authenticated)
     assert (found.principal.name, found.token) == ("kc-alice", b"")
 
 
-def test_a_token_of_our_own_never_reaches_the_jwt_parser() -> None:
+def test_rivven_api_token_never_reaches_the_jwt_parser() -> None:
     world = World()
     world.verifier.verify = None  # type: ignore[method-assign, assignment]
     found = begin(world).step(message("rvn_good"), NOW)
@@ -110,7 +110,7 @@ def test_a_token_of_our_own_never_reaches_the_jwt_parser() -> None:
 
 
 @pytest.mark.parametrize("authzid", ["a=kc-alice", ""])
-def test_the_authorisation_identity_is_the_principal_or_nothing(authzid: str) -> None:
+def test_oauthbearer_authzid_must_be_the_principal_or_empty(authzid: str) -> None:
     assert isinstance(begin().step(message(token(), authzid), NOW), Authenticated)
 
 
@@ -124,7 +124,7 @@ def test_the_authorisation_identity_is_the_principal_or_nothing(authzid: str) ->
         (message(token(), "a=root"), "authorisation identity is not"),
     ],
 )
-def test_a_bad_token_is_answered_alike_whatever_is_wrong(data: bytes, reason: str) -> None:
+def test_oauthbearer_answers_every_bad_token_alike(data: bytes, reason: str) -> None:
     authenticator = begin()
     first = authenticator.step(data, NOW)
     assert isinstance(first, Challenge)
@@ -135,7 +135,7 @@ def test_a_bad_token_is_answered_alike_whatever_is_wrong(data: bytes, reason: st
 
 
 @pytest.mark.parametrize("answer", [b"", b"\x01\x01", message(token())])
-def test_after_a_bad_token_only_the_acknowledgement_is_expected(answer: bytes) -> None:
+def test_oauthbearer_expects_only_the_acknowledgement_after_a_bad_token(answer: bytes) -> None:
     authenticator = begin()
     assert isinstance(authenticator.step(message("garbage"), NOW), Challenge)
     last = authenticator.step(answer, NOW)
@@ -144,19 +144,19 @@ def test_after_a_bad_token_only_the_acknowledgement_is_expected(answer: bytes) -
 
 
 @pytest.mark.parametrize("again", [b"\x01", message(token())])
-def test_after_a_good_token_nothing_is_expected(again: bytes) -> None:
+def test_oauthbearer_accepts_no_further_message_after_a_valid_token(again: bytes) -> None:
     authenticator = begin()
     assert isinstance(authenticator.step(message(token()), NOW), Authenticated)
     assert isinstance(authenticator.step(again, NOW), Rejected)
 
 
-def test_without_tls_a_token_is_not_even_looked_at() -> None:
+def test_oauthbearer_without_tls_is_refused_before_the_token_is_checked() -> None:
     found = begin(context=AuthContext("main", HOST, False)).step(message(token()), NOW)
     assert found == Rejected("a bearer token on a connection without TLS (RFC 7628 4)")
 
 
 @pytest.mark.parametrize(("known", "ends"), [(True, Authenticated), (False, Challenge)])
-async def test_a_login_that_waits_for_a_key_ends_as_others_do(known: bool, ends: type) -> None:
+async def test_deferred_oauthbearer_login_ends_like_an_immediate_one(known: bool, ends: type) -> None:
     later = key_set(KEY, NEW) if known else None
     found = begin(World(keys=KeysAtHand(key_set(KEY), later))).step(message(token(key=NEW)), NOW)
     assert isinstance(found, Deferred)
@@ -164,5 +164,5 @@ async def test_a_login_that_waits_for_a_key_ends_as_others_do(known: bool, ends:
 
 
 @given(st.binary(max_size=120) | st.text(max_size=60).map(lambda text: message(text, text)))
-def test_no_bytes_are_an_error_or_a_login(data: bytes) -> None:
+def test_arbitrary_oauthbearer_bytes_neither_crash_nor_log_in(data: bytes) -> None:
     assert isinstance(begin().step(data, NOW), Challenge | Rejected)

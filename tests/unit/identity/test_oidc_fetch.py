@@ -36,7 +36,9 @@ async def failure(source: KeySource, seconds_max: float = 5.0) -> str:
 
 
 @pytest.mark.parametrize("discovery", [True, False])
-async def test_keys_by_discovery_or_directly(issuer: ScriptedIssuer, discovery: bool) -> None:
+async def test_oidc_keys_are_fetched_by_discovery_or_from_a_direct_url(
+    issuer: ScriptedIssuer, discovery: bool
+) -> None:
     keys = await fetch_keys(source(issuer, discovery))
     assert [key.kid for key in keys.keys] == ["key-1"]
     assert len(issuer.requests) == 1 + discovery
@@ -54,7 +56,7 @@ async def test_keys_by_discovery_or_directly(issuer: ScriptedIssuer, discovery: 
         ({"jwks_uri": "https://localhost:1/keys"}, "https://localhost:1/keys: "),
     ],
 )
-async def test_a_discovery_document_that_is_not_right(
+async def test_invalid_oidc_discovery_document_is_refused(
     issuer: ScriptedIssuer, members: dict[str, object], reason: str
 ) -> None:
     issuer.discovery = members
@@ -111,7 +113,7 @@ def cut_off(handler: BaseHTTPRequestHandler) -> bool:
         (cut_off, "Protocol"),
     ],
 )
-async def test_an_answer_that_is_not_right(
+async def test_oidc_fetch_refuses_an_invalid_http_response(
     issuer: ScriptedIssuer, script: Callable[[BaseHTTPRequestHandler], bool], reason: str
 ) -> None:
     issuer.script = script
@@ -119,7 +121,7 @@ async def test_an_answer_that_is_not_right(
     assert issuer.requests == ["/keys"]
 
 
-async def test_an_answer_that_drips_is_cut_off(issuer: ScriptedIssuer) -> None:
+async def test_oidc_fetch_cuts_off_a_response_that_trickles_in(issuer: ScriptedIssuer) -> None:
     """The limit is over everything: a byte now and then does not move it."""
 
     def drip(handler: BaseHTTPRequestHandler) -> bool:
@@ -136,20 +138,22 @@ async def test_an_answer_that_drips_is_cut_off(issuer: ScriptedIssuer) -> None:
     assert time.monotonic() - started < 5, "the whole answer takes 10 s"
 
 
-async def test_a_certificate_of_another_authority(issuer: ScriptedIssuer, tmp_path: Path) -> None:
+async def test_oidc_fetch_refuses_a_certificate_from_an_untrusted_ca(
+    issuer: ScriptedIssuer, tmp_path: Path
+) -> None:
     stranger = make_pki(tmp_path / "stranger")
     assert "CERTIFICATE_VERIFY_FAILED" in await failure(replace(source(issuer), ca_path=stranger.ca))
     assert "CERTIFICATE_VERIFY_FAILED" in await failure(replace(source(issuer), ca_path=None))
     assert issuer.requests == []
 
 
-async def test_a_certificate_for_another_name(issuer: ScriptedIssuer) -> None:
+async def test_oidc_fetch_refuses_a_certificate_for_another_host_name(issuer: ScriptedIssuer) -> None:
     elsewhere = issuer.url.replace("localhost", "127.1")  # the same address, not in the certificate
     assert "CERTIFICATE_VERIFY_FAILED" in await failure(replace(source(issuer, False), url=elsewhere))
 
 
 @pytest.mark.parametrize("text", [None, "no certificate"])
-async def test_authorities_that_cannot_be_read(
+async def test_oidc_fetch_fails_when_its_ca_file_is_unreadable(
     issuer: ScriptedIssuer, tmp_path: Path, text: str | None
 ) -> None:
     path = tmp_path / "ca.pem"
@@ -158,7 +162,9 @@ async def test_authorities_that_cannot_be_read(
     assert f"ca_path: {path}: " in await failure(replace(source(issuer), ca_path=path))
 
 
-async def test_new_authorities_count_from_the_next_fetch(issuer: ScriptedIssuer, tmp_path: Path) -> None:
+async def test_oidc_fetch_uses_a_changed_ca_file_from_the_next_fetch_on(
+    issuer: ScriptedIssuer, tmp_path: Path
+) -> None:
     path = tmp_path / "ca.pem"
     path.write_bytes(make_pki(tmp_path / "old").ca.read_bytes())
     changing = replace(source(issuer), ca_path=path)
@@ -167,18 +173,18 @@ async def test_new_authorities_count_from_the_next_fetch(issuer: ScriptedIssuer,
     assert (await fetch_keys(changing)).keys
 
 
-async def test_an_address_without_a_possible_host(issuer: ScriptedIssuer) -> None:
+async def test_oidc_fetch_fails_for_a_url_with_an_impossible_host(issuer: ScriptedIssuer) -> None:
     """As it is written in the configuration, and as a discovery document names it."""
     assert "InvalidCodepoint" in await failure(KeySource("i", "https://xn--a.example/"))
     issuer.discovery = {"jwks_uri": "https://xn--a.example/keys"}
     assert "xn--a.example" in await failure(source(issuer))
 
 
-async def test_nobody_listens() -> None:
+async def test_oidc_fetch_fails_when_nothing_listens_on_the_port() -> None:
     assert "ConnectError" in await failure(KeySource("x", "https://localhost:1/keys", False))
 
 
-async def test_in_the_clear_only_to_this_machine_and_only_if_the_broker_is_insecure() -> None:
+async def test_oidc_fetch_uses_plain_http_only_for_loopback_on_an_insecure_broker() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         data = json.dumps({"keys": [ScriptedKey.jwk()]}).encode()
@@ -198,7 +204,7 @@ async def test_in_the_clear_only_to_this_machine_and_only_if_the_broker_is_insec
     await server.wait_closed()
 
 
-async def test_proxies_of_the_environment_are_not_asked(
+async def test_oidc_fetch_ignores_proxy_environment_variables(
     issuer: ScriptedIssuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("HTTPS_PROXY", "ALL_PROXY", "https_proxy"):
@@ -207,7 +213,7 @@ async def test_proxies_of_the_environment_are_not_asked(
     assert (await fetch_keys(source(issuer))).keys
 
 
-async def test_what_is_asked_carries_no_more_than_needed(issuer: ScriptedIssuer) -> None:
+async def test_oidc_request_carries_only_the_needed_headers(issuer: ScriptedIssuer) -> None:
     seen: list[dict[str, str]] = []
 
     def record(handler: BaseHTTPRequestHandler) -> bool:

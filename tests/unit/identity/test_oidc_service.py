@@ -106,7 +106,7 @@ def write(path: Path, *issuers: str) -> None:
     path.write_text("issuers:\n" + "".join(lines))
 
 
-async def test_groups_of_issuers_have_their_roles() -> None:
+async def test_groups_of_configured_issuers_get_their_mapped_roles() -> None:
     world = World(config({"issuers": [entry(ONE, "one-"), entry(TWO, "two-")]}))
     world.oidc.start(world.sessions)
     assert world.oidc.issuers.names() == [ONE, TWO]
@@ -122,7 +122,9 @@ async def test_groups_of_issuers_have_their_roles() -> None:
     await world.tasks.cancel_all()
 
 
-async def test_a_role_that_does_not_exist_is_named(caplog: pytest.LogCaptureFixture) -> None:
+async def test_unknown_role_in_an_issuers_mapping_is_reported_by_name(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     issuer = entry(ONE, "one-")
     world = World(config({"issuers": [issuer | {"group_roles": {"dev": "producer", "ops": "porducer"}}]}))
     world.oidc.start(world.sessions)
@@ -131,7 +133,7 @@ async def test_a_role_that_does_not_exist_is_named(caplog: pytest.LogCaptureFixt
     await world.tasks.cancel_all()
 
 
-async def test_a_file_that_everybody_can_write_refuses_the_start(tmp_path: Path) -> None:
+async def test_world_writable_issuers_file_stops_the_start(tmp_path: Path) -> None:
     path = tmp_path / "issuers.yaml"
     write(path, ONE)
     path.chmod(0o666)
@@ -143,7 +145,7 @@ async def test_a_file_that_everybody_can_write_refuses_the_start(tmp_path: Path)
     await world.tasks.cancel_all()
 
 
-async def test_a_session_ends_with_its_issuer_or_when_its_name_becomes_ours(tmp_path: Path) -> None:
+async def test_jwt_session_ends_when_its_issuer_is_removed_or_its_name_becomes_local(tmp_path: Path) -> None:
     path = tmp_path / "issuers.yaml"
     write(path, ONE, TWO)
     world = World(config({"issuers_file": str(path)}))
@@ -179,7 +181,7 @@ async def test_a_token_made_with_a_jwt_outlives_neither_its_issuer_nor_its_revoc
 @pytest.mark.parametrize(
     "text", ["issuers: [", "issuers: 7", "issuers: [{issuer: 'https://x.example'}]", None]
 )
-async def test_a_file_that_cannot_be_used_changes_nothing(
+async def test_unusable_issuers_file_keeps_the_previous_issuers(
     tmp_path: Path, text: str | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "issuers.yaml"
@@ -223,7 +225,7 @@ async def test_issuers_that_cannot_be_trusted_together_refuse_the_start(
     assert caught.value.reason.startswith("auth.oidc: ")
 
 
-async def test_without_the_extra_only_a_start_with_issuers_is_refused(
+async def test_missing_oidc_extra_stops_the_start_only_if_issuers_are_configured(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(oidc_module, "EXTRA_MODULES", ("jwt", "no_such_module"))

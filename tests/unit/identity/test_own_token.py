@@ -34,7 +34,7 @@ def config(section, **oidc):
     return Config.model_validate({"listeners": [listener], "server": {"tls": tls}, "auth": auth})
 
 
-async def test_each_fetch_shows_the_current_token(cluster):
+async def test_each_key_fetch_sends_the_brokers_current_service_account_token(cluster):
     for _ in range(2):
         cluster.rotate()
         assert (await fetch_keys(source(cluster))).keys
@@ -43,7 +43,7 @@ async def test_each_fetch_shows_the_current_token(cluster):
         await fetch_keys(replace(source(cluster), token_path=None))
 
 
-async def test_no_token_goes_where_only_the_issuer_points(cluster, pki, tmp_path):
+async def test_brokers_token_is_not_sent_to_a_url_that_only_the_issuer_names(cluster, pki, tmp_path):
     (tmp_path / "other").mkdir()
     with ScriptedCluster(pki, tmp_path / "other") as other:
         cluster.discovery = {"jwks_uri": f"{other.url}/keys"}
@@ -60,14 +60,14 @@ async def test_no_token_goes_where_only_the_issuer_points(cluster, pki, tmp_path
 
 
 @pytest.mark.parametrize("text", ["", "first-secret\nsecond-secret", "secret" * 3000], ids=len)
-async def test_a_file_without_one_token_is_neither_sent_nor_shown(cluster, text):
+async def test_invalid_token_file_is_neither_sent_nor_shown_in_errors(cluster, text):
     project(cluster.file, text)
     with pytest.raises(FetchFailed, match=r"^token_path: \S+: holds no token, or more than one$"):
         await fetch_keys(source(cluster))
     assert not cluster.requests
 
 
-def test_a_token_needs_https_and_the_operator():
+def test_brokers_token_is_sent_only_over_https_and_for_the_operators_issuers():
     settings = {"issuer": "https://localhost", "audiences": ["rivven"], "token_path": "token"}
     with pytest.raises(ValidationError, match="only over https"):
         OidcIssuerConfig.model_validate(settings | {"jwks_url": "http://localhost/keys"})
@@ -77,12 +77,12 @@ def test_a_token_needs_https_and_the_operator():
         IssuerRequest.model_validate(settings)
 
 
-def test_the_token_names_the_issuer_but_not_where_it_goes(cluster):
+def test_service_account_token_sets_the_issuer_but_not_the_url_for_keys(cluster):
     [issuer], _ = first_issuers(config(cluster.section()), None)
     assert (issuer.issuer, issuer.document_url) == (CLUSTER, f"{cluster.url}/openid/v1/jwks")
 
 
-def test_what_stops_the_start(cluster, tmp_path):
+def test_wrong_audience_or_unusable_service_account_token_stops_the_start(cluster, tmp_path):
     legacy = project(tmp_path / "legacy/token", cluster.account("a", "b", iss="kubernetes/serviceaccount"))
     for keys, reason in (
         ({"audiences": ["rivven", CLUSTER]}, "is the API server's"),

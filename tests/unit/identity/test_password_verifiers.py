@@ -17,13 +17,13 @@ def argon2(password: str) -> str:
 
 
 @pytest.mark.parametrize("mechanism", list(ScramMechanism))
-def test_a_scram_verifier_knows_its_password(mechanism: ScramMechanism) -> None:
+def test_scram_verifier_matches_only_its_own_password(mechanism: ScramMechanism) -> None:
     check = ScramPassword(derive_verifier(mechanism, "correct", b"salt" * 8, 4096)).check
     assert check("correct")
     assert not any(map(check, ("", "Correct", "correct ")))
 
 
-def test_an_argon2id_hash_knows_its_password() -> None:
+def test_argon2id_hash_matches_only_its_own_password() -> None:
     check = Argon2Password(argon2("correct")).check
     assert check("correct")
     assert not any(map(check, ("", "Correct", "correct ", "correct\0")))
@@ -44,13 +44,13 @@ def test_an_argon2id_hash_knows_its_password() -> None:
         "$argon2id$v=19$m=64,t=1,p=1$c2FsdHNhbHRzYWx0$8iKb1CBTCdLkWeFAYwtnkA\n",
     ],
 )
-def test_hashes_that_cannot_be_checked_or_would_cost_too_much(phc: str) -> None:
+def test_malformed_or_too_costly_password_hashes_are_refused(phc: str) -> None:
     with pytest.raises(ValueError, match="Argon2id") as refused:
         Argon2Password(phc)
     assert "c2FsdHNhbHRzYWx0" not in str(refused.value)
 
 
-def test_reprs_hold_no_hash() -> None:
+def test_reprs_of_password_verifiers_contain_no_hash() -> None:
     scram = derive_verifier(ScramMechanism.SCRAM_SHA_256, "correct", b"canary-salt-here", 4096)
     phc = argon2("correct")
     shown = {"scram": repr(ScramPassword(scram)), "argon2": repr(Argon2Password(phc))}
@@ -60,7 +60,7 @@ def test_reprs_hold_no_hash() -> None:
 class TestDecoys:
     """What an unknown user's password is checked against."""
 
-    def test_they_cost_what_a_scram_decoy_says_or_what_the_hashes_here_cost(self) -> None:
+    def test_decoy_passwords_cost_as_much_as_scram_decoys_or_stored_argon2_hashes(self) -> None:
         decoys, shape = Decoys(b"k" * 32), Argon2Shape(64, 1, 1)
         without = [decoys.password(f"user{i}", ()) for i in range(50)]
         assert all(isinstance(item, ScramPassword) for item in without)
@@ -69,7 +69,7 @@ class TestDecoys:
         assert 60 < len(argon2) < 140
         assert {item.shape for item in argon2} == {shape}
 
-    def test_the_same_name_always_costs_the_same(self) -> None:
+    def test_decoy_password_of_a_name_always_costs_the_same(self) -> None:
         shapes = (Argon2Shape(64, 1, 1),)
         assert Decoys(b"k" * 32).password("m", shapes) == Decoys(b"k" * 32).password("m", shapes)
 
@@ -79,7 +79,7 @@ class TestDecoys:
         assert isinstance(plain, ScramPassword)
         assert plain.verifier == decoys.verifier("mallory", ScramMechanism.SCRAM_SHA_256)
 
-    def test_no_password_passes(self) -> None:
+    def test_no_password_passes_a_decoy_password_check(self) -> None:
         decoys = Decoys(b"k" * 32)
         names = [f"user{i}" for i in range(20)]
         kinds = {type(decoys.password(name, (Argon2Shape(64, 1, 1),))) for name in names}

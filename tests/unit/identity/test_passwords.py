@@ -26,14 +26,14 @@ def test_generated_passwords_hold_at_least_128_bits() -> None:
     assert len(passwords._ALPHABET) ** characters > 2**138
 
 
-def test_every_character_is_drawn_equally_often() -> None:
+def test_password_generator_draws_every_character_equally_often() -> None:
     """57 does not divide 256: taking the remainder of every byte would favour the first characters."""
     every_byte = bytes(range(256))
     drawn = passwords._draw(lambda size: (every_byte * (size // 256 + 1))[:size], 228)
     assert {drawn.count(character) for character in passwords._ALPHABET} == {4}
 
 
-def test_entropy_that_is_none_is_noticed() -> None:
+def test_password_generator_refuses_a_constant_random_source() -> None:
     with pytest.raises(ValueError, match="not random"):
         passwords.generate_password(lambda size: b"\xff" * size)
     with pytest.raises(ValueError, match="not random"):
@@ -64,18 +64,18 @@ def test_entropy_that_is_none_is_noticed() -> None:
         ("Größe-12", []),
     ],
 )
-def test_complexity(password: str, missing: list[str]) -> None:
+def test_password_complexity_check_lists_what_is_missing(password: str, missing: list[str]) -> None:
     assert passwords.complexity_problems(password) == missing
 
 
-def test_a_refused_password_is_not_repeated() -> None:
+def test_error_for_a_refused_password_does_not_quote_it() -> None:
     with pytest.raises(ValueError, match="the password needs an upper case letter, a digit") as refusal:
         passwords.require_complexity("secretword!")
     assert "secretword" not in str(refusal.value)
 
 
 @pytest.mark.parametrize("mechanism", list(ScramMechanism))
-def test_hash_password(mechanism: ScramMechanism) -> None:
+def test_hash_password_returns_a_parseable_verifier_with_a_fresh_salt(mechanism: ScramMechanism) -> None:
     text = passwords.hash_password("Correct1!", mechanism, os.urandom, 4096)
     assert text.startswith(f"${mechanism.value.lower()}$4096$")
     verifier = parse_verifier(text)
@@ -89,7 +89,7 @@ def test_hash_password_defaults_to_600_000_rounds() -> None:
     assert parse_verifier(text).iterations == 600_000
 
 
-def test_hash_password_refuses_simple_ones() -> None:
+def test_hash_password_refuses_simple_passwords() -> None:
     with pytest.raises(ValueError, match="at least 8"):
         passwords.hash_password("a", ScramMechanism.SCRAM_SHA_256, os.urandom)
 
@@ -101,7 +101,7 @@ def test_verifiers_of_makes_one_per_mechanism_with_its_own_salt() -> None:
     assert len({item.salt for item in made}) == len(made)
 
 
-def test_an_argon2id_hash_of_a_typed_password() -> None:
+def test_typed_password_can_be_hashed_with_argon2id() -> None:
     text = passwords.hash_argon2id("Aa1!aaaa", os.urandom)
     assert text.startswith("$argon2id$v=19$m=65536,t=3,p=1$")
     assert Argon2Password(text).check("Aa1!aaaa")

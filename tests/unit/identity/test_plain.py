@@ -29,7 +29,7 @@ async def login(token: bytes, context: AuthContext = INSIDE) -> Step:
 
 
 @pytest.mark.parametrize("token", [b"\0ann\0correct", b"ann\0ann\0correct"])
-async def test_the_right_password_gives_the_user_with_its_groups(token: bytes) -> None:
+async def test_sasl_plain_with_the_right_password_gives_the_user_and_its_groups(token: bytes) -> None:
     step = await login(token)
     assert isinstance(step, Authenticated)
     assert (str(step.principal), step.groups) == ("User:ann", ("dev",))
@@ -37,11 +37,11 @@ async def test_the_right_password_gives_the_user_with_its_groups(token: bytes) -
 
 
 @pytest.mark.parametrize("token", [b"\0ann\0wrong", b"\0bob\0correct", b"\0ann\0correct "])
-async def test_a_wrong_one_gives_nothing(token: bytes) -> None:
+async def test_sasl_plain_rejects_a_wrong_password(token: bytes) -> None:
     assert isinstance(await login(token), Rejected)
 
 
-async def test_without_tls_the_password_is_not_even_looked_at() -> None:
+async def test_sasl_plain_without_tls_is_refused_before_the_password_is_checked() -> None:
     derivations = SERVICES.passwords.derivations
     step = await login(b"\0ann\0correct", OPEN)
     assert step == Rejected("PLAIN without TLS: the password was sent in the clear, change it")
@@ -61,13 +61,13 @@ async def test_without_tls_the_password_is_not_even_looked_at() -> None:
         (b"\0ann\0" + b"x" * MESSAGE_BYTES_MAX, "longer than"),
     ],
 )
-def test_messages_that_are_none(token: bytes, reason: str) -> None:
+def test_sasl_plain_rejects_malformed_messages(token: bytes, reason: str) -> None:
     with pytest.raises(ValueError, match=reason) as refused:
         parse_message(token)
     assert "correct" not in str(refused.value)
 
 
-async def test_there_is_one_message() -> None:
+async def test_sasl_plain_accepts_only_one_message() -> None:
     authenticator = plain(INSIDE, SERVICES, os.urandom)
     assert isinstance(authenticator.step(b"\0ann\0wrong", 0), Deferred)
     assert isinstance(authenticator.step(b"\0ann\0correct", 0), Rejected)

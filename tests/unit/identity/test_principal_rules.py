@@ -52,23 +52,23 @@ JAVA = [
 
 
 @pytest.mark.parametrize(("pattern", "name", "matches"), JAVA)
-def test_letters_and_digits_are_those_of_ascii(pattern: str, name: str, matches: bool) -> None:
+def test_principal_rules_match_only_ascii_letters_and_digits(pattern: str, name: str, matches: bool) -> None:
     assert isinstance(PrincipalRules([f"RULE:{pattern}/x/"]).apply(name), MappedName) is matches
 
 
 @pytest.mark.parametrize(("name", "rules", "expected"), KAFKA)
-def test_rules_as_kafka_reads_them(name: str, rules: list[str], expected: str | None) -> None:
+def test_principal_rules_map_names_as_kafka_does(name: str, rules: list[str], expected: str | None) -> None:
     found = PrincipalRules(rules).apply(name)
     assert (found.name if isinstance(found, MappedName) else None) == expected
 
 
-def test_the_first_rule_that_matches_wins_and_is_named() -> None:
+def test_first_matching_principal_rule_wins_and_is_reported() -> None:
     rules = PrincipalRules(["RULE:^CN=x$/x/", "RULE:^CN=(Duke),.*$/$1/U", "DEFAULT"])
     assert rules.apply(DN) == MappedName("DUKE", "RULE:^CN=(Duke),.*$/$1/U")
     assert rules.apply("O=Org") == MappedName("O=Org", "DEFAULT")
 
 
-def test_the_mistake_of_a_shell_is_seen_in_the_name_it_gives() -> None:
+def test_principal_rule_with_a_lost_backslash_is_reported_with_the_name_it_gives() -> None:
     """confluent-kubernetes-examples#133: in YAML ``\\s`` had lost its backslash."""
     assert PrincipalRules(["RULE:^CN[s]?=(s?)(.*)$/$2/"]).apply("CN=sr") == MappedName(
         "r", "RULE:^CN[s]?=(s?)(.*)$/$2/"
@@ -88,12 +88,12 @@ def test_the_mistake_of_a_shell_is_seen_in_the_name_it_gives() -> None:
         "RULE:(?u)a/b/",
     ],
 )
-def test_what_is_no_rule(rule: str) -> None:
+def test_malformed_principal_rule_is_refused(rule: str) -> None:
     with pytest.raises(RuleError):
         PrincipalRules([rule])
 
 
-def test_how_many_and_how_long() -> None:
+def test_principal_rules_limit_the_rule_count_and_the_name_length() -> None:
     with pytest.raises(RuleError, match="1 to 64"):
         PrincipalRules([])
     with pytest.raises(RuleError, match="1 to 64"):
@@ -114,21 +114,23 @@ NAMES = CertificateNames(DN, ("Duke",), ("Duke.Example.com",), ("spiffe://exampl
         ("san_uri", "spiffe://example.com/duke"),
     ],
 )
-def test_the_other_mappings_say_where_the_name_stood(kind: str, name: str) -> None:
+def test_name_mapping_reports_the_certificate_field_that_it_used(kind: str, name: str) -> None:
     assert name_mapping(kind)(NAMES) == MappedName(name, kind)
 
 
 @pytest.mark.parametrize("kind", ["common_name", "san_dns", "san_uri"])
 @pytest.mark.parametrize("names", [(), ("a", "b"), ("",)])
-def test_one_name_and_no_other(kind: str, names: tuple[str, ...]) -> None:
+def test_name_mapping_needs_exactly_one_name_in_the_certificate_field(
+    kind: str, names: tuple[str, ...]
+) -> None:
     assert isinstance(name_mapping(kind)(CertificateNames(DN, names, names, names)), Unmapped)
 
 
-def test_no_subject_is_nobody() -> None:
+def test_certificate_without_a_subject_maps_to_no_principal() -> None:
     assert isinstance(name_mapping("distinguished_name")(CertificateNames("")), Unmapped)
 
 
 @given(st.text(max_size=200))
-def test_no_name_makes_a_rule_fail(name: str) -> None:
+def test_no_distinguished_name_makes_a_principal_rule_raise(name: str) -> None:
     rules = PrincipalRules([r"RULE:^CN=([^,\\]*)(\\.|,.*)?$/$1$2$3\\/L", "RULE:(.*)/<$1>/U"])
     assert isinstance(rules.apply(name), MappedName | Unmapped)

@@ -76,7 +76,7 @@ def logged_in(max_reauth_ms: int = 0, token: bytes = b"alice") -> SaslExchange:
     return sasl
 
 
-def test_a_login() -> None:
+def test_sasl_exchange_authenticates_after_handshake_and_token() -> None:
     sasl = exchange()
     assert sasl.state is SaslState.OPENING
     assert sasl.handshake("ONE", 1_000) == (ErrorCode.NONE, ["ONE", "TWO"])
@@ -88,17 +88,17 @@ def test_a_login() -> None:
     assert not sasl.expired(10**15)
 
 
-def test_an_unknown_mechanism_gets_the_list_and_fails() -> None:
+def test_sasl_exchange_fails_an_unknown_mechanism_and_lists_the_offered_ones() -> None:
     sasl = exchange()
     assert sasl.handshake("PLAIN", 0) == (ErrorCode.UNSUPPORTED_SASL_MECHANISM, ["ONE", "TWO"])
     assert sasl.state is SaslState.FAILED
 
 
-def test_a_mechanism_of_another_listener_is_unknown_here() -> None:
+def test_sasl_mechanism_of_another_listener_is_not_accepted() -> None:
     assert exchange().handshake("HIDDEN", 0)[0] is ErrorCode.UNSUPPORTED_SASL_MECHANISM
 
 
-def test_a_refused_token_ends_it() -> None:
+def test_refused_token_ends_the_sasl_exchange() -> None:
     sasl = exchange()
     sasl.handshake("ONE", 0)
     step = sasl.authenticate(b"mallory", 0)
@@ -114,7 +114,7 @@ def test_a_refused_token_ends_it() -> None:
     assert sasl.handshake("ONE", 0)[0] is ErrorCode.ILLEGAL_SASL_STATE
 
 
-def test_tokens_before_a_handshake_end_it() -> None:
+def test_token_before_a_handshake_ends_the_sasl_exchange() -> None:
     sasl = exchange()
     step = sasl.authenticate(b"alice", 0)
     assert isinstance(step, Rejected)
@@ -123,14 +123,14 @@ def test_tokens_before_a_handshake_end_it() -> None:
     assert sasl.state is SaslState.FAILED
 
 
-def test_a_second_handshake_before_the_first_is_done_ends_it() -> None:
+def test_second_handshake_during_a_login_ends_the_sasl_exchange() -> None:
     sasl = exchange()
     sasl.handshake("ONE", 0)
     assert sasl.handshake("ONE", 0)[0] is ErrorCode.ILLEGAL_SASL_STATE
     assert sasl.state is SaslState.FAILED
 
 
-def test_an_endless_conversation_ends() -> None:
+def test_sasl_exchange_with_too_many_steps_is_ended() -> None:
     sasl = exchange()
     sasl.handshake("ONE", 0)
     for _ in range(TOKENS_MAX - 1):
@@ -147,7 +147,7 @@ def test_a_huge_token_never_reaches_the_mechanism() -> None:
     )
 
 
-def test_raw_tokens_after_handshake_v0() -> None:
+def test_sasl_exchange_expects_raw_tokens_after_handshake_v0() -> None:
     sasl = exchange()
     sasl.handshake("ONE", 0, version=0)
     assert sasl.raw_tokens
@@ -161,23 +161,23 @@ class TestWhatIsLegalWhen:
     def legal(self, sasl: SaslExchange) -> set[ApiKey]:
         return {key for key in ApiKey if sasl.permits(key)}
 
-    def test_at_first(self) -> None:
+    def test_only_api_versions_and_handshake_are_legal_before_a_sasl_handshake(self) -> None:
         assert self.legal(exchange()) == {ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE}
 
-    def test_after_the_handshake(self) -> None:
+    def test_only_api_versions_and_authenticate_are_legal_after_a_sasl_handshake(self) -> None:
         sasl = exchange()
         sasl.handshake("ONE", 0)
         assert self.legal(sasl) == {ApiKey.API_VERSIONS, ApiKey.SASL_AUTHENTICATE}
 
-    def test_after_success(self) -> None:
+    def test_every_api_is_legal_after_a_successful_sasl_login(self) -> None:
         assert self.legal(logged_in()) == set(ApiKey)
 
-    def test_after_failure(self) -> None:
+    def test_no_api_is_legal_after_a_failed_sasl_login(self) -> None:
         sasl = exchange()
         sasl.handshake("NOPE", 0)
         assert self.legal(sasl) == set()
 
-    def test_during_a_reauthentication(self) -> None:
+    def test_only_api_versions_and_authenticate_are_legal_during_reauthentication(self) -> None:
         sasl = logged_in(max_reauth_ms=60_000)
         sasl.handshake("ONE", 2_000)
         assert self.legal(sasl) == {ApiKey.API_VERSIONS, ApiKey.SASL_AUTHENTICATE}
@@ -190,12 +190,12 @@ class TestSessions:
         assert not sasl.expired(60_999)
         assert sasl.expired(61_000)
 
-    def test_the_earlier_of_credential_and_limit_counts(self) -> None:
+    def test_sasl_session_ends_at_the_earlier_of_credential_expiry_and_reauth_limit(self) -> None:
         assert logged_in(60_000, b"alice until 5000").session == SaslSession(ALICE, "ONE", 1_000, 5_000)
         assert logged_in(60_000, b"alice until 99000").session == SaslSession(ALICE, "ONE", 1_000, 61_000)
         assert logged_in(0, b"alice until 5000").session == SaslSession(ALICE, "ONE", 1_000, 5_000)
 
-    def test_the_answer_carries_the_effective_end(self) -> None:
+    def test_sasl_response_carries_the_effective_session_lifetime(self) -> None:
         sasl = exchange(60_000)
         sasl.handshake("ONE", 1_000)
         assert sasl.authenticate(b"alice", 1_000) == Authenticated(ALICE, b"welcome", 61_000)
@@ -205,7 +205,7 @@ class TestSessions:
         sasl.handshake("ONE", 1_000)
         assert isinstance(sasl.authenticate(b"alice until 1000", 1_000), Rejected)
 
-    def test_lifetimes_are_shortened_by_up_to_a_tenth_so_that_clients_do_not_come_back_together(self) -> None:
+    def test_session_lifetimes_are_shortened_by_up_to_a_tenth_to_spread_reauthentication(self) -> None:
         ends = set()
         for byte in (0x00, 0x80, 0xFF):
             sasl = exchange(60_000, entropy=bytes([byte]).__mul__)
@@ -217,7 +217,7 @@ class TestSessions:
         assert min(ends) == 55_001
         assert len(ends) == 3
 
-    def test_who_renews_is_known_but_may_do_nothing_else(self) -> None:
+    def test_sasl_exchange_is_marked_as_renewing_only_during_reauthentication(self) -> None:
         sasl = logged_in(max_reauth_ms=60_000)
         assert not sasl.renewing
         sasl.handshake("ONE", 2_000)
@@ -228,19 +228,19 @@ class TestSessions:
 
 
 class TestReauthentication:
-    def test_renews_the_session(self) -> None:
+    def test_reauthentication_renews_the_sasl_session(self) -> None:
         sasl = logged_in(max_reauth_ms=60_000)
         assert sasl.handshake("ONE", 50_000)[0] is ErrorCode.NONE
         assert sasl.authenticate(b"alice", 50_001) == Authenticated(ALICE, b"welcome", 110_001)
         assert sasl.session == SaslSession(ALICE, "ONE", 50_001, 110_001)
 
-    def test_works_after_the_session_has_ended(self) -> None:
+    def test_reauthentication_works_after_the_session_has_expired(self) -> None:
         sasl = logged_in(max_reauth_ms=60_000)
         assert sasl.handshake("ONE", 70_000)[0] is ErrorCode.NONE
         assert isinstance(sasl.authenticate(b"alice", 70_000), Authenticated)
         assert not sasl.expired(70_001)
 
-    def test_is_out_of_turn_when_sessions_do_not_end(self) -> None:
+    def test_reauthentication_is_illegal_when_sessions_do_not_expire(self) -> None:
         sasl = logged_in()
         assert sasl.handshake("ONE", 90_000)[0] is ErrorCode.ILLEGAL_SASL_STATE
         step = sasl.authenticate(b"alice", 90_000)
@@ -249,7 +249,7 @@ class TestReauthentication:
         assert sasl.state is SaslState.AUTHENTICATED
         assert sasl.session == SaslSession(ALICE, "ONE", 1_000, None)
 
-    def test_happens_at_most_once_a_second(self) -> None:
+    def test_reauthentication_is_allowed_at_most_once_a_second(self) -> None:
         sasl = logged_in(max_reauth_ms=60_000)
         sasl.handshake("ONE", 1_100)
         sasl.authenticate(b"alice", 1_100)
@@ -258,7 +258,9 @@ class TestReauthentication:
         assert sasl.handshake("ONE", 2_100)[0] is ErrorCode.NONE
 
     @pytest.mark.parametrize(("mechanism", "token"), [("ONE", b"bob"), ("TWO", b"alice"), ("ONE", b"nobody")])
-    def test_as_somebody_else_or_another_way_fails(self, mechanism: str, token: bytes) -> None:
+    def test_reauthentication_as_another_user_or_with_another_mechanism_fails(
+        self, mechanism: str, token: bytes
+    ) -> None:
         sasl = logged_in(max_reauth_ms=60_000)
         assert sasl.handshake(mechanism, 50_000)[0] is ErrorCode.NONE
         step = sasl.authenticate(token, 50_000)
@@ -266,13 +268,13 @@ class TestReauthentication:
         assert step.code is ErrorCode.SASL_AUTHENTICATION_FAILED
         assert sasl.state is SaslState.FAILED
 
-    def test_with_a_mechanism_not_offered_fails(self) -> None:
+    def test_reauthentication_with_a_mechanism_that_is_not_offered_fails(self) -> None:
         sasl = logged_in(max_reauth_ms=60_000)
         assert sasl.handshake("HIDDEN", 50_000)[0] is ErrorCode.UNSUPPORTED_SASL_MECHANISM
         assert sasl.state is SaslState.FAILED
 
 
-def test_every_refusal_reads_the_same() -> None:
+def test_every_sasl_refusal_has_the_same_message() -> None:
     """KIP-152: the text depends on the mechanism only."""
     texts = set()
     tokens: list[Callable[[], bytes]] = [lambda: b"nobody", lambda: b"alice until 0", lambda: b"x" * 70_000]

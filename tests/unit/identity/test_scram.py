@@ -77,7 +77,7 @@ def log_in(
 
 @pytest.mark.parametrize("mechanism", list(ScramMechanism))
 @pytest.mark.parametrize("user", ["alice", "a,b=c", "urn:x:y", "Ünï", "*"])
-def test_the_right_password_authenticates_both_sides(mechanism: ScramMechanism, user: str) -> None:
+def test_scram_with_the_right_password_authenticates_both_sides(mechanism: ScramMechanism, user: str) -> None:
     directory = Directory((user, verifier(mechanism)))
     step = log_in(conversation(directory, mechanism), user, PASSWORD, mechanism)
     assert isinstance(step, Authenticated)
@@ -92,13 +92,13 @@ def test_a_wrong_password_is_rejected_with_a_reason_for_the_operator_only() -> N
     assert step == Rejected("client-final: wrong proof (user 'alice')")
 
 
-def test_an_unknown_user_is_rejected_at_the_same_point() -> None:
+def test_scram_rejects_an_unknown_user_at_the_same_step_as_a_wrong_password() -> None:
     step = log_in(conversation(Directory(("alice", verifier()))), "mallory", PASSWORD)
     digest = services(Directory()).name_digest("mallory")
     assert step == Rejected(f"client-final: wrong proof (unknown user {digest})")
 
 
-def test_a_credential_of_the_other_mechanism_does_not_count() -> None:
+def test_scram_does_not_accept_a_credential_of_the_other_mechanism() -> None:
     step = log_in(conversation(Directory(("alice", verifier(SHA_512)))), "alice", PASSWORD)
     assert isinstance(step, Rejected)
 
@@ -131,7 +131,7 @@ def test_a_user_who_is_changed_during_the_login_does_not_get_in(change: str) -> 
     assert isinstance(authenticator.step(final, 0), Rejected)
 
 
-def test_a_second_user_cannot_finish_the_first_ones_conversation() -> None:
+def test_second_user_cannot_finish_the_scram_exchange_of_the_first() -> None:
     directory = Directory(("alice", verifier()), ("bob", verifier(password="bobs")))
     mine, other = conversation(directory), conversation(directory)
     first = scram.client_first("bob", "clientnonce")
@@ -152,7 +152,9 @@ def test_a_second_user_cannot_finish_the_first_ones_conversation() -> None:
         (lambda text: text.replace("r=", "r=x,r="), "client-final"),
     ],
 )
-def test_every_field_of_client_final_is_checked(change: Callable[[str], str], why: str) -> None:
+def test_every_field_of_the_scram_client_final_message_is_checked(
+    change: Callable[[str], str], why: str
+) -> None:
     authenticator = conversation(Directory(("alice", verifier())))
     first = scram.client_first("alice", "clientnonce")
     challenge = authenticator.step(first.message, 0)
@@ -178,13 +180,13 @@ def test_every_field_of_client_final_is_checked(change: Callable[[str], str], wh
         b"\xff\xfe",
     ],
 )
-def test_a_bad_first_message_is_rejected_and_ends_the_conversation(token: bytes) -> None:
+def test_bad_scram_first_message_is_rejected_and_ends_the_exchange(token: bytes) -> None:
     authenticator = conversation(Directory(("alice", verifier())))
     assert isinstance(authenticator.step(token, 0), Rejected)
     assert isinstance(authenticator.step(scram.client_first("alice", "n").message, 0), Rejected)
 
 
-def test_a_proof_can_be_tried_once() -> None:
+def test_scram_proof_can_be_tried_only_once() -> None:
     authenticator = conversation(Directory(("alice", verifier())))
     assert isinstance(log_in(authenticator, "alice", "wrong"), Rejected)
     assert authenticator.step(b"c=biws,r=x,p=AAAA", 0) == Rejected(
@@ -192,7 +194,7 @@ def test_a_proof_can_be_tried_once() -> None:
     )
 
 
-def test_server_nonces_differ_between_conversations() -> None:
+def test_scram_server_nonces_differ_between_exchanges() -> None:
     credentials = services(Directory(("alice", verifier())))
     entropy = seeded()
     message = scram.client_first("alice", "clientnonce").message
@@ -202,7 +204,7 @@ def test_server_nonces_differ_between_conversations() -> None:
     assert min(len(nonce) for nonce in nonces) >= len("r=clientnonce") + 32
 
 
-def test_a_hostile_name_reaches_the_log_short_and_escaped() -> None:
+def test_hostile_scram_user_name_is_logged_shortened_and_escaped() -> None:
     step = log_in(conversation(Directory()), "x\n" * 500, "y")
     assert isinstance(step, Rejected)
     assert "\n" not in step.reason
@@ -218,11 +220,11 @@ class TestUnknownUsers:
         assert isinstance(step, Challenge)
         return scram.parse_server_first(step.token, first)
 
-    def test_the_salt_is_the_same_at_every_try_and_after_a_restart(self) -> None:
+    def test_salt_of_an_unknown_user_is_stable_across_attempts_and_restarts(self) -> None:
         salts = {self.challenge(Directory(("alice", verifier())), "mallory").salt for _ in range(5)}
         assert len(salts) == 1
 
-    def test_the_salt_depends_on_the_name_the_mechanism_and_the_secret_key(self) -> None:
+    def test_salt_of_an_unknown_user_depends_on_name_mechanism_and_secret_key(self) -> None:
         directory = Directory(("alice", verifier()))
         one = self.challenge(directory, "mallory")
         assert self.challenge(directory, "mallorx").salt != one.salt
@@ -233,12 +235,12 @@ class TestUnknownUsers:
             != credentials.decoy_verifier("m", SHA_512).salt[:32]
         )
 
-    def test_it_looks_like_a_stored_verifier(self) -> None:
+    def test_scram_decoy_of_an_unknown_user_looks_like_a_stored_verifier(self) -> None:
         directory = Directory(("alice", verifier()))
         known, unknown = self.challenge(directory, "alice"), self.challenge(directory, "mallory")
         assert (len(unknown.salt), unknown.iterations) == (len(known.salt), known.iterations)
 
-    def test_a_user_without_the_mechanism_shows_the_shape_it_has_in_the_other(self) -> None:
+    def test_decoy_for_a_users_missing_scram_mechanism_has_the_shape_of_the_other_one(self) -> None:
         """Unknown users show one shape in both mechanisms, so a known one must not show two."""
         for salt_bytes in (18, 26, 40):
             known = ScramVerifier(SHA_512, b"s" * salt_bytes, 5000, b"a" * 64, b"b" * 64)
@@ -246,7 +248,7 @@ class TestUnknownUsers:
             assert (len(shown.salt), shown.iterations) == (salt_bytes, 5000)
             assert shown.salt != known.salt
 
-    def test_the_same_work_is_done(self) -> None:
+    def test_scram_does_the_same_work_for_unknown_and_known_users(self) -> None:
         """Calls of the primitives, not seconds: exact on every machine."""
         calls: dict[str, int] = {}
 
@@ -278,7 +280,7 @@ class TestUnknownUsers:
         assert calls["alice"] > 0
 
     @pytest.mark.usefixtures("no_collection")
-    def test_the_first_answer_makes_the_same_calls(self) -> None:
+    def test_scram_first_response_makes_the_same_calls_for_unknown_and_known_users(self) -> None:
         """Those of every function, ours and built in: what could take another time is not there."""
 
         def calls(user: str) -> Counter[str]:

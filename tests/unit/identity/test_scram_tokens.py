@@ -60,7 +60,9 @@ def store() -> Store:
 
 
 @pytest.mark.parametrize("mechanism", list(ScramMechanism))
-def test_the_secret_of_a_token_proves_its_owner(store: Store, mechanism: ScramMechanism) -> None:
+def test_scram_login_with_a_token_secret_authenticates_the_owner(
+    store: Store, mechanism: ScramMechanism
+) -> None:
     new = store.make(scope=("role:producer",))
     result = login(store, new.token_id, new.secret, mechanism)
     assert isinstance(result, Authenticated)
@@ -69,7 +71,7 @@ def test_the_secret_of_a_token_proves_its_owner(store: Store, mechanism: ScramMe
     assert (result.expires_at_ms, result.scope) == (NOW + 1000, ("role:producer",))
 
 
-def test_both_secrets_of_a_rotation_with_overlap(store: Store) -> None:
+def test_scram_accepts_both_token_secrets_during_a_rotation_overlap(store: Store) -> None:
     new = store.make()
     current = store.tokens[new.token_id].secret
     later = b"l" * 32
@@ -83,7 +85,7 @@ def test_both_secrets_of_a_rotation_with_overlap(store: Store) -> None:
     assert isinstance(login(store, new.token_id, new.secret), Rejected)
 
 
-def test_what_is_wrong_is_told_to_the_operator_only(store: Store) -> None:
+def test_reason_for_a_failed_scram_token_login_goes_only_to_the_operator(store: Store) -> None:
     new, ended = store.make(), store.make(revoked_at_ms=NOW)
     reasons = []
     for name, secret in [
@@ -101,7 +103,7 @@ def test_what_is_wrong_is_told_to_the_operator_only(store: Store) -> None:
     assert store.uses == []
 
 
-def test_a_token_taken_away_during_the_login_does_not_get_in(store: Store) -> None:
+def test_token_revoked_during_a_scram_login_is_rejected(store: Store) -> None:
     new = store.make()
 
     def rotate() -> None:
@@ -117,7 +119,7 @@ def test_a_token_taken_away_during_the_login_does_not_get_in(store: Store) -> No
     assert "is revoked" in revoked.reason
 
 
-def test_without_tokens_they_are_refused() -> None:
+def test_scram_token_login_is_refused_without_a_token_store() -> None:
     result = login(None, "abcdefghijkl2345", b"w" * 32)
     assert isinstance(result, Rejected)
     assert result.reason == "client-first: tokens are not accepted here"

@@ -54,19 +54,19 @@ class World:
         self.listeners[0](events)
 
 
-async def test_a_commit_that_takes_something_away_is_felt_at_once() -> None:
+async def test_commit_that_withdraws_access_rechecks_sessions_at_once() -> None:
     world = World()
     world.commit(DELETED)
     assert world.rechecks == 1
 
 
-async def test_topics_and_rules_end_nobody() -> None:
+async def test_topic_and_acl_commits_trigger_no_session_recheck() -> None:
     world = World()
     world.commit(AclsAdded(()), TopicCreated("t", UUID(int=1), 1, {}, False))
     assert world.rechecks == 0
 
 
-async def test_commits_in_quick_succession_share_one() -> None:
+async def test_commits_in_quick_succession_share_one_session_recheck() -> None:
     world = World()
     for _ in range(5):
         world.commit(DELETED)
@@ -79,7 +79,7 @@ async def test_commits_in_quick_succession_share_one() -> None:
     assert world.rechecks == 3
 
 
-async def test_many_sessions_take_several_turns_and_none_is_left_out() -> None:
+async def test_recheck_of_many_sessions_takes_several_loop_turns_and_skips_none() -> None:
     world = World()
     world.sessions = 3 * SESSIONS_PER_TURN + 7
     world.commit(DELETED)
@@ -95,7 +95,7 @@ async def test_many_sessions_take_several_turns_and_none_is_left_out() -> None:
     assert len(world.asked) == 2 * world.sessions
 
 
-async def test_a_multiple_of_a_turn_ends_too() -> None:
+async def test_session_recheck_finishes_when_the_count_is_a_multiple_of_the_batch_size() -> None:
     world = World()
     world.sessions = 2 * SESSIONS_PER_TURN
     world.commit(DELETED)
@@ -107,7 +107,7 @@ async def test_a_multiple_of_a_turn_ends_too() -> None:
     assert len(world.asked) == 3 * SESSIONS_PER_TURN
 
 
-async def test_files_ask_in_turns_too_and_the_log_says_what_became_of_it(
+async def test_file_change_rechecks_sessions_in_batches_and_logs_the_result(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)

@@ -40,7 +40,7 @@ def no_jwt(_subject: Subject, credential: Credential) -> str | None:
     return "a JWT" if credential.kind == "jwt" else None
 
 
-def test_a_chain_that_is_no_longer_trusted_ends_its_session() -> None:
+def test_certificate_chain_that_is_no_longer_trusted_ends_its_session() -> None:
     sessions = Sessions()
     alice, bob = Live("1"), Live("2", "bob")
     sessions.add(alice)
@@ -51,7 +51,7 @@ def test_a_chain_that_is_no_longer_trusted_ends_its_session() -> None:
     assert not bob.ended
 
 
-def test_a_recheck_ends_what_is_no_longer_valid() -> None:
+def test_recheck_ends_sessions_that_are_no_longer_valid() -> None:
     sessions = Sessions()
     alice, bob = Live("1"), Live("2", "bob")
     sessions.add(alice)
@@ -62,7 +62,7 @@ def test_a_recheck_ends_what_is_no_longer_valid() -> None:
     assert (alice.ended, bob.ended) == (["not bob"], [])
 
 
-def test_every_credential_counts_and_the_first_reason_is_enough() -> None:
+def test_session_ends_as_soon_as_any_of_its_credentials_is_invalid() -> None:
     sessions = Sessions()
     sessions.validators += [no_jwt, only_bob]
     both = Live("1", "bob", (Credential("password"), Credential("jwt")))
@@ -70,7 +70,7 @@ def test_every_credential_counts_and_the_first_reason_is_enough() -> None:
     assert both.ended == ["a JWT"]
 
 
-def test_who_comes_while_the_right_goes_ends_at_once() -> None:
+def test_session_added_after_its_credential_became_invalid_ends_at_once() -> None:
     sessions = Sessions()
     sessions.validators.append(only_bob)
     late = Live("1")
@@ -78,7 +78,7 @@ def test_who_comes_while_the_right_goes_ends_at_once() -> None:
     assert late.ended == ["not bob"]
 
 
-def test_kill_ends_one_and_tells_whether_it_was_there() -> None:
+def test_kill_ends_one_session_and_reports_whether_it_existed() -> None:
     sessions = Sessions()
     alice, bob = Live(sessions.new_id()), Live(sessions.new_id(), "bob")
     sessions.add(alice)
@@ -91,7 +91,7 @@ def test_kill_ends_one_and_tells_whether_it_was_there() -> None:
     assert len(sessions) == 1
 
 
-def test_what_never_had_an_identity_may_be_removed() -> None:
+def test_removing_a_session_that_never_logged_in_is_harmless() -> None:
     sessions = Sessions()
     sessions.remove(Live("9", ""))
     assert sessions.recheck() == len(sessions) == 0

@@ -30,7 +30,7 @@ def verify(world: TokenWorld, new: NewToken) -> Authenticated | Rejected:
     return world.authentication.verify(new.text, host=HOST, now_ms=world.clock.now_ms())
 
 
-async def test_what_is_issued_proves_its_owner(world: TokenWorld) -> None:
+async def test_issued_token_authenticates_its_owner(world: TokenWorld) -> None:
     token, new = await world.issue(label="service-a", scope=("role:producer",))
     assert parse_token(new.text) == (token.token_id, new.secret)
     proved = verify(world, new)
@@ -40,13 +40,13 @@ async def test_what_is_issued_proves_its_owner(world: TokenWorld) -> None:
     assert world.tokens.find(token.token_id).last_used_ms is None  # type: ignore[union-attr]
 
 
-async def test_whether_the_owner_is_local_is_remembered(world: TokenWorld) -> None:
+async def test_token_records_whether_its_owner_is_a_local_user(world: TokenWorld) -> None:
     local, _ = await world.issue()
     foreign, _ = await world.issue(Principal("User", "idp-carol"))
     assert (local.local_owner, foreign.local_owner) == (True, False)
 
 
-async def test_rotating_keeps_id_and_salt_and_ends_the_old_secret(world: TokenWorld) -> None:
+async def test_token_rotation_keeps_id_and_salt_and_invalidates_the_old_secret(world: TokenWorld) -> None:
     token, old = await world.issue()
     rotated, new = await world.service.rotate(token.token_id, HOUR // 2)
     assert (rotated.token_id, new.token_id, rotated.version) == (token.token_id, token.token_id, 2)
@@ -67,7 +67,7 @@ JWT = Credential("jwt", "id-1", 7, "https://issuer", "alice", 5)
 CERTIFICATE = Credential("certificate", "ab" * 32, 0, "CN=CA", serial="a3f")
 
 
-async def test_what_others_vouched_for_is_remembered(world: TokenWorld) -> None:
+async def test_token_records_the_jwt_or_certificate_that_it_was_created_with(world: TokenWorld) -> None:
     of_jwt, _ = await world.issue(made_with=JWT)
     of_certificate, _ = await world.issue(made_with=CERTIFICATE)
     own, _ = await world.issue(made_with=Credential("password", "alice", 1))
@@ -80,7 +80,7 @@ async def test_what_others_vouched_for_is_remembered(world: TokenWorld) -> None:
     assert renewed.origin == of_certificate.origin
 
 
-async def test_moving_the_end_goes_by_the_secret(world: TokenWorld) -> None:
+async def test_renew_and_expire_find_a_token_by_its_secret(world: TokenWorld) -> None:
     _, new = await world.issue(validity_ms=1000)
     moved = await world.service.renew(new.secret, ALICE, HOUR)
     assert moved.expires_at_ms == world.clock.now_ms() + HOUR
@@ -91,7 +91,7 @@ async def test_moving_the_end_goes_by_the_secret(world: TokenWorld) -> None:
     assert caught.value.code is ErrorCode.DELEGATION_TOKEN_NOT_FOUND
 
 
-async def test_what_there_is_not_cannot_be_revoked_or_rotated(world: TokenWorld) -> None:
+async def test_unknown_token_cannot_be_revoked_or_rotated(world: TokenWorld) -> None:
     for change in (world.service.revoke("nothing"), world.service.rotate("nothing", 0)):
         with pytest.raises(RivvenError) as caught:
             await change
@@ -99,7 +99,7 @@ async def test_what_there_is_not_cannot_be_revoked_or_rotated(world: TokenWorld)
     assert world.service.find("nothing") is None
 
 
-async def test_the_journal_and_reprs_hold_no_secret(world: TokenWorld) -> None:
+async def test_journal_and_reprs_contain_no_token_secret(world: TokenWorld) -> None:
     token, new = await world.issue()
     rotated, newer = await world.service.rotate(token.token_id, HOUR)
     said = {f"record {n}": record.value for n, record in enumerate(world.journal.records)}
@@ -120,7 +120,7 @@ async def test_the_journal_and_reprs_hold_no_secret(world: TokenWorld) -> None:
         (ANONYMOUS, Credential(), None, False),
     ],
 )
-def test_who_may_manage_tokens_at_all(
+def test_right_to_manage_tokens_depends_on_principal_scope_and_credential(
     principal: Principal, credential: Credential, scope: tuple[str, ...] | None, may: bool
 ) -> None:
     assert may_manage_tokens(Subject(principal, HOST, scope=scope), credential) is may

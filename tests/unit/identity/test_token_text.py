@@ -30,21 +30,21 @@ ID = "abcdefghijkl2345"
 
 
 @pytest.mark.parametrize("secret", [bytes(32), b"\xff" * 32, bytes(range(32)), b"\0" * 31 + b"\1"])
-def test_a_token_reads_back(secret: bytes) -> None:
+def test_formatted_token_text_parses_back(secret: bytes) -> None:
     text = format_token(ID, secret)
     assert len(text) == TEXT_LENGTH == 69
     assert re.fullmatch(r"rvn_[0-9A-Za-z]{65}", text)
     assert parse_token(text) == (ID, secret)
 
 
-def test_a_known_text_stays_readable() -> None:
+def test_known_token_text_can_still_be_parsed() -> None:
     """Tokens live for years: the form must not drift."""
     assert format_token(ID, bytes(range(32))) == (
         "rvn_abcdefghijkl2345003aUlTJC7tjlCTQj2uNU3MFagCXG9LRKRcwGkBIDlf1xy0bY"
     )
 
 
-def test_every_single_typo_is_seen() -> None:
+def test_every_single_typo_in_a_token_text_is_detected() -> None:
     text = new_token(os.urandom).text
     rng = random.Random(7)
     for place in range(len(text)):
@@ -61,13 +61,13 @@ def test_every_single_typo_is_seen() -> None:
 @pytest.mark.parametrize(
     "text", ["", "rvn_", "rvn", "password", "rvn_" + "a" * 64, "rvn_" + "a" * 66, "x" * 10_000]
 )
-def test_other_texts_are_refused_without_being_repeated(text: str) -> None:
+def test_text_that_is_no_token_is_refused_without_being_quoted(text: str) -> None:
     with pytest.raises(MalformedToken) as caught:
         parse_token(text)
     assert len(text) < 5 or text not in str(caught.value)
 
 
-def test_a_secret_above_256_bits_is_refused() -> None:
+def test_token_secret_above_256_bits_is_refused() -> None:
     body = "rvn_" + ID + "z" * 43
     from rivven.identity.token_text import _checksum
 
@@ -75,7 +75,7 @@ def test_a_secret_above_256_bits_is_refused() -> None:
         parse_token(body + _checksum(body))
 
 
-def test_format_refuses_other_sizes() -> None:
+def test_token_formatting_refuses_parts_of_the_wrong_size() -> None:
     with pytest.raises(ValueError, match="16 characters"):
         format_token("short", bytes(32))
     with pytest.raises(ValueError, match="32 bytes"):
@@ -93,7 +93,7 @@ def test_two_tokens_differ_and_do_not_show_their_secret() -> None:
     assert repr(one) == f"NewToken(token_id={one.token_id!r})"
 
 
-def test_the_hash_depends_on_the_key_and_the_secret() -> None:
+def test_token_hash_depends_on_the_hash_key_and_the_secret() -> None:
     first, second = TokenHashKey(b"k" * 32), TokenHashKey(b"l" * 32)
     assert first.digest(b"s" * 32) == TokenHashKey(b"k" * 32).digest(b"s" * 32)
     assert first.digest(b"s" * 32) != second.digest(b"s" * 32)
@@ -105,7 +105,7 @@ def test_the_hash_depends_on_the_key_and_the_secret() -> None:
         TokenHashKey(b"short")
 
 
-def test_of_several_keys_the_newest_hashes_and_all_count() -> None:
+def test_newest_hash_key_hashes_tokens_and_all_keys_verify_them() -> None:
     old, new = TokenHashKey(b"k" * 32), TokenHashKey(b"l" * 32)
     keys = TokenHashKeys(b"k" * 32)
     assert (keys.key_id, keys.digest(b"s" * 32)) == (old.key_id, old.digest(b"s" * 32))
@@ -119,7 +119,7 @@ def test_of_several_keys_the_newest_hashes_and_all_count() -> None:
             keys.replace(wrong)
 
 
-def test_verifiers_of_both_mechanisms_share_the_salt() -> None:
+def test_token_verifiers_of_both_scram_mechanisms_share_the_salt() -> None:
     verifiers = token_verifiers(NewToken(ID, bytes(32)).secret, b"salt" * 8)
     assert [verifier.mechanism for verifier in verifiers] == list(ScramMechanism)
     assert {(verifier.salt, verifier.iterations) for verifier in verifiers} == {

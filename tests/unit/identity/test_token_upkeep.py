@@ -115,7 +115,7 @@ async def test_a_session_ends_when_its_token_was_shortened(running: Running) -> 
     assert session.ended == "the API token is expired"
 
 
-async def test_the_old_secrets_session_ends_with_the_overlap(running: Running) -> None:
+async def test_session_of_a_rotated_token_secret_ends_with_the_overlap(running: Running) -> None:
     token, new = await running.world.issue()
     session = running.login(new)
     _, newer = await running.world.service.rotate(token.token_id, 500)
@@ -126,7 +126,7 @@ async def test_the_old_secrets_session_ends_with_the_overlap(running: Running) -
     assert (session.ended, other.ended) == ("the API token was rotated", "")
 
 
-async def test_the_timer_looks_by_itself(running: Running) -> None:
+async def test_timer_ends_the_session_of_an_expired_token_unprompted(running: Running) -> None:
     """Real time: the pause until the next end is what the watch waits for."""
     running.world.clock.monotonic = asyncio.get_running_loop().time  # type: ignore[method-assign]
     _, new = await running.world.issue(lifetime_ms=100)
@@ -149,7 +149,7 @@ async def test_a_clock_that_is_set_ends_no_session_and_prolongs_none(running: Ru
     assert session.ended == "the API token is expired"
 
 
-async def test_uses_are_stored_at_most_hourly_and_at_the_end(running: Running) -> None:
+async def test_token_uses_are_stored_at_most_hourly_and_at_shutdown(running: Running) -> None:
     token, new = await running.world.issue(lifetime_ms=100 * HOUR, validity_ms=100 * HOUR)
 
     def stored() -> Any:
@@ -184,7 +184,7 @@ async def test_a_deleted_users_tokens_are_revoked_for_good(running: Running) -> 
     assert running.world.tokens.find(mine.token_id).state(0) == "revoked"  # type: ignore[union-attr]
 
 
-async def test_users_of_before_the_start_are_known(running: Running) -> None:
+async def test_deleting_a_user_that_predates_the_token_service_revokes_its_tokens(running: Running) -> None:
     await running.world.issue()
     again = Users(running.world.users)
     tokens = ApiTokens(
@@ -201,7 +201,7 @@ async def test_users_of_before_the_start_are_known(running: Running) -> None:
     assert all(token.revoked_at_ms is not None for token in running.world.tokens)
 
 
-async def test_old_ends_are_forgotten(running: Running) -> None:
+async def test_superseded_token_expiry_times_do_not_accumulate(running: Running) -> None:
     token, new = await running.world.issue()
     for _ in range(1_100):
         await running.world.service.renew(new.secret, ALICE, HOUR)

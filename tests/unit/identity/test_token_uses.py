@@ -7,7 +7,7 @@ from rivven.identity.token_uses import STORED_EVERY_MS, LastUse, TokenUses
 HOUR = STORED_EVERY_MS
 
 
-def test_a_list_shows_the_newest_of_both() -> None:
+def test_last_token_use_is_the_newer_of_the_stored_and_the_in_memory_one() -> None:
     uses = TokenUses()
     assert uses.last("t", (None, "")) == (None, "")
     assert uses.last("t", (5, "a")) == (5, "a")
@@ -17,7 +17,7 @@ def test_a_list_shows_the_newest_of_both() -> None:
     assert uses.last("t", (10, "c")) == (10, "c"), "another node stored a later one"
 
 
-def test_a_busy_token_is_stored_once_an_hour() -> None:
+def test_last_use_of_a_busy_token_is_stored_once_an_hour() -> None:
     uses = TokenUses()
     stored: dict[str, LastUse] = {"busy": (None, "")}
     writes = 0
@@ -33,7 +33,7 @@ def test_a_busy_token_is_stored_once_an_hour() -> None:
     assert uses.due(stored.get, 0) == []
 
 
-def test_tokens_that_are_no_more_leave_memory() -> None:
+def test_uses_of_deleted_tokens_are_dropped_from_memory() -> None:
     uses = TokenUses()
     uses.used("gone", 1, "h")
     assert uses.due(lambda _: None) == []

@@ -34,12 +34,12 @@ def test_a_token_acts_as_its_owner(store: Store) -> None:
     assert store.uses == [(new.token_id, NOW, "10.1.2.3")]
 
 
-def test_an_owner_of_another_source_has_no_local_groups(store: Store) -> None:
+def test_token_of_an_external_owner_gets_no_local_groups(store: Store) -> None:
     new = store.make(owner=Principal("User", "idp-bob"), local_owner=False)
     assert store.accepted(new.text).groups == ()
 
 
-def test_refusals_are_precise_for_the_operator_and_leave_no_use(store: Store) -> None:
+def test_refused_token_has_a_precise_reason_for_the_operator_and_counts_as_no_use(store: Store) -> None:
     new = store.make()
     other = new_token(os.urandom)
     assert store.refused("password").startswith("malformed API token: a token begins with rvn_")
@@ -67,12 +67,12 @@ def test_a_wrong_secret_learns_nothing_about_the_token(store: Store) -> None:
     assert store.refused(forged).startswith("wrong secret")
 
 
-def test_another_hash_key_is_told_from_a_wrong_secret(store: Store) -> None:
+def test_token_hashed_with_another_key_is_distinguished_from_a_wrong_secret(store: Store) -> None:
     new = store.make(key=TokenHashKey(b"o" * 32))
     assert "token-hash.key" in store.refused(new.text)
 
 
-def test_a_token_of_an_older_key_counts_while_that_is_kept(store: Store) -> None:
+def test_token_hashed_with_an_older_key_works_while_that_key_is_kept(store: Store) -> None:
     new = store.make()
     unknown = store.authentication.decoy_verifier("unknownid", ScramMechanism.SCRAM_SHA_256)
     store.keys.replace(b"n" * 32 + b"k" * 32)
@@ -84,13 +84,13 @@ def test_a_token_of_an_older_key_counts_while_that_is_kept(store: Store) -> None
     assert "token-hash.key" in store.refused(new.text)
 
 
-def test_a_refusal_never_repeats_the_secret(store: Store) -> None:
+def test_token_refusal_never_quotes_the_secret(store: Store) -> None:
     new = store.make(expires_at_ms=NOW)
     for text in (new.text, new.text[:-1], new.text + "x"):
         assert new.text[20:60] not in store.refused(text)
 
 
-def test_the_secret_before_a_rotation_ends_with_the_overlap(store: Store) -> None:
+def test_old_token_secret_stops_working_when_the_rotation_overlap_ends(store: Store) -> None:
     new = store.make()
     later = new_token(os.urandom)
     secret = store.tokens[new.token_id].secret
@@ -113,7 +113,7 @@ def test_scram_offers_the_verifiers_of_a_valid_token_only(store: Store) -> None:
     assert store.authentication.scram_verifiers("no-such", SHA_256, NOW) == []
 
 
-def test_an_unknown_id_looks_like_a_known_one(store: Store) -> None:
+def test_unknown_token_id_looks_like_a_known_one_to_the_client(store: Store) -> None:
     new = store.make()
     (known,) = store.authentication.scram_verifiers(new.token_id, SHA_256, NOW)
     decoy = store.authentication.decoy_verifier("abcdefghijkl2345", SHA_256)
@@ -122,7 +122,7 @@ def test_an_unknown_id_looks_like_a_known_one(store: Store) -> None:
     assert (decoy.iterations, len(decoy.salt)) == (known.iterations, len(known.salt))
 
 
-def test_what_was_proved_is_judged_as_of_now(store: Store) -> None:
+def test_token_is_checked_again_at_the_end_of_a_scram_login(store: Store) -> None:
     new = store.make(allowed_cidrs=("10.0.0.0/8",))
     (verifier,) = store.authentication.scram_verifiers(new.token_id, SHA_256, NOW)
 
@@ -142,7 +142,7 @@ def test_what_was_proved_is_judged_as_of_now(store: Store) -> None:
 # -- live sessions -------------------------------------------------------------------------------------------
 
 
-def test_sessions_end_with_what_they_rest_on(store: Store) -> None:
+def test_token_session_ends_when_the_token_or_its_owner_is_no_longer_valid(store: Store) -> None:
     new = store.make()
     credential = store.accepted(new.text).credential
 
@@ -173,7 +173,7 @@ ORIGINS = [
 
 
 @pytest.mark.parametrize("origin", ORIGINS)
-def test_a_token_counts_while_the_identity_it_was_made_under_does(store: Store, origin: TokenOrigin) -> None:
+def test_token_is_valid_only_while_the_identity_that_created_it_is(store: Store, origin: TokenOrigin) -> None:
     new = store.make(owner=CAROL, creator=CAROL, local_owner=False, origin=origin)
     asked: list[Credential] = []
     problem: list[str] = []
@@ -203,7 +203,7 @@ def test_a_token_counts_while_the_identity_it_was_made_under_does(store: Store, 
     assert isinstance(proved, Rejected)
 
 
-def test_an_origin_that_nobody_can_judge_is_refused(store: Store) -> None:
+def test_token_whose_origin_cannot_be_checked_is_refused(store: Store) -> None:
     new = store.make(owner=CAROL, creator=CAROL, local_owner=False, origin=ORIGINS[1])
     assert store.refused(new.text).endswith("made with a certificate, and none is accepted here")
 
@@ -222,7 +222,7 @@ def test_a_local_user_does_not_inherit_the_token_of_an_outsider(store: Store) ->
     store.accepted(given.text)
 
 
-def test_other_credentials_are_not_judged(store: Store) -> None:
+def test_token_check_ignores_credentials_that_are_no_tokens(store: Store) -> None:
     password = Credential("password", "alice", 1)
     assert store.authentication.no_longer_valid(password, ("x",), NOW) is None
 
@@ -245,11 +245,13 @@ def test_other_credentials_are_not_judged(store: Store) -> None:
         ("not an address", (), True),
     ],
 )
-def test_ranges(host: str, ranges: tuple[str, ...], inside: bool) -> None:
+def test_in_ranges_tells_whether_a_host_lies_in_the_cidr_ranges(
+    host: str, ranges: tuple[str, ...], inside: bool
+) -> None:
     assert in_ranges(host, ranges) is inside
 
 
-def test_ranges_have_one_spelling() -> None:
+def test_cidr_ranges_are_normalised_and_invalid_ones_refused() -> None:
     assert canonical_range(" 10.0.0.0/255.0.0.0 ") == "10.0.0.0/8"
     assert canonical_range("10.0.0.1") == "10.0.0.1/32"
     assert canonical_range("2001:DB8::/32") == "2001:db8::/32"

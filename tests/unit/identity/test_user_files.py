@@ -15,14 +15,14 @@ from tests.unit.identity.hashes import HASH, HASH_512, VERIFIER, VERIFIER_512
 ARGON2 = "$argon2id$v=19$m=1024,t=1,p=1$c2FsdHNhbHRzYWx0$8iKb1CBTCdLkWeFAYwtnkA"
 
 
-def test_the_form_of_the_document() -> None:
+def test_minimal_users_file_is_parsed() -> None:
     text = f"users:\n  admin:\n    password_hash: '{HASH}'\n    roles: [admin]\n"
     assert parse_users(text.encode(), "u") == {
         "admin": FileUser("admin", roles=("admin",), verifiers=(VERIFIER,))
     }
 
 
-def test_everything_a_user_may_have() -> None:
+def test_users_file_accepts_hashes_roles_groups_and_the_enabled_flag() -> None:
     text = f"""
 users:
   ann:
@@ -37,7 +37,7 @@ users:
 
 
 @pytest.mark.parametrize("text", [b"users:\n", b"users: {}\n"])
-def test_a_file_may_hold_nobody(text: bytes) -> None:
+def test_users_file_may_be_empty(text: bytes) -> None:
     assert parse_users(text, "u") == {}
 
 
@@ -73,14 +73,14 @@ def test_a_file_may_hold_nobody(text: bytes) -> None:
         ("users:\n  ann: {password_hash: [a, b, c, d, e]}\n", "at most 4 hashes"),
     ],
 )
-def test_refusals_name_file_line_and_key(text: str, problem: str) -> None:
+def test_users_file_errors_name_file_line_and_key(text: str, problem: str) -> None:
     with pytest.raises(UsersFileError) as refused:
         parse_users(text.encode(), "u")
     assert problem in str(refused.value)
     assert not leaks([HASH, "canary-of-salt-x", VERIFIER.stored_key], {"error": str(refused.value)})
 
 
-def test_every_problem_is_told_at_once_up_to_a_number_a_person_reads() -> None:
+def test_users_file_reports_all_problems_at_once_up_to_a_limit() -> None:
     text = "users:\n" + "".join(f"  u{i}: {{enabled: 3}}\n" for i in range(50))
     with pytest.raises(UsersFileError) as refused:
         parse_users(text.encode(), "u")
@@ -88,14 +88,14 @@ def test_every_problem_is_told_at_once_up_to_a_number_a_person_reads() -> None:
 
 
 @given(st.binary(max_size=300) | st.text(max_size=200).map(lambda text: f"users: {text}".encode()))
-def test_random_text_is_users_or_an_error(text: bytes) -> None:
+def test_random_text_as_users_file_parses_or_raises_a_users_file_error(text: bytes) -> None:
     try:
         assert isinstance(parse_users(text, "u"), dict)
     except UsersFileError as error:
         assert str(error).startswith("u: ")
 
 
-def test_no_repr_holds_a_hash() -> None:
+def test_repr_of_parsed_users_contains_no_hash() -> None:
     text = f"users: {{ann: {{password_hash: ['{HASH}', '{ARGON2}']}}}}\n"
     users = parse_users(text.encode(), "u")
     assert not leaks([HASH[20:], ARGON2[20:], VERIFIER.stored_key, VERIFIER.salt], {"repr": repr(users)})

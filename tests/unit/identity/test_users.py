@@ -56,7 +56,7 @@ def users(store: Store) -> Users:
     return made
 
 
-def test_both_sources_answer_alike(users: Users) -> None:
+def test_user_directory_finds_users_of_the_file_and_of_the_metadata_alike(users: Users) -> None:
     fred, ann = users.find("fred"), users.find("ann")
     assert fred is not None
     assert ann is not None
@@ -72,7 +72,7 @@ def test_both_sources_answer_alike(users: Users) -> None:
     assert users.any
 
 
-def test_nobody_is_nobody(users: Users) -> None:
+def test_unknown_user_has_no_identity_groups_or_roles(users: Users) -> None:
     assert users.find("mallory") is None
     assert users.identity("mallory") is None
     assert users.groups_of("mallory") == users.roles_of("mallory") == ()
@@ -80,7 +80,7 @@ def test_nobody_is_nobody(users: Users) -> None:
 
 
 @pytest.mark.parametrize("name", ["old", "gone", "mallory"])
-def test_who_is_disabled_or_unknown_has_nothing_to_log_in_with(users: Users, name: str) -> None:
+def test_disabled_or_unknown_user_has_no_verifiers(users: Users, name: str) -> None:
     assert users.scram_verifier(name, SHA_256) is None
     assert users.password_verifier(name) is None
     assert users.identity(name) is None
@@ -104,7 +104,7 @@ def test_an_identity_carries_groups_and_the_credentials_version(users: Users) ->
     assert identity.credential == Credential("password", "fred", user.version)
 
 
-def test_a_name_may_not_be_in_both_places(users: Users, store: Store) -> None:
+def test_user_name_may_not_be_in_both_the_file_and_the_metadata(users: Users, store: Store) -> None:
     before = users.version
     with pytest.raises(UserConflict, match=r"at once: ann, old$") as refused:
         users.replace_file_users({name: FileUser(name) for name in ("old", "ann", "new")})
@@ -114,14 +114,16 @@ def test_a_name_may_not_be_in_both_places(users: Users, store: Store) -> None:
     assert not users.in_file("new")
 
 
-def test_a_long_conflict_is_told_in_one_line() -> None:
+def test_many_conflicting_user_names_are_reported_in_one_line() -> None:
     store = Store(*(Stored(f"u{i:03}", verifiers=(verifier(),)) for i in range(200)))
     with pytest.raises(UserConflict) as refused:
         Users(store).replace_file_users({f"u{i:03}": FileUser(f"u{i:03}") for i in range(200)})
     assert str(refused.value).endswith("u009, ...")
 
 
-def test_the_version_rises_with_every_change_and_everybody_hears(users: Users, store: Store) -> None:
+def test_user_directory_raises_its_version_and_notifies_listeners_on_every_change(
+    users: Users, store: Store
+) -> None:
     heard: list[int] = []
     users.on_change.append(lambda: heard.append(users.version))
     before = users.version
@@ -140,14 +142,16 @@ class TestSessions:
         assert identity is not None
         return identity.credential, identity.groups
 
-    def test_a_session_goes_on_while_nothing_of_it_changes(self, users: Users, store: Store) -> None:
+    def test_session_stays_valid_while_its_user_is_unchanged(self, users: Users, store: Store) -> None:
         for name in ("ann", "fred"):
             assert users.no_longer_valid(*self.opened(users, name)) is None
         session = self.opened(users, "ann")
         store.change("ann", groups=("dev", "more"))
         assert users.no_longer_valid(*session) is None
 
-    def test_deleted_disabled_changed_and_out_of_a_group(self, users: Users, store: Store) -> None:
+    def test_session_ends_when_its_user_is_deleted_disabled_or_loses_password_or_group(
+        self, users: Users, store: Store
+    ) -> None:
         session = self.opened(users, "ann")
         store.change("ann", groups=())
         assert users.no_longer_valid(*session) == "the user was taken out of a group"
@@ -187,13 +191,13 @@ class TestSessions:
         users.replace_file_users({"fred": fred})
         assert users.no_longer_valid(*session) == "the user's password was changed"
 
-    def test_other_credentials_are_not_judged(self, users: Users) -> None:
+    def test_user_check_ignores_credentials_that_are_no_passwords(self, users: Users) -> None:
         assert users.no_longer_valid(NO_CREDENTIAL, ()) is None
         assert users.no_longer_valid(Credential("token", "mallory"), ("x",)) is None
 
 
 @pytest.mark.usefixtures("no_collection")
-async def test_a_first_answer_takes_as_much_work_whoever_asks() -> None:
+async def test_verifier_lookup_takes_the_same_work_for_known_and_unknown_users() -> None:
     """Known to the metadata or the file, disabled, with another mechanism, or unknown: counted in calls, as a
     measured time would depend on the machine."""
     metadata = MetadataService(

@@ -110,7 +110,9 @@ async def world() -> AsyncIterator[World]:
     made.passwords.close()
 
 
-async def test_right_wrong_and_unknown(world: World) -> None:
+async def test_password_check_accepts_the_right_password_and_rejects_wrong_ones_and_unknown_users(
+    world: World,
+) -> None:
     right = await world.verify("ann", "right")
     assert isinstance(right, Authenticated)
     assert right.principal == Principal("User", "ann")
@@ -119,7 +121,7 @@ async def test_right_wrong_and_unknown(world: World) -> None:
     assert (world.directory.gate.checked, world.directory.decoy.checked) == (["right", "wrong"], ["right"])
 
 
-async def test_what_is_remembered_of_one_tenants_user_opens_no_other(world: World) -> None:
+async def test_cached_login_of_one_tenants_user_does_not_work_for_another_tenant(world: World) -> None:
     other = Directory()
     other.gate.right = "another"
     assert isinstance(await world.verify("ann", "right"), Authenticated)
@@ -145,7 +147,7 @@ async def test_guesses_at_many_names_of_a_tenant_displace_no_login_of_another(wo
     await asyncio.gather(*busy, *guesses)
 
 
-async def test_a_decoy_that_lets_somebody_in_lets_nobody_in(world: World) -> None:
+async def test_unknown_user_is_rejected_even_if_the_password_matches_the_decoy(world: World) -> None:
     assert isinstance(await world.verify("eve", "no password at all"), Rejected)
 
 
@@ -161,7 +163,7 @@ async def test_a_right_password_is_remembered_for_a_minute_and_no_longer(world: 
     assert world.checked == 2
 
 
-async def test_what_is_remembered_is_of_one_user_one_password_and_one_version(world: World) -> None:
+async def test_password_cache_entry_is_bound_to_user_password_and_credential_version(world: World) -> None:
     await world.verify("ann", "right")
     await world.verify("bob", "right")
     assert isinstance(await world.verify("ann", "right "), Rejected)
@@ -174,7 +176,7 @@ async def test_what_is_remembered_is_of_one_user_one_password_and_one_version(wo
     assert isinstance(await world.verify("ann", "right"), Rejected)
 
 
-async def test_a_disabled_user_does_not_get_in_by_memory(world: World) -> None:
+async def test_disabled_user_cannot_log_in_from_the_password_cache(world: World) -> None:
     await world.verify("ann", "right")
     world.directory.names.remove("ann")
     assert isinstance(await world.verify("ann", "right"), Rejected)
@@ -186,7 +188,7 @@ async def test_wrong_passwords_are_not_remembered(world: World) -> None:
     assert world.checked == 3
 
 
-async def test_memory_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_password_cache_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(verification, "REMEMBERED_MAX", 2)
     for user in ("user1", "user2", "user3", "user3", "user2"):
         assert isinstance(await world.verify(user, "right"), Authenticated)
@@ -195,7 +197,7 @@ async def test_memory_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) 
     assert world.checked == 4
 
 
-async def test_a_storm_of_one_login_is_one_derivation(world: World) -> None:
+async def test_many_concurrent_identical_logins_share_one_key_derivation(world: World) -> None:
     busy = await world.occupied()
     storm = [world.start("ann", "right", f"10.1.0.{i}") for i in range(100)]
     await settled()
@@ -206,7 +208,9 @@ async def test_a_storm_of_one_login_is_one_derivation(world: World) -> None:
     assert world.directory.gate.checked.count("right") == 1
 
 
-async def test_guesses_at_one_name_push_each_other_out_not_the_login_of_another(world: World) -> None:
+async def test_password_guesses_at_one_name_evict_each_other_but_not_another_users_login(
+    world: World,
+) -> None:
     busy = await world.occupied()
     guesses = [world.start("ann", f"guess{i}") for i in range(20)]
     await settled()
@@ -240,7 +244,7 @@ async def test_a_password_that_was_right_before_goes_in_front_of_any_number_of_g
     assert "right" in order[THREADS : 2 * THREADS], "taken first; which thread says so first is open"
 
 
-async def test_addresses_are_served_in_turn(world: World) -> None:
+async def test_password_checks_are_served_round_robin_by_address(world: World) -> None:
     busy = await world.occupied()
     crowd = [world.start("ann", f"guess{i}", HERE) for i in range(4)]
     await settled()
@@ -253,7 +257,7 @@ async def test_addresses_are_served_in_turn(world: World) -> None:
     assert isinstance(alone.result(), Authenticated)
 
 
-async def test_all_addresses_together_are_bounded_and_the_fullest_gives_way(world: World) -> None:
+async def test_password_queue_is_bounded_in_total_and_evicts_from_the_fullest_address(world: World) -> None:
     busy = await world.occupied()
     crowd = [world.start(f"user{i}", "guess", HERE) for i in range(4)]
     others = [world.start("ann", f"guess{i}", f"10.2.0.{i}") for i in range(4)]
@@ -269,7 +273,7 @@ async def test_all_addresses_together_are_bounded_and_the_fullest_gives_way(worl
     await asyncio.gather(*others, *busy)
 
 
-async def test_a_login_that_shared_a_place_lost_by_another_address_waits_in_its_own(world: World) -> None:
+async def test_shared_password_check_evicted_from_one_address_continues_for_the_other(world: World) -> None:
     busy = await world.occupied()
     guesses = [world.start("ann", f"guess{i}", HERE) for i in range(4)]
     await settled()
@@ -281,7 +285,7 @@ async def test_a_login_that_shared_a_place_lost_by_another_address_waits_in_its_
     await asyncio.gather(shared, *guesses, *busy)
 
 
-async def test_who_hangs_up_gives_the_place_free(world: World) -> None:
+async def test_disconnected_client_frees_its_place_in_the_password_queue(world: World) -> None:
     busy = await world.occupied()
     gone = [world.start("ann", f"guess{i}") for i in range(4)]
     await settled()
@@ -309,7 +313,7 @@ async def test_a_credential_changed_during_the_login_does_not_let_the_old_one_in
     await asyncio.gather(*busy)
 
 
-async def test_a_derivation_that_fails_lets_nobody_in(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_key_derivation_rejects_the_login(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     def no_memory(_password: str) -> bool:
         raise MemoryError
 
@@ -321,12 +325,14 @@ async def test_a_derivation_that_fails_lets_nobody_in(world: World, monkeypatch:
     ("user", "password"),
     [("x" * 257, "right"), ("ann", "x" * 1025), ("ann", "\ud800"), ("\ud800", "right"), ("ann", "right\0")],
 )
-async def test_what_cannot_be_right_costs_nothing(world: World, user: str, password: str) -> None:
+async def test_impossible_user_name_or_password_is_rejected_without_a_key_derivation(
+    world: World, user: str, password: str
+) -> None:
     assert isinstance(await world.verify(user, password), Rejected)
     assert world.checked == 0
 
 
-async def test_a_token_in_place_of_the_password_goes_to_the_tokens_and_its_user_is_not_believed(
+async def test_token_given_as_password_is_checked_as_a_token_and_the_user_name_ignored(
     world: World,
 ) -> None:
     class Tokens:
@@ -346,7 +352,7 @@ async def test_a_token_in_place_of_the_password_goes_to_the_tokens_and_its_user_
     assert world.checked == 1
 
 
-async def test_closing_refuses_what_waits(world: World) -> None:
+async def test_closing_the_password_checker_rejects_waiting_logins(world: World) -> None:
     busy = await world.occupied()
     waiting = world.start("ann", "right")
     await settled()
@@ -357,6 +363,6 @@ async def test_closing_refuses_what_waits(world: World) -> None:
     await asyncio.gather(*busy)
 
 
-async def test_reasons_hold_no_password(world: World) -> None:
+async def test_rejection_reasons_contain_no_password(world: World) -> None:
     outcomes = [await world.verify(user, "canary-Pa55word") for user in ("ann", "eve", "x" * 999)]
     assert not leaks(["canary-Pa55word"], {"reasons": repr(outcomes), "object": repr(vars(world.passwords))})

@@ -34,7 +34,7 @@ def path(tmp_path: Path) -> Path:
     return made
 
 
-def test_who_else_may_read_or_write_the_file_matters(path: Path) -> None:
+def test_world_readable_users_file_warns_and_world_writable_one_is_refused(path: Path) -> None:
     path.write_text(f"users: {{ann: {{password_hash: '{HASH}'}}}}\n")
     path.chmod(0o640)
     assert read(path)[1:] == ({"ann": FileUser("ann", verifiers=(VERIFIER,))}, None)
@@ -45,7 +45,7 @@ def test_who_else_may_read_or_write_the_file_matters(path: Path) -> None:
         read(path)
 
 
-def test_a_missing_or_huge_file_is_one_line(tmp_path: Path) -> None:
+def test_missing_or_huge_users_file_gives_a_one_line_error(tmp_path: Path) -> None:
     with pytest.raises(UsersFileError, match=r"none\.yaml: No such file"):
         read(tmp_path / "none.yaml")
     huge = tmp_path / "huge.yaml"
@@ -82,7 +82,7 @@ class TestFollowing:
         users, metrics = Users(store or Store()), Metrics()
         return UsersFile(path, users, metrics), users, metrics
 
-    async def test_a_password_file_is_followed_and_an_unchanged_one_keeps_its_verifiers(self, path) -> None:
+    async def test_password_file_is_reloaded_and_keeps_its_verifiers_if_unchanged(self, path) -> None:
         secret = path.with_name("password")
         write(secret, "First-password-1\n")
         write(path, f"users: {{ann: {{password_file: {secret}}}}}\n")
@@ -106,12 +106,12 @@ class TestFollowing:
             (f"password_file: /a, password_hash: '{HASH}'", "only one of them"),
         ],
     )
-    def test_a_wrong_password_file_is_named(self, path, keys, reason) -> None:
+    def test_invalid_password_file_is_named_in_the_error(self, path, keys, reason) -> None:
         write(path, f"users: {{ann: {{{keys}}}}}\n")
         with pytest.raises(UsersFileError, match=f"line 1: users.ann.password_file: .*{reason}"):
             read(path)
 
-    async def test_a_change_is_taken_over_and_told(self, path: Path) -> None:
+    async def test_changed_users_file_is_loaded_and_reported(self, path: Path) -> None:
         write(path, "users: {ann: {}}\n")
         file, users, metrics = self.follow(path)
         file.load()
@@ -124,7 +124,7 @@ class TestFollowing:
         assert told == [["ann", "bob"]]
         assert refused(metrics) == 0
 
-    async def test_a_wrong_file_changes_nothing_and_a_right_one_mends_it(
+    async def test_invalid_users_file_is_ignored_until_a_valid_one_replaces_it(
         self, path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         write(path, "users: {ann: {}}\n")
@@ -156,7 +156,7 @@ class TestFollowing:
         assert await file.poll_once()
         assert users.names() == ["two"]
 
-    def test_at_the_start_a_wrong_file_or_a_name_in_both_places_is_an_end(self, path: Path) -> None:
+    def test_invalid_users_file_or_duplicate_name_is_fatal_at_start(self, path: Path) -> None:
         write(path, "users: {ann: 7}\n")
         with pytest.raises(StartFailed, match=r"auth\.users_file: .*users\.ann: must be a mapping") as told:
             self.follow(path)[0].load()
