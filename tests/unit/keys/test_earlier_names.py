@@ -53,3 +53,22 @@ def test_key_provider_config_section_has_every_field_that_its_provider_reads(
 ) -> None:
     """The broker hands its sections to the providers as they are."""
     assert {field.name for field in fields(settings)} <= set(section.model_fields)
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "rivven_keys.gcp_kms.GcpKmsProvider",
+        "rivven_keys.keyring_file.keyring_at",
+        "rivven_keys.kms.KmsProvider",
+        "rivven_keys.pkcs11.Pkcs11Provider",
+        "rivven_keys.provider.KeyProviderError",
+        "rivven_keys.provider.ProviderUnavailable",
+        "rivven_keys.secret_reference.SecretReference",
+        "rivven_keys.settings.VaultAuth",
+        "rivven_keys.vault.VaultProvider",
+    ],
+)
+def test_name_that_a_released_manual_gave_to_users_can_be_imported(path: str) -> None:
+    module, _, name = path.rpartition(".")
+    assert callable(getattr(import_module(module), name))
